@@ -137,6 +137,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "context show holdfast", &["cluster", "current", "endpoints", "name"]),
     (1, "context remove holdfast", &[]),
     (1, "completions fish", &[]),
+    (1, "manpages DIR/man", &["directory", "pages"]),
 ];
 
 /// Returns the leaf commands under `group`, according to `--help`.
@@ -199,6 +200,10 @@ fn every_command_succeeds_and_prints_json() {
             job = first["job"].as_u64().map_or(job, |number| number.to_string());
         }
         ran.insert(command);
+    }
+    for command in &all {
+        let page = fs::read_to_string(cluster.path(&format!("man/holdfast-{}.1", command.replace(' ', "-")))).unwrap();
+        assert!(page.contains(".SH EXAMPLES\n.nf\n"), "{command}: {page}");
     }
     // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
     ran.insert("mount".to_owned());

@@ -15,6 +15,7 @@ mod export;
 mod fs;
 mod fsck;
 mod labels;
+mod manpages;
 mod mount;
 mod node;
 mod node_names;
@@ -188,6 +189,9 @@ pub enum Command {
         "holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast",
     ]))]
     Completions(completions::Arguments),
+    /// Generate a manual page for every command
+    #[command(after_help = examples(&["holdfast manpages ~/.local/share/man/man1"]))]
+    Manpages(manpages::Arguments),
 }
 
 impl Command {
@@ -227,6 +231,7 @@ impl Command {
             Self::RestoreJob(command) => Box::pin(restore_job::run(command, invocation)).await,
             Self::Context(command) => context::run(command, invocation),
             Self::Completions(arguments) => completions::run(&arguments, invocation),
+            Self::Manpages(arguments) => manpages::run(&arguments, invocation),
         }
     }
 }

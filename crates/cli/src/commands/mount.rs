@@ -63,7 +63,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     };
     let read_only = read_only || is_export_read_only;
     let allow_other = allow_other || rustix::process::geteuid().is_root();
-    let options = MountOptions { source: "holdfast".to_owned(), read_only, allow_other, suid, dev };
+    // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
+    let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
+    let options = MountOptions { source, read_only, allow_other, suid, dev };
     let served = async {
         let mut mount = Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks)?;
         // A closed standard output is no reason to unmount.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
-use types::{Labels, Node, Rank};
+use types::{Labels, Network, Node, Rank};
 
 pub use error::ConfigError;
 
@@ -65,7 +65,9 @@ pub struct Config {
 pub struct NetworkConfig {
     /// The address to bind.
     pub listen: SocketAddr,
-    /// The `host:port` at which peers and clients reach this node.
+    /// The `host:port` at which peers and clients reach this node; by default `listen`, with the host name in place of a
+    /// wildcard address.
+    #[serde(default)]
     pub advertise: String,
     /// The lifetime of the node's certificate in seconds. It is renewed halfway.
     #[serde(default = "certificate_seconds")]
@@ -104,12 +106,14 @@ pub struct NfsConfig {
     pub listen: SocketAddr,
 }
 
-/// The Prometheus endpoint. It has no authentication and is therefore restricted to loopback.
+/// The Prometheus endpoint. Like NFS, it admits clients by their address.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct MetricsConfig {
     /// The address to bind.
     pub listen: SocketAddr,
+    /// The networks that may connect, besides loopback.
+    pub clients: Vec<Network>,
 }
 
 /// Logging to standard error.
@@ -186,7 +190,7 @@ impl Default for TieringConfig {
 
 impl Default for MetricsConfig {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7401)) }
+        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7401)), clients: Vec::new() }
     }
 }
 
@@ -252,7 +256,10 @@ impl Config {
         };
         // Check before resolving, which would turn an empty path into the file's directory.
         validate::check_paths_not_empty(&config).map_err(value)?;
-        let config = config.relative_to(path.parent().unwrap_or(Path::new("")));
+        let mut config = config.relative_to(path.parent().unwrap_or(Path::new("")));
+        if config.network.advertise.is_empty() {
+            config.network.advertise = default_advertise(config.network.listen);
+        }
         validate::check(&config).map_err(value)?;
         Ok(config)
     }
@@ -302,9 +309,15 @@ const fn certificate_seconds() -> u32 {
 
 /// Returns the host name without its domain, or `node` if that is not a valid node name.
 fn host_name() -> String {
-    let bytes = Files::real().read(Path::new("/proc/sys/kernel/hostname")).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    text.trim().split('.').next().filter(|name| Node::is_valid_name(name)).unwrap_or("node").to_owned()
+    full_host_name().split('.').next().filter(|name| Node::is_valid_name(name)).unwrap_or("node").to_owned()
+}
+
+fn full_host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+fn default_advertise(listen: SocketAddr) -> String {
+    if listen.ip().is_unspecified() { format!("{}:{}", full_host_name(), listen.port()) } else { listen.to_string() }
 }
 
 /// Converts MiB to bytes.

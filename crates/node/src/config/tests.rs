@@ -34,6 +34,13 @@ fn minimal_config_gets_defaults_and_resolved_paths() {
 }
 
 #[test]
+fn advertised_address_defaults_to_the_listener() {
+    let text = MINIMAL.replace("advertise = \"n1.example:7400\"", "");
+    assert_eq!(read(&text).unwrap().network.advertise, format!("{}:7400", full_host_name()));
+    assert_eq!(read(&text.replace("0.0.0.0", "[2001:db8::1]")).unwrap().network.advertise, "[2001:db8::1]:7400");
+}
+
+#[test]
 fn nfs_address_is_one_that_clients_can_reach() {
     let nfs = |listen| read(&format!("{MINIMAL}[nfs]\nlisten = \"{listen}\"")).map(|config| config.nfs_address());
     assert_eq!(read(MINIMAL).unwrap().nfs_address(), None);
@@ -56,8 +63,8 @@ fn unknown_key_error_names_key_and_file() {
 
 #[test]
 fn missing_key_and_wrong_type_are_named() {
-    let error = read(&MINIMAL.replace("advertise = \"n1.example:7400\"", "")).unwrap_err().to_string();
-    assert!(error.contains("advertise"), "{error}");
+    let error = read(&MINIMAL.replace("listen = \"0.0.0.0:7400\"", "")).unwrap_err().to_string();
+    assert!(error.contains("listen"), "{error}");
     let error = read(&MINIMAL.replace("\"data\"", "7")).unwrap_err().to_string();
     assert!(error.contains("data_dir"), "{error}");
 }

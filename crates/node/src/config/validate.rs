@@ -148,8 +148,8 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
     require(CERTIFICATE_SECONDS.contains(&lifetime), "network.certificate_seconds", || {
         out_of_range(&CERTIFICATE_SECONDS)
     })?;
-    require(config.metrics.listen.ip().is_loopback(), "metrics.listen", || {
-        format!("{} is not a loopback address; metrics have no authentication", config.metrics.listen)
+    require(config.metrics.listen.ip().is_loopback() || !config.metrics.clients.is_empty(), "metrics.listen", || {
+        format!("{} is not a loopback address: list who may connect in metrics.clients", config.metrics.listen)
     })?;
     require(!same_port(config.network.listen, config.metrics.listen), "metrics.listen", || {
         format!("{} conflicts with network.listen", config.metrics.listen)

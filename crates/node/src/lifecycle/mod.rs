@@ -8,6 +8,7 @@ mod commands;
 mod file_access;
 mod join;
 mod member;
+mod readiness;
 mod removal;
 mod shutdown;
 mod startup;

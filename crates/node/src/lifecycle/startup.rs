@@ -84,6 +84,7 @@ async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>)
     let serving = commands::serve(Arc::clone(daemon), receiver);
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
     tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
+    super::readiness::notify();
     daemon.platform.tasks.shutdown().cancelled().await;
     daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
 }
@@ -96,7 +97,8 @@ async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, 
 async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
     let Platform { metrics, tasks, .. } = daemon.platform.clone();
     let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
-    let serving = crate::metrics::serve(listener, metrics, tasks.shutdown());
+    crate::metrics::describe_node(&metrics, &daemon.config.name);
+    let serving = crate::metrics::serve(listener, daemon.config.metrics.clients.clone(), metrics, tasks.shutdown());
     tasks.spawn("metrics", OnError::Exit, serving);
     Ok(())
 }
