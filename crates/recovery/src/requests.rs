@@ -1,7 +1,7 @@
 //! Starts, lists and cancels jobs on behalf of clients.
 
 use bytes::Bytes;
-use cluster::secrets::SharedSecret;
+use cluster::secrets::{ReadKey, SharedSecret, site_credentials};
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
@@ -33,7 +33,10 @@ impl RecoveryContext {
         principal: Principal,
         request: v1::StartRestoreRequest,
     ) -> Result<v1::RestoreJob, RecoveryError> {
-        let (grant, mut site) = parse(&request)?;
+        let (grant, mut site) = match request.site {
+            Some(id) => self.site_grant(SiteId(id), &request).await?,
+            None => parse(&request)?,
+        };
         // Opened as a rehearsal, which cannot write.
         let rehearsal = Job::new(Scope::Cluster { adopt: false, instant: false, at: None }, site.clone());
         let repository = grant.open(&rehearsal, &self.clock).await?;
@@ -99,6 +102,31 @@ impl RecoveryContext {
             job.is_dismissed |= dismiss && job.has_ended();
         };
         self.describe(self.update(id, acknowledge).await?.0).await
+    }
+
+    /// Builds the grant for one of the cluster's sites, with the key in the request or else the site's read key.
+    async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryError> {
+        if !matches!(request.scope, Some(Requested::Path(_))) {
+            return Err(RecoveryError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
+        }
+        let record = self.state.read(move |view| view.site(id)).await?;
+        let (keystore, given) = (self.keystore.clone(), request.private_key.clone());
+        runtime::blocking(move || {
+            let (private, problem) = if given.is_empty() {
+                (ReadKey::stored(&keystore, record.repository), "this node does not hold the key")
+            } else {
+                let verified = ReadKey::verify(&record, &given);
+                (verified.map(|key| PrivateKey::new(Secret::new(*key.expose()))), "that is not the key")
+            };
+            let message = format!("{problem} of site {:?}: use the site's recovery kit", record.name);
+            let private = private.ok_or_else(|| RecoveryError::rejected(ErrorKind::Denied, message))?;
+            let credentials =
+                site_credentials(&keystore, &record).map_err(|error| RecoveryError::Open(error.into()))?;
+            let mut site = Site::proposed(String::new(), record.url, record.repository, Generation::READ_ONLY);
+            site.settings = record.settings;
+            Ok((Grant { private, credentials }, site))
+        })
+        .await
     }
 
     async fn describe(&self, job: Job) -> Result<v1::RestoreJob, RecoveryError> {

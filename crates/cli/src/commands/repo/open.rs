@@ -156,6 +156,7 @@ impl RepositoryOptions {
             private_key: private.expose().to_vec().into(),
             credentials: SiteOptions::from((*self.access).clone()).credentials(&location)?.encode().into(),
             scope: Some(scope),
+            site: None,
         })
     }
 
