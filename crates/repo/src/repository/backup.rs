@@ -102,12 +102,22 @@ impl RunSet {
         access: Access,
         may_contain: impl Fn(&RunReference) -> bool,
     ) -> Result<RowMerge<R>, RepoError> {
+        let cursors = self.cursors(shared, key, access, may_contain).await?;
+        let sources = cursors.into_iter().map(RowSource::Run).collect();
+        RowMerge::new(sources).await
+    }
+
+    async fn cursors<R: Row>(
+        &self,
+        shared: &Shared,
+        key: &[u64],
+        access: Access,
+        may_contain: impl Fn(&RunReference) -> bool,
+    ) -> Result<Vec<RunCursor<R>>, RepoError> {
         let cache = matches!(access, Access::Lookup).then(|| Arc::clone(&shared.groups));
         let runs = self.runs.iter().filter(|run| run.table == R::TABLE && run.may_contain(key) && may_contain(run));
         let readers = try_all(runs.map(|run| self.reader(shared, run)).collect()).await?;
-        let sources =
-            readers.into_iter().map(|reader| RowSource::Run(RunCursor::new(reader, key, cache.clone()))).collect();
-        RowMerge::new(sources).await
+        Ok(readers.into_iter().map(|reader| RunCursor::new(reader, key, cache.clone())).collect())
     }
 }
 
@@ -223,18 +233,24 @@ impl Backup {
         self.rows(&[directory.0], Access::Lookup).await
     }
 
+    /// Lists a directory in name order, from the first name that is not below `from`. The earlier entries are not read.
+    ///
+    /// # Errors
+    /// Same as [`Backup::inodes`].
+    pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>, RepoError> {
+        let key = [self.visibility.set.0, directory.0];
+        let cursors = self.runs.cursors::<EntryRow>(&self.shared, &key, Access::Lookup, |_| true).await?;
+        let sources = cursors.into_iter().map(|cursor| RowSource::Run(cursor.starting_at(from))).collect();
+        Ok(RowStream::new(RowMerge::new(sources).await?, self.visibility.clone()))
+    }
+
     /// Looks up a directory entry.
     ///
     /// # Errors
     /// Same as [`Backup::inodes`].
     pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>, RepoError> {
-        let mut entries = self.directory(directory).await?;
-        while let Some(entry) = entries.next().await? {
-            if entry.name >= *name {
-                return Ok((entry.name == *name).then_some(entry));
-            }
-        }
-        Ok(None)
+        let mut entries = self.directory_from(directory, name.as_bytes()).await?;
+        Ok(entries.next().await?.filter(|entry| entry.name == *name))
     }
 
     /// Resolves the components of an absolute path, without following symbolic links.

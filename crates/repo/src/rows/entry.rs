@@ -52,6 +52,10 @@ impl Row for EntryRow {
         [self.set.0, self.parent.0, 0]
     }
 
+    fn key_name(&self) -> &[u8] {
+        self.name.as_bytes()
+    }
+
     fn memory_size(&self) -> usize {
         size_of::<Self>() + self.name.as_bytes().len()
     }

@@ -55,6 +55,12 @@ pub trait Row:
     #[doc(hidden)]
     fn key_numbers(&self) -> [u64; 3];
 
+    /// Returns the name that follows the key's integer columns, if the table has one.
+    #[doc(hidden)]
+    fn key_name(&self) -> &[u8] {
+        &[]
+    }
+
     /// Returns the approximate memory footprint in bytes.
     #[doc(hidden)]
     fn memory_size(&self) -> usize {

@@ -82,6 +82,8 @@ pub(crate) struct RunCursor<R> {
     reader: Arc<RunReader>,
     cache: Option<Arc<GroupCache>>,
     key: Vec<u64>,
+    /// Rows with earlier names are skipped.
+    first_name: Vec<u8>,
     /// Row groups not yet read.
     groups: std::vec::IntoIter<usize>,
     rows: Arc<Vec<R>>,
@@ -94,7 +96,13 @@ impl<R: Row> RunCursor<R> {
     pub(crate) fn new(reader: Arc<RunReader>, key: &[u64], cache: Option<Arc<GroupCache>>) -> Self {
         let groups: Vec<usize> = (0..reader.groups()).filter(|group| reader.may_contain(*group, key)).collect();
         let (groups, rows) = (groups.into_iter(), Arc::new(Vec::new()));
-        Self { reader, cache, key: key.to_vec(), groups, rows, remaining: 0..0 }
+        Self { reader, cache, key: key.to_vec(), first_name: Vec::new(), groups, rows, remaining: 0..0 }
+    }
+
+    /// Skips the entries of a directory that sort before `name`, without reading their row groups.
+    pub(crate) fn starting_at(self, name: &[u8]) -> Self {
+        let groups: Vec<usize> = self.groups.filter(|group| self.reader.may_reach(*group, name)).collect();
+        Self { groups: groups.into_iter(), first_name: name.to_vec(), ..self }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<R>, RepoError> {
@@ -104,7 +112,7 @@ impl<R: Row> RunCursor<R> {
             }
             let Some(group) = self.groups.next() else { return Ok(None) };
             self.rows = self.group(group).await?;
-            self.remaining = matching(&self.rows, &self.key);
+            self.remaining = matching(&self.rows, &self.key, &self.first_name);
         }
     }
 
@@ -122,8 +130,9 @@ impl<R: Row> RunCursor<R> {
     }
 }
 
-/// Returns the range of sorted `rows` that match a key prefix.
-fn matching<R: Row>(rows: &[R], key: &[u64]) -> Range<usize> {
+/// Returns the range of sorted `rows` that match a key prefix, starting at `first_name`.
+fn matching<R: Row>(rows: &[R], key: &[u64], first_name: &[u8]) -> Range<usize> {
     let compare = |row: &R| row.key_numbers().iter().take(key.len()).cmp(key);
-    rows.partition_point(|row| compare(row).is_lt())..rows.partition_point(|row| compare(row).is_le())
+    let is_before = |row: &R| compare(row).then_with(|| row.key_name().cmp(first_name)).is_lt();
+    rows.partition_point(is_before)..rows.partition_point(|row| compare(row).is_le())
 }

@@ -39,6 +39,8 @@ const TAIL_LENGTH: u64 = 64 << 10;
 const READ_AHEAD_LENGTH: u64 = 2 << 20;
 /// Maximum rows per row group, which bounds a reader's allocations.
 const GROUP_ROWS_MAX: usize = 1 << 20;
+/// The position of the column `name` in the table `entries`.
+const NAME_COLUMN: usize = 2;
 
 const MALFORMED: &str = "malformed column";
 pub(crate) const TOO_LARGE: &str = "row group is larger than the format allows";
@@ -125,6 +127,13 @@ impl RunReader {
         };
         // Per-column bounds are conservative: keys (1, 9) and (3, 2) yield 1..=3 and 2..=9.
         self.bounds.get(group).is_some_and(|bounds| bounds.iter().zip(key).all(allows))
+    }
+
+    /// Returns whether the statistics of a row group of `entries` allow it to contain `name` or a later one.
+    pub(crate) fn may_reach(&self, group: usize, name: &[u8]) -> bool {
+        let names = self.metadata.row_groups().get(group).and_then(|group| group.columns().get(NAME_COLUMN));
+        let last = names.and_then(ColumnChunkMetaData::statistics).and_then(Statistics::max_bytes_opt);
+        last.is_none_or(|last| last >= name)
     }
 
     /// Reads and decodes a row group. The request may extend to the end of group `last`.

@@ -168,6 +168,8 @@ pub(crate) fn open_parquet<R: ColumnRow>(
         .set_writer_version(WriterVersion::PARQUET_1_0)
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?))
         .set_statistics_enabled(EnabledStatistics::Chunk)
+        // Whole names, so that a lookup finds its row group however long a prefix they share.
+        .set_statistics_truncate_length(Some(types::NAME_LENGTH_MAX))
         .set_offset_index_disabled(true)
         .set_max_row_group_row_count(None)
         .set_created_by("holdfast".into())
