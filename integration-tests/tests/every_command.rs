@@ -58,6 +58,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs cat --at monday /a/tree/file", &[]),
     (1, "fs get -r --at monday /a/tree DIR/monday", &["bytes", "failed", "files"]),
     (1, "fs clone --at monday /a/tree/file /a/b/clone", &["bytes", "lin"]),
+    (1, "snapshot restore monday /a/tree/file --to /a/b/restored", &["bytes", "failed", "files"]),
     (1, "snapshot delete monday", &[]),
     (1, "site add cloud file://DIR/bucket --passphrase-file DIR/passphrase", &["name", "repository", "url"]),
     (1, "site update cloud --upload-concurrency 3", &["name", "settings"]),

@@ -29,6 +29,7 @@ pub use error::ClientError;
 pub use error::path::PathError;
 pub use file::random_access::{ExtentMap, FileUpdate};
 pub use file::reader::{FileReader, Piece};
+pub use file::restore::{Restored, SnapshotRestore};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
 pub use file::writer::FileWriter;
 pub use namespace::Parts;

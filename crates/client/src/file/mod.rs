@@ -6,6 +6,7 @@ pub(crate) mod merge;
 pub(crate) mod overwrite;
 pub(crate) mod random_access;
 pub(crate) mod reader;
+pub(crate) mod restore;
 pub(crate) mod small;
 pub(crate) mod sparse;
 pub(crate) mod temporary;

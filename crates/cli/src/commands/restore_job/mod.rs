@@ -14,8 +14,8 @@ use client::{Client, printable};
 use runtime::Clock;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
-use self::describe::{cells, copied, fence_note, summary};
-pub use self::describe::{problems, status_line, value};
+use self::describe::{cells, fence_note, summary};
+pub use self::describe::{copied, problems, status_line, value};
 pub use self::recover::{Recover, recover};
 use super::examples;
 use super::repo::open::BackupOptions;

@@ -1,6 +1,7 @@
 //! `holdfast snapshot`: manages cluster-wide snapshots.
 
 mod diff;
+mod restore;
 mod schedule;
 
 use clap::Subcommand;
@@ -39,6 +40,12 @@ pub enum Command {
         /// Snapshot to compare to
         to: String,
     },
+    /// Restore a file or directory from a snapshot, without copying its data; nothing is overwritten
+    #[command(after_help = examples(&[
+        "holdfast snapshot restore monday /photos/cat.jpg",
+        "holdfast snapshot restore monday /photos --to /photos.monday",
+    ]))]
+    Restore(restore::Arguments),
     /// Delete a snapshot; its space is reclaimed in the background
     #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
     Delete {
@@ -70,6 +77,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let (from, to) = (find(&client, from).await?, find(&client, to).await?);
             diff::run(&client, &from, &to, &mut invocation.output).await
         }
+        Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
         Command::Delete { name } => Ok(client.delete_snapshot(find(&client, name).await?.id).await?),
     }
 }

@@ -1,0 +1,264 @@
+//! Restores a file or tree from a snapshot. Files share their blocks with the snapshot, so no data is copied.
+//!
+//! Nothing is overwritten. A file appears only once it is complete, and an interrupted restore leaves those that it has
+//! finished. Memory grows with the depth of the tree, and with the hard links whose other names are still to come.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, stream};
+use types::{
+    AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome,
+    SnapshotId,
+};
+use wire::InvalidMessage;
+
+use crate::{ChangeResult, ClientError, FilePath, Inode, LastLink, Parts, PathError, Session, StoredContent};
+
+const RESTORE: &str = "restore";
+/// Entries that are read and created together.
+const PAGE: u32 = 256;
+const CLONES_MAX: usize = 4;
+/// Failures that are described; all are counted.
+const FAILURES_MAX: usize = 100;
+
+/// What a restore from a snapshot has done so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restored {
+    /// The restored inodes and the total length of the files.
+    pub counts: wire::v1::RestoreCounts,
+    /// Paths that could not be restored. A directory counts once, whatever it contains.
+    pub failed: u64,
+    /// The first of those, each with its reason.
+    pub failures: Vec<String>,
+}
+
+/// A restore in progress. Call [`SnapshotRestore::step`] until it returns `false`.
+pub struct SnapshotRestore {
+    session: Session,
+    snapshot: SnapshotId,
+    /// Directories that have been created but not filled, the deepest last.
+    pending: Vec<Directory>,
+    /// For each file with further names: its copy, and the number of those names.
+    links: BTreeMap<Lin, (Lin, u32)>,
+    restored: Restored,
+}
+
+struct Directory {
+    source: Attributes,
+    copy: Lin,
+    path: FilePath,
+    /// The last entry that has been restored.
+    after: Option<Name>,
+}
+
+/// An entry to restore.
+struct Item {
+    source: Attributes,
+    path: FilePath,
+    create: Create,
+    /// Whether its content is in blocks, which are cloned.
+    has_blocks: bool,
+}
+
+impl Session {
+    /// Pins a snapshot until the session ends, and restores its `source` as `destination`, whose missing parents are
+    /// created. A directory is still empty; the result fills it.
+    ///
+    /// # Errors
+    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists.
+    pub async fn restore_from_snapshot(
+        &self,
+        snapshot: SnapshotId,
+        source: &FilePath,
+        destination: &FilePath,
+    ) -> Result<SnapshotRestore, ClientError> {
+        let name = destination.last().cloned().ok_or_else(|| PathError::Root { path: destination.to_string() })?;
+        self.pin_snapshot(snapshot, "restore").await?;
+        let lin = self.client().resolve(source, LastLink::Keep, Some(snapshot)).await?.lin;
+        let inode = self.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
+        let item = Item::new(inode, self.create_parents(destination).await?, name, destination.clone());
+        let (pending, links, restored) = Default::default();
+        let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored };
+        let copy = restore.create(&item).await?;
+        restore.record(item, Ok(copy))?;
+        Ok(restore)
+    }
+
+    /// Like `mkdir -p` for the directory that contains `path`, which it returns.
+    async fn create_parents(&self, path: &FilePath) -> Result<Lin, ClientError> {
+        let mut ancestors = path.prefixes();
+        ancestors.pop();
+        for ancestor in ancestors {
+            match self.client().resolve(&ancestor, LastLink::Follow, None).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                found => {
+                    found?;
+                    continue;
+                }
+            }
+            let (parent, name) = self.client().resolve_parent(&ancestor).await?;
+            let create = Create::new(parent.lin, name, NewInode::new(FileKind::Directory, 0o755));
+            self.execute_one("create the directory", Change::Create(create)).await?;
+        }
+        Ok(self.client().resolve_parent(path).await?.0.lin)
+    }
+}
+
+impl Item {
+    fn new(inode: Inode, parent: Lin, name: Name, path: FilePath) -> Self {
+        let Inode { attributes: source, target, device, xattrs, content, .. } = inode;
+        let Attributes { kind, mode, uid, gid, size, atime, mtime, .. } = source;
+        let (content, has_blocks) = match content {
+            Some(StoredContent::Inline(bytes)) => (Content::Inline(bytes), false),
+            Some(StoredContent::Extents { .. }) => (Content::Empty, size > 0),
+            None => (device.map_or(Content::Empty, Content::Device), false),
+        };
+        let (size, atime, mtime) = (if kind == FileKind::File { size } else { 0 }, Some(atime), Some(mtime));
+        let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
+        Self { source, path, create: Create::new(parent, name, inode), has_blocks }
+    }
+
+    fn has_other_names(&self) -> bool {
+        self.source.kind != FileKind::Directory && self.source.nlink > 1
+    }
+}
+
+impl SnapshotRestore {
+    /// Returns what has been done so far.
+    #[must_use]
+    pub const fn restored(&self) -> &Restored {
+        &self.restored
+    }
+
+    /// Restores some more entries. Returns `false` if none were left.
+    ///
+    /// # Errors
+    /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
+    pub async fn step(&mut self) -> Result<bool, ClientError> {
+        let Some(mut directory) = self.pending.pop() else { return Ok(false) };
+        let (client, snapshot) = (self.session.client().clone(), Some(self.snapshot));
+        let (entries, more) =
+            client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, snapshot).await?;
+        let lins: Vec<_> = entries.iter().map(|entry| entry.lin).collect();
+        let inodes = client.describe_all(&lins, Parts { xattrs: true, content: true }, snapshot).await?;
+        let mut items = Vec::new();
+        for (entry, inode) in entries.into_iter().zip(inodes) {
+            let path = directory.path.join(&entry.name);
+            directory.after = Some(entry.name.clone());
+            match inode {
+                Ok(inode) => items.push(Item::new(inode, directory.copy, entry.name, path)),
+                Err(failure) => self.fail(&path, ClientError::Rejected { action: RESTORE, failure })?,
+            }
+        }
+        if more {
+            self.pending.push(directory);
+            Box::pin(self.create_all(items)).await?;
+        } else {
+            Box::pin(self.create_all(items)).await?;
+            self.restore_times(directory).await?;
+        }
+        Ok(true)
+    }
+
+    async fn create_all(&mut self, items: Vec<Item>) -> Result<(), ClientError> {
+        let (linked, single): (Vec<_>, Vec<_>) = items.into_iter().partition(Item::has_other_names);
+        let (cloned, simple): (Vec<_>, Vec<_>) = single.into_iter().partition(|item| item.has_blocks);
+
+        let changes = simple.iter().map(|item| Change::Create(item.create.clone())).collect();
+        for (item, result) in simple.into_iter().zip(self.session.execute(changes).await?) {
+            self.record(item, created(result))?;
+        }
+        let mut clones = Vec::new();
+        for item in &cloned {
+            clones.push(self.create(item));
+        }
+        let results: Vec<_> = stream::iter(clones).buffered(CLONES_MAX).collect().await;
+        for (item, result) in cloned.into_iter().zip(results) {
+            self.record(item, result)?;
+        }
+        for item in linked {
+            self.link(item).await?;
+        }
+        Ok(())
+    }
+
+    fn create(&self, item: &Item) -> futures::future::BoxFuture<'static, Result<Lin, ClientError>> {
+        let (session, snapshot, create) = (self.session.clone(), self.snapshot, item.create.clone());
+        let (source, has_blocks) = (item.source.lin, item.has_blocks);
+        Box::pin(async move {
+            if has_blocks {
+                return Ok(session.clone_file(source, Some(snapshot), create).await?.lin);
+            }
+            created(Ok(session.execute_one(RESTORE, Change::Create(create)).await?))
+        })
+    }
+
+    /// Restores one of several names of a file.
+    async fn link(&mut self, item: Item) -> Result<(), ClientError> {
+        let source = item.source.lin;
+        let Some((lin, left)) = self.links.remove(&source) else {
+            let result = self.create(&item).await;
+            if let Ok(copy) = &result {
+                self.links.insert(source, (*copy, item.source.nlink - 1));
+            }
+            return self.record(item, result);
+        };
+        if left > 1 {
+            self.links.insert(source, (lin, left - 1));
+        }
+        let link = Change::Link { lin, parent: item.create.parent, name: item.create.name };
+        match self.session.execute_one(RESTORE, link).await {
+            Ok(_) => self.restored.counts.hard_links += 1,
+            Err(error) => self.fail(&item.path, error)?,
+        }
+        Ok(())
+    }
+
+    /// Creating the entries has changed the directory's times.
+    async fn restore_times(&mut self, Directory { source, copy, path, .. }: Directory) -> Result<(), ClientError> {
+        let changes =
+            AttributeChanges { atime: Some(source.atime), mtime: Some(source.mtime), ..AttributeChanges::default() };
+        let result = self.session.execute_one(RESTORE, Change::SetAttributes { lin: copy, changes }).await;
+        result.map(drop).or_else(|error| self.fail(&path, error))
+    }
+
+    fn record(&mut self, Item { source, path, .. }: Item, result: Result<Lin, ClientError>) -> Result<(), ClientError> {
+        let copy = match result {
+            Ok(copy) => copy,
+            Err(error) => return self.fail(&path, error),
+        };
+        let counts = &mut self.restored.counts;
+        match source.kind {
+            FileKind::File => {
+                (counts.files, counts.bytes) = (counts.files + 1, counts.bytes.saturating_add(source.size))
+            }
+            FileKind::Symlink => counts.symlinks += 1,
+            FileKind::Directory => {
+                counts.directories += 1;
+                self.pending.push(Directory { source, copy, path, after: None });
+            }
+            _ => counts.special_files += 1,
+        }
+        Ok(())
+    }
+
+    /// Records the failure of one path, or returns the error if the others would fail too.
+    fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
+        let is_general = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
+        if is_general || matches!(error, ClientError::SessionExpired { .. }) {
+            return Err(error);
+        }
+        self.restored.failed += 1;
+        if self.restored.failures.len() < FAILURES_MAX {
+            self.restored.failures.push(format!("{path}: {error}"));
+        }
+        Ok(())
+    }
+}
+
+fn created(result: ChangeResult) -> Result<Lin, ClientError> {
+    match result.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })? {
+        Outcome::Inode(attributes) => Ok(attributes.lin),
+        _ => Err(ClientError::InvalidResponse { action: RESTORE, source: InvalidMessage::Missing { field: "inode" } }),
+    }
+}
