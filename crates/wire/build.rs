@@ -12,6 +12,7 @@ const PUBLIC: &[&str] = &[
     "audit",
     "backups",
     "blocks",
+    "catalog",
     "cluster",
     "diagnosis",
     "exports",

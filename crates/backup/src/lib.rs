@@ -15,6 +15,7 @@
 //! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
+mod catalog;
 mod configuration;
 mod context;
 mod coordinator;
@@ -37,6 +38,7 @@ pub mod tier;
 pub mod verify;
 mod worker;
 
+pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};

@@ -3,7 +3,7 @@
 use tonic::transport::Channel;
 
 use crate::request_id::{RequestIdChannel, with_request_ids};
-use crate::{peer, v1};
+use crate::{Handler, Transport, peer, v1};
 
 /// The maximum message size in either direction, in bytes. Raft sends several log entries per message.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 20;
@@ -70,6 +70,8 @@ clients! {
     verification: v1::verification_client::VerificationClient,
     /// Returns a client of the service Repositories.
     repositories: v1::repositories_client::RepositoriesClient,
+    /// Returns a client of the service Catalog.
+    catalog: v1::catalog_client::CatalogClient,
     /// Returns a client of the service Placement.
     placement: v1::placement_client::PlacementClient,
     /// Returns a client of the service Diagnosis.
@@ -94,6 +96,12 @@ clients! {
 
 impl Connection {
     pub(crate) fn new(channel: Channel) -> Self {
-        Self { channel: with_request_ids(channel) }
+        Self { channel: with_request_ids(Transport::Channel(channel)) }
+    }
+
+    /// Returns a connection that passes each request to `handler`, without a socket.
+    #[must_use]
+    pub fn in_process(handler: Handler) -> Self {
+        Self { channel: with_request_ids(Transport::InProcess(handler)) }
     }
 }

@@ -40,6 +40,8 @@ pub enum Endpoint {
         /// The expected server and the client's identity.
         tls: ClientTls,
     },
+    /// The node of this process, through [`Connection::in_process`].
+    InProcess(Connection),
 }
 
 /// The error returned when a connection cannot be established.
@@ -93,6 +95,7 @@ impl Endpoint {
         match self {
             Self::Unix(path) => path.display().to_string(),
             Self::Tcp { address, .. } => address.clone(),
+            Self::InProcess(_) => "this node".to_owned(),
         }
     }
 
@@ -107,6 +110,7 @@ impl Endpoint {
             Self::Tcp { address, .. } => {
                 prepared.connect_with_connector(service_fn(move |_: Uri| tcp(address.clone()))).await
             }
+            Self::InProcess(connection) => return Ok(connection),
         };
         channel.map(Connection::new).map_err(|error| self.unreachable(&error))
     }
@@ -122,6 +126,7 @@ impl Endpoint {
             Self::Tcp { address, .. } => {
                 prepared.connect_with_connector_lazy(service_fn(move |_: Uri| tcp(address.clone())))
             }
+            Self::InProcess(connection) => return Ok(connection),
         };
         Ok(Connection::new(channel))
     }
@@ -129,7 +134,7 @@ impl Endpoint {
     fn prepare(&self) -> Result<TonicEndpoint, ConnectError> {
         let endpoint = match self {
             // The URI only supplies the `:authority` header that gRPC requires.
-            Self::Unix(_) => TonicEndpoint::from_static("http://node.holdfast"),
+            Self::Unix(_) | Self::InProcess(_) => TonicEndpoint::from_static("http://node.holdfast"),
             Self::Tcp { address, tls } => TonicEndpoint::from_shared(format!("https://{address}"))
                 .map_err(|_| ConnectError::Address { address: address.clone() })?
                 .tls_config(tls.to_tonic())

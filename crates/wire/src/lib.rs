@@ -17,6 +17,7 @@ pub mod peer;
 mod pool;
 mod request_id;
 mod requester;
+mod transport;
 pub mod v1;
 
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
@@ -28,6 +29,7 @@ pub use invalid::{InvalidMessage, each, time, uuid};
 pub use pool::ChannelPool;
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
 pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
+pub use transport::{Handler, Transport};
 
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.
 pub const FILE_DESCRIPTOR_SETS: [&[u8]; 2] =

@@ -10,10 +10,9 @@ use std::sync::Arc;
 
 use tonic::metadata::MetadataValue;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::Requester;
+use crate::{Requester, Transport};
 
 /// The gRPC metadata key that carries the request ID.
 pub const HEADER: &str = "holdfast-request";
@@ -78,10 +77,10 @@ impl fmt::Display for RequestId {
 }
 
 /// A channel that attaches the current request ID and [`Requester`] to every RPC.
-pub type RequestIdChannel = InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>;
+pub type RequestIdChannel = InterceptedService<Transport, fn(Request<()>) -> Result<Request<()>, Status>>;
 
-pub(crate) fn with_request_ids(channel: Channel) -> RequestIdChannel {
-    InterceptedService::new(channel, attach_metadata)
+pub(crate) fn with_request_ids(transport: Transport) -> RequestIdChannel {
+    InterceptedService::new(transport, attach_metadata)
 }
 
 fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {

@@ -15,9 +15,10 @@ const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str =
     "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots Placement/ChoosePools";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
-    Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
+    Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
-const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
+const OPERATOR: &str =
+    "Cluster/Fsck Catalog/Browse Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
 const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
     Liveness/* Replicas/* Raft/* Work/* Keys/*";
 

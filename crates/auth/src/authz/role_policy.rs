@@ -150,6 +150,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Repositories/Prune", Access::Admin),
     rule("/holdfast.v1.Repositories/Rebuild", Access::Admin),
     rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
+    rule("/holdfast.v1.Catalog/ListRetained", Access::Viewer),
+    rule("/holdfast.v1.Catalog/Browse", Access::Operator),
     rule("/holdfast.v1.Audit/List", Access::Viewer),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Enrolment/Renew", Access::Anyone),

@@ -204,6 +204,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
         v1::tiering_server::TieringServer(TieringService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
+        v1::catalog_server::CatalogServer(catalog(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),
@@ -213,6 +214,10 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         peer::keys_server::KeysServer(KeysService::new(daemon())),
     };
     super::standard::add_services(routes.add_service(enrolment(daemon())), daemon())
+}
+
+fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
+    backup::CatalogService::new(move || daemon.member().ok()?.backups.get().cloned())
 }
 
 fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {
