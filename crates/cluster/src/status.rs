@@ -54,6 +54,8 @@ impl LocalStatus for NodeReporter {
                 clock: Some(self.clock.report()),
                 state_samples: self.samples.samples(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                format_level: types::encoding::FORMAT_LEVEL,
                 ..Default::default()
             })
         }

@@ -49,11 +49,11 @@ pub fn small_file_examples() -> Vec<Vec<u8>> {
 
 /// Fuzzes entry payloads and forwarded requests.
 pub fn payload(bytes: &[u8]) {
-    if let Some(batch) = payload::decode(bytes) {
+    if let Ok(batch) = payload::decode(bytes) {
         let part = EncodedRequests::new(&batch.requests);
         assert_eq!(part.decode().as_ref(), Some(&batch.requests));
         let again = payload::assemble(batch.proposed_at, [part].iter());
-        assert_eq!(payload::decode(&again), Some(batch), "batch must round-trip");
+        assert_eq!(payload::decode(&again), Ok(batch), "batch must round-trip");
     }
     if let Some((count, bytes)) = bytes.split_first() {
         let _ = EncodedRequests::received(usize::from(*count) << 24, bytes.to_vec().into());

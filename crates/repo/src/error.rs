@@ -3,6 +3,7 @@
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
+use types::encoding::DecodeError;
 use types::{Epoch, ErrorKind, RepositoryId, SetId, Timestamp};
 
 use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
@@ -36,6 +37,12 @@ pub enum RepoError {
         found: u32,
         /// The supported version.
         supported: u32,
+    },
+    /// An authentic object uses a feature that this release does not know. It must not be skipped like a damaged one.
+    #[error("{name} was written by a newer release: upgrade Holdfast")]
+    Newer {
+        /// The object's name.
+        name: String,
     },
     /// An object belongs to another repository.
     #[error("{name} belongs to repository {found}, not to {expected}")]
@@ -190,6 +197,14 @@ impl RepoError {
         Self::Damaged { name: name.to_string(), reason }
     }
 
+    /// Describes an object that has been authenticated but cannot be decoded.
+    pub(crate) fn undecodable(name: &str, error: &DecodeError, malformed: &'static str) -> Self {
+        match error {
+            DecodeError::Newer { .. } => Self::Newer { name: name.to_owned() },
+            DecodeError::Malformed(_) => Self::damaged(name, malformed),
+        }
+    }
+
     /// Converts a site error, classifying absent and wrongly sized objects as repository damage.
     pub(crate) fn missing(error: SiteError, needed_by: impl ToString) -> Self {
         match error {
@@ -258,7 +273,7 @@ impl RepoError {
             | Self::LostBackup { .. }
             | Self::JournalGap { .. }
             | Self::UnknownObject { .. } => ErrorKind::Corrupt,
-            Self::Version { .. } => ErrorKind::Unsupported,
+            Self::Version { .. } | Self::Newer { .. } => ErrorKind::Unsupported,
             Self::WrongPassphrase { .. } | Self::WrongKey { .. } | Self::NeedsPrivateKey { .. } => ErrorKind::Denied,
             Self::LastPassphrase { .. } => ErrorKind::Conflict,
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,

@@ -1,14 +1,15 @@
 //! The domain types shared by all Holdfast crates: identifiers, the file system, cluster and backup models, and the
 //! operations and errors of the replicated state machine.
 //!
-//! This crate does no I/O and has no clock or randomness. Most types are persisted through serde by position, so the
-//! order of their fields and variants is part of the format in `crates/namespace/FORMAT.md`. The `wire` crate defines
-//! their gRPC representation.
+//! This crate does no I/O and has no clock or randomness. Most types are persisted by position, so the order of their
+//! fields and variants is part of the format: see [`encoding`] before changing one. The `wire` crate defines their gRPC
+//! representation.
 
 mod access;
 mod audit;
 mod backup;
 mod cluster;
+pub mod encoding;
 mod error;
 mod fs;
 mod id;

@@ -268,8 +268,8 @@ fn commits() -> Vec<Vec<u8>> {
         manifest: repo::ManifestReference { writer, hash: [6; 32] },
     };
     let manifest = repo::Manifest { backups: vec![repo::BackupInfo::default()], ..repo::Manifest::default() };
-    let examples = [postcard::to_stdvec(&commit), postcard::to_stdvec(&(Some(commit.manifest), manifest))];
-    examples.map(|example| example.expect("plain values always encode")).to_vec()
+    // A stored manifest is a struct of two fields.
+    vec![types::encoding::encode(&commit), types::encoding::encode(&(0b11_u8, Some(commit.manifest), manifest))]
 }
 
 /// Parses the repository's JSON objects.

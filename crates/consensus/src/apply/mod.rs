@@ -255,7 +255,9 @@ fn store_entry(entry: &Entry, membership: &mut Option<MembershipRecord>) -> Resu
         change
     });
     let batch = match &entry.payload {
-        EntryPayload::Normal(payload) => Some(payload::decode(&payload.0).ok_or(StateError::Payload { index })?),
+        EntryPayload::Normal(payload) => {
+            Some(payload::decode(&payload.0).map_err(|reason| StateError::Payload { index, reason })?)
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     };
     Ok(StoreEntry { index, position: position::encode(&position).into(), membership: change, batch })

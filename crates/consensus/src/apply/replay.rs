@@ -82,6 +82,20 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn stops_before_an_entry_of_a_newer_release() {
+        let (_dir, mut log, mut machine) = TestStores.build().await.unwrap();
+        // A request without key and author, whose operation has the tag 127.
+        let unknown = EncodedRequests { count: 1, bytes: vec![0b111, 0, 0, 127].into(), is_quick: true };
+        let payload = Payload(payload::assemble(Timestamp::default(), [unknown].iter()));
+        let entries = [Entry::new(id(0), EntryPayload::Normal(payload)), Entry::new(id(1), EntryPayload::Blank)];
+        log.append(entries, IoFlushed::noop()).await.unwrap();
+        log.save_committed(Some(id(1))).await.unwrap();
+        let error = apply_committed(&log, &mut machine).await.unwrap_err().to_string();
+        assert!(error.contains("entry 0: Operation has an unknown") && error.contains("upgrade Holdfast"), "{error}");
+        assert_eq!(machine.store.applied().unwrap().end(), 0);
+    }
+
     /// Simulates power loss between installing a snapshot and purging the log.
     #[tokio::test]
     async fn purges_log_behind_state_despite_later_term() {

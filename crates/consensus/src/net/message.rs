@@ -1,11 +1,11 @@
-//! The wire format between members: a version byte, the recipient's id and a postcard body.
+//! The wire format between members: a version byte, the recipient's id and a body in [`types::encoding`].
 //!
 //! Messages embed openraft types, so an openraft upgrade that changes their encoding needs a new version.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::NodeId;
+use types::{NodeId, encoding};
 
 use crate::ConsensusError;
 use crate::raft::{
@@ -14,7 +14,7 @@ use crate::raft::{
 };
 use crate::state::Manifest;
 
-pub(crate) const VERSION: u8 = 6;
+pub(crate) const VERSION: u8 = 7;
 
 /// A request from one member to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -115,12 +115,12 @@ pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, ConsensusError> 
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, vec![VERSION]).expect("plain values always encode").into()
+    encoding::append(value, vec![VERSION]).into()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, ConsensusError> {
     match bytes.split_first() {
-        Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|_| ConsensusError::Malformed { what }),
+        Some((&VERSION, body)) => encoding::decode(body).map_err(|_| ConsensusError::Malformed { what }),
         Some((&version, _)) => Err(ConsensusError::UnknownVersion { version }),
         None => Err(ConsensusError::Malformed { what }),
     }

@@ -1,12 +1,14 @@
-//! The entry payload: a version byte and a postcard-encoded [`Batch`].
+//! The entry payload: a version byte and an encoded [`Batch`].
 //!
-//! Each caller encodes its own requests. A postcard sequence is a length followed by its elements, so the proposer only
+//! Each caller encodes its own requests. A sequence is a length followed by its elements, so the proposer only
 //! concatenates them.
 
 use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use types::encoding::{self, DecodeError};
 use types::{Batch, Request, Timestamp};
 
-pub(crate) const VERSION: u8 = 6;
+pub(crate) const VERSION: u8 = 7;
 
 /// Encoded requests that are not yet part of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +23,7 @@ impl EncodedRequests {
     pub fn new(requests: &[Request]) -> Self {
         let mut bytes = Vec::new();
         for request in requests {
-            bytes = postcard::to_extend(request, bytes).expect("plain values always encode");
+            bytes = encoding::append(request, bytes);
         }
         Self { count: requests.len(), bytes: bytes.into(), is_quick: are_quick(requests) }
     }
@@ -37,7 +39,7 @@ impl EncodedRequests {
     pub fn skip(&self, first: usize) -> Option<Self> {
         let mut rest: &[u8] = &self.bytes;
         for _ in 0..first {
-            rest = postcard::take_from_bytes::<Request>(rest).ok()?.1;
+            rest = encoding::take::<Request>(rest).ok()?.1;
         }
         Self::received(self.count.checked_sub(first)?, self.bytes.slice_ref(rest))
     }
@@ -47,7 +49,7 @@ impl EncodedRequests {
         let mut rest: &[u8] = &self.bytes;
         let mut requests = Vec::with_capacity(self.count.min(rest.len()));
         for _ in 0..self.count {
-            let (request, after) = postcard::take_from_bytes(rest).ok()?;
+            let (request, after) = encoding::take(rest).ok()?;
             requests.push(request);
             rest = after;
         }
@@ -59,10 +61,17 @@ fn are_quick(requests: &[Request]) -> bool {
     requests.iter().all(|request| namespace::is_quick(&request.operation))
 }
 
+/// The start of an encoded [`Batch`], up to its first request.
+#[derive(Serialize)]
+struct BatchHead {
+    proposed_at: Timestamp,
+    count: usize,
+}
+
 /// Concatenates encoded requests into an encoded batch.
 pub(crate) fn assemble<'a>(proposed_at: Timestamp, parts: impl Iterator<Item = &'a EncodedRequests> + Clone) -> Bytes {
     let count: usize = parts.clone().map(|part| part.count).sum();
-    let head = postcard::to_extend(&(proposed_at, count), vec![VERSION]).expect("plain values always encode");
+    let head = encoding::append(&BatchHead { proposed_at, count }, vec![VERSION]);
     let mut bytes = BytesMut::with_capacity(head.len() + parts.clone().map(|part| part.bytes.len()).sum::<usize>());
     bytes.extend_from_slice(&head);
     for part in parts {
@@ -71,14 +80,12 @@ pub(crate) fn assemble<'a>(proposed_at: Timestamp, parts: impl Iterator<Item = &
     bytes.freeze()
 }
 
-/// Decodes the output of [`assemble`]; returns `None` for anything else.
-pub(crate) fn decode(bytes: &[u8]) -> Option<Batch> {
+/// Decodes the output of [`assemble`].
+pub(crate) fn decode(bytes: &[u8]) -> Result<Batch, DecodeError> {
     match bytes.split_first() {
-        Some((&VERSION, body)) => {
-            let (batch, rest) = postcard::take_from_bytes(body).ok()?;
-            rest.is_empty().then_some(batch)
-        }
-        _ => None,
+        Some((&VERSION, body)) => encoding::decode(body),
+        Some((version, _)) => Err(DecodeError::Malformed(format!("unsupported entry version {version}"))),
+        None => Err(DecodeError::Malformed("entry is empty".to_owned())),
     }
 }
 
@@ -93,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn assemble_matches_postcard_encoding() {
+    fn assemble_matches_encoded_batch() {
         let proposed_at = Timestamp { seconds: -5, nanoseconds: 7 };
         let parts = [
             EncodedRequests::new(&[request("a"), request("b")]),
@@ -102,8 +109,8 @@ mod tests {
         ];
         let bytes = assemble(proposed_at, parts.iter());
         let batch = Batch { proposed_at, requests: vec![request("a"), request("b"), request("c")] };
-        assert_eq!(decode(&bytes), Some(batch.clone()));
-        assert_eq!(bytes[1..], postcard::to_stdvec(&batch).unwrap());
+        assert_eq!(decode(&bytes), Ok(batch.clone()));
+        assert_eq!(bytes[1..], encoding::encode(&batch));
     }
 
     #[test]
@@ -125,11 +132,11 @@ mod tests {
 
     #[test]
     fn rejects_invalid_payloads() {
-        assert_eq!(decode(&[]), None);
-        assert_eq!(decode(&[VERSION]), None);
-        assert_eq!(decode(&[VERSION + 1, 0, 0, 0]), None);
+        assert!(decode(&[]).is_err());
+        assert!(decode(&[VERSION]).is_err());
+        assert!(decode(&[VERSION + 1, 3, 3, 0, 0, 0]).is_err());
         let mut longer = assemble(Timestamp::default(), [].iter()).to_vec();
         longer.push(0);
-        assert_eq!(decode(&longer), None);
+        assert!(decode(&longer).is_err());
     }
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
-use types::{Action, AuditEvent};
+use types::{Action, AuditEvent, encoding};
 
 use crate::raft::{LeaderId, LogId, Membership, StoredMembership};
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// A log position: the index, and the term and leader that created the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -69,13 +69,13 @@ impl MembershipRecord {
 
 /// Encodes a position or a membership record.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![VERSION]).expect("plain values always encode")
+    encoding::append(value, vec![VERSION])
 }
 
 /// Decodes the output of [`encode`]; returns `None` for anything else.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match bytes.split_first() {
-        Some((&VERSION, body)) => postcard::from_bytes(body).ok(),
+        Some((&VERSION, body)) => encoding::decode(body).ok(),
         _ => None,
     }
 }

@@ -6,6 +6,7 @@ use namespace::StoreError;
 use runtime::FileError;
 use thiserror::Error;
 use types::ErrorKind;
+use types::encoding::DecodeError;
 
 /// An error from the state store or a Raft snapshot.
 #[derive(Debug, Error)]
@@ -23,10 +24,12 @@ pub enum StateError {
         path: PathBuf,
     },
     /// An entry's payload cannot be decoded.
-    #[error("entry {index} is malformed or has an unsupported version")]
+    #[error("cannot apply Raft entry {index}: {reason}")]
     Payload {
         /// The entry index.
         index: u64,
+        /// What is wrong with it.
+        reason: DecodeError,
     },
     /// The applied position or membership in the store cannot be decoded.
     #[error("applied log position in the state store is corrupt")]

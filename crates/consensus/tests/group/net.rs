@@ -14,7 +14,7 @@ use types::NodeId;
 
 use crate::fixture::TIMEOUT;
 
-/// The postcard tag of `Message::Install`, which follows the version and recipient bytes.
+/// The tag of `Message::Install`, which follows the version, field mask and recipient bytes.
 const INSTALL: u8 = 6;
 
 /// The running members and the injected faults.
@@ -283,7 +283,7 @@ impl Transport for MemberTransport {
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         Box::pin(async move {
             let address = address.to_owned();
-            let installs = kind == MessageKind::Snapshot && message.get(2) == Some(&INSTALL);
+            let installs = kind == MessageKind::Snapshot && message.get(3) == Some(&INSTALL);
             let passes = match kind {
                 MessageKind::Snapshot => {
                     self.clock.timeout(deadline, self.net.passes_snapshot(&self.clock, installs)).await

@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
         for (index, steps) in inodes.into_iter().enumerate() {
             for step in steps {
                 let import = self.import(step);
-                bytes += postcard::to_stdvec(&import).expect("plain data always serializes").len();
+                bytes += types::encoding::encode(&import).len();
                 batch.push((index, import));
                 if batch.len() >= PROPOSAL_STEPS || bytes >= PROPOSAL_BYTES {
                     self.propose(std::mem::take(&mut batch), &mut rejections).await?;

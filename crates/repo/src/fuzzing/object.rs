@@ -2,12 +2,13 @@
 
 use serde::de::DeserializeOwned;
 use types::RepositoryId;
+use types::encoding::{decode, encode};
 use uuid::Uuid;
 
 use crate::keys::WriterKeys;
 use crate::object::Trailer;
 use crate::object::directory::{Directory, PagePlace, SlotPlace};
-use crate::object::footer::{DIRECTORY_NONCE, FooterKey, encode};
+use crate::object::footer::{DIRECTORY_NONCE, FooterKey};
 use crate::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Table};
 
 const NAME: &str = "objects/decoded";
@@ -44,7 +45,7 @@ pub fn footer(bytes: &[u8]) {
     let key = FooterKey::new(&keys(), RepositoryId(Uuid::from_u128(1)), &[3; 16], NAME);
     let directory = key.open_directory(&[&lengths[..], &key.seal(DIRECTORY_NONCE, plain)].concat());
     if let Ok(directory) = directory {
-        assert_eq!(postcard::from_bytes(&encode(&directory)).as_ref(), Ok(&directory));
+        assert_eq!(decode(&encode(&directory)).as_ref(), Ok(&directory));
     }
     let plain_length = u32::from_be_bytes(*lengths);
     let page = PagePlace { table: Table::Inodes, offset: 0, sealed_length: 0, plain_length, rows: u32::from(*rows) };

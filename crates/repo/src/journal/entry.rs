@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Lin, RepositoryId, Revision, SetDefinition};
+use types::{Lin, RepositoryId, Revision, SetDefinition, encoding};
 
 use crate::metadata::sealed::Kind;
 use crate::names::{Interval, Name, Writer};
 use crate::{RepoError, RootRecord, WriterKeys};
 
 /// Journal entry format version.
-pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
 
 const KIND: Kind = Kind { magic: b"HFjourn", version: VERSION, purpose: "holdfast repository journal v1" };
 
@@ -62,7 +62,7 @@ impl JournalEntry {
         keys: &WriterKeys,
         seed: &Seed,
     ) -> Result<Bytes, RepoError> {
-        let plain = postcard::to_stdvec(self).expect("journal entries are always serializable");
+        let plain = encoding::encode(self);
         KIND.seal(&Name::Journal(interval).to_string(), repository, keys, seed, &plain)
     }
 
@@ -78,7 +78,7 @@ impl JournalEntry {
     }
 
     pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
-        postcard::from_bytes(plain).map_err(|_| RepoError::damaged(name, "malformed journal entry"))
+        encoding::decode(plain).map_err(|error| RepoError::undecodable(name, &error, "malformed journal entry"))
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{RepositoryId, Timestamp};
+use types::{RepositoryId, Timestamp, encoding};
 
 use crate::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
@@ -16,7 +16,7 @@ use crate::names::{Name, Writer};
 use crate::{ManifestReference, RepoError, WriterKeys};
 
 /// Commit format version.
-pub const COMMIT_VERSION: u8 = 3;
+pub const COMMIT_VERSION: u8 = 4;
 
 pub(crate) const KIND: Kind =
     Kind { magic: b"HFcommt", version: COMMIT_VERSION, purpose: "holdfast repository commit v1" };
@@ -121,7 +121,7 @@ impl Commit {
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
     pub fn seal(&self, keys: &WriterKeys, seed: &Seed) -> Result<Bytes, RepoError> {
-        let plain = postcard::to_stdvec(self).expect("commits are always serializable");
+        let plain = encoding::encode(self);
         KIND.seal(&self.name().to_string(), self.repository, keys, seed, &plain)
     }
 
@@ -132,7 +132,8 @@ impl Commit {
     /// [`RepoError::Foreign`].
     pub fn open(name: &str, repository: RepositoryId, keys: &WriterKeys, bytes: &[u8]) -> Result<Self, RepoError> {
         let plain = KIND.open(name, repository, keys, bytes)?;
-        let commit: Self = postcard::from_bytes(&plain).map_err(|_| RepoError::damaged(name, "malformed commit"))?;
+        let commit: Self =
+            encoding::decode(&plain).map_err(|error| RepoError::undecodable(name, &error, "malformed commit"))?;
         let matches_name = commit.name().to_string() == name && commit.repository == repository;
         if matches_name { Ok(commit) } else { Err(RepoError::damaged(name, "contents do not match the object name")) }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{ClusterId, Epoch, Lin, RepositoryId, SetDefinition, SetId, SnapshotId, Timestamp};
+use types::{ClusterId, Epoch, Lin, RepositoryId, SetDefinition, SetId, SnapshotId, Timestamp, encoding};
 use uuid::Uuid;
 
 use crate::error::verify_hash;
@@ -19,7 +19,7 @@ use crate::names::{Name, ObjectNumber, Writer};
 use crate::{RepoError, RunReference, WriterKeys};
 
 /// Manifest format version.
-pub const MANIFEST_VERSION: u8 = 2;
+pub const MANIFEST_VERSION: u8 = 3;
 
 const KIND: Kind = Kind { magic: b"HFmanif", version: MANIFEST_VERSION, purpose: "holdfast repository manifest v1" };
 
@@ -160,7 +160,7 @@ pub(crate) struct StoredManifest {
 /// Returns the value of [`BackupInfo::definition_hash`].
 #[must_use]
 pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
-    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
+    let encoded = encoding::encode(definition);
     blake3::derive_key("holdfast backup set definition v2", &encoded)
 }
 
@@ -201,7 +201,7 @@ impl StoredManifest {
     }
 
     pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
-        postcard::from_bytes(plain).map_err(|_| RepoError::damaged(name, "malformed manifest"))
+        encoding::decode(plain).map_err(|error| RepoError::undecodable(name, &error, "malformed manifest"))
     }
 
     /// Uploads both copies.
@@ -214,7 +214,7 @@ impl StoredManifest {
         seed: &Seed,
     ) -> Result<ManifestReference, RepoError> {
         let name = Name::Manifest(writer).to_string();
-        let plain = postcard::to_stdvec(self).expect("manifests are always serializable");
+        let plain = encoding::encode(self);
         let bytes = KIND.seal(&name, repository, keys, seed, &plain)?;
         let hash = *blake3::hash(&bytes).as_bytes();
         mirror::put(site, &name, bytes).await?;

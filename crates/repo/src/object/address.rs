@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{Digest, RepositoryId};
+use types::{Digest, RepositoryId, encoding};
 
 use super::{ObjectKey, OpenedSlot};
 use crate::names::Name;
@@ -22,18 +22,15 @@ pub struct BlockAddress {
 
 impl BlockAddress {
     /// Encodes the address for [`types::CloudCopy::address`], in about 200 bytes.
-    ///
-    /// # Panics
-    /// Never: plain data always serializes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("plain data always serializes").into()
+        encoding::encode(self).into()
     }
 
     /// Parses the output of [`BlockAddress::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        encoding::decode(bytes).ok()
     }
 
     /// Downloads and decrypts the slot that holds the block.

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::RepositoryId;
+use types::{RepositoryId, encoding};
 
 use super::key::key_context;
 use super::parts::Parts;
@@ -69,11 +69,11 @@ impl CopiedSlot {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![COPIED_CODE]).expect("copied slots are always serializable")
+        encoding::append(self, vec![COPIED_CODE])
     }
 
     pub(crate) fn decode(sealed: &[u8]) -> Option<Self> {
-        postcard::from_bytes(sealed.strip_prefix(&[COPIED_CODE])?).ok()
+        encoding::decode(sealed.strip_prefix(&[COPIED_CODE])?).ok()
     }
 
     /// Decrypts the parts. The rest of the opened slot is meaningless.

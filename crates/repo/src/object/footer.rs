@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use types::{RepositoryId, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX};
+use types::{RepositoryId, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX, encoding};
 
 use super::directory::{Directory, PagePlace};
 use super::reader::ObjectReader;
@@ -62,7 +61,7 @@ impl FooterKey {
 
     /// Seals the directory, prefixed with its plaintext length in the clear. The error names the exceeded limit.
     pub(crate) fn seal_directory(&self, directory: &Directory) -> Result<Vec<u8>, &'static str> {
-        let plain = encode(directory);
+        let plain = encoding::encode(directory);
         let length = plain_length(&plain)?.to_be_bytes();
         Ok([&length[..], &self.seal(DIRECTORY_NONCE, &plain)].concat())
     }
@@ -71,7 +70,7 @@ impl FooterKey {
         let (length, sealed) = sealed.split_first_chunk().ok_or("footer directory is truncated")?;
         let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| "footer directory is too large")?;
         let plain = self.open(DIRECTORY_NONCE, sealed, length)?;
-        postcard::from_bytes(&plain).map_err(|_| "footer directory is malformed")
+        encoding::decode(&plain).map_err(|_| "footer directory is malformed")
     }
 
     pub(crate) fn open_page<R: DeserializeOwned>(
@@ -87,7 +86,7 @@ impl FooterKey {
         let mut rest = &plain[..];
         let mut rows = Vec::new();
         while rows.len() < count {
-            let (row, after) = postcard::take_from_bytes(rest).map_err(|_| "footer row is malformed")?;
+            let (row, after) = encoding::take(rest).map_err(|_| "footer row is malformed")?;
             rows.push(row);
             rest = after;
         }
@@ -99,10 +98,6 @@ impl FooterKey {
 fn plain_length(plain: &[u8]) -> Result<u32, &'static str> {
     let length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= PAGE_LENGTH_MAX);
     length.ok_or("a row cannot be larger than an inode with maximal extended attributes")
-}
-
-pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("rows are always serializable")
 }
 
 /// Appends sealed pages of rows to an object.
@@ -117,7 +112,7 @@ impl PageWriter<'_> {
     pub(crate) fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
         let (mut plain, mut count) = (Vec::new(), 0);
         for row in rows {
-            plain.extend_from_slice(&encode(row));
+            plain = encoding::append(row, plain);
             count += 1;
             if plain.len() >= PAGE_LENGTH {
                 self.page(R::TABLE, &plain, count)?;

@@ -422,18 +422,19 @@ impl ColumnRow for ObjectRow {
 
 #[cfg(test)]
 mod tests {
+    use types::encoding::{DecodeError, decode, encode};
+
     use super::*;
 
     /// Decodes an entry with this name from a run and from a footer, as forged with the metadata key.
-    fn read(name: &'static str) -> (Option<Vec<EntryRow>>, Result<EntryRow, postcard::Error>) {
+    fn read(name: &'static str) -> (Option<Vec<EntryRow>>, Result<EntryRow, DecodeError>) {
         let entry = Some(EntryRecord { lin: Lin(2), kind: FileKind::File });
         let (set, parent, from, seq) = (SetId(1), Lin(1), Epoch(1), ObjectNumber(0));
         let row = EntryRow { set, parent, name: Name::new("name").unwrap(), from, seq, entry };
         let mut columns = EntryRow::to_columns(&[row]);
         columns[2] = Column::bytes(std::iter::once(Bytes::from_static(name.as_bytes())));
-        let footer =
-            postcard::to_stdvec(&(set, parent, Bytes::from_static(name.as_bytes()), from, seq, entry)).unwrap();
-        (EntryRow::from_columns(Columns(columns.into_iter()), 1), postcard::from_bytes(&footer))
+        let footer = encode(&(0b11_1111_u8, set, parent, Bytes::from_static(name.as_bytes()), from, seq, entry));
+        (EntryRow::from_columns(Columns(columns.into_iter()), 1), decode(&footer))
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Row types and their encoding: a version byte followed by postcard.
+//! Row types and their encoding: a version byte followed by [`types::encoding`].
 //!
 //! Field and variant order are part of the on-disk format.
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use types::{
     Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, JobId, Lin,
     LockMode, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot, SnapshotId, Tail,
-    Timestamp,
+    Timestamp, encoding,
 };
 
 use crate::schema::time::StateTime;
@@ -25,18 +25,17 @@ const INITIAL_CAPACITY: usize = 128;
 
 /// Encodes a row.
 pub fn encode(row: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(&(ROW_VERSION, row), Vec::with_capacity(INITIAL_CAPACITY))
-        .expect("serializing to memory cannot fail")
+    encoding::append(&(ROW_VERSION, row), Vec::with_capacity(INITIAL_CAPACITY))
 }
 
 /// Decodes a row, or describes why it is invalid.
 pub fn decode<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, String> {
+    encoding::decode(body(bytes)?).map_err(|error| error.to_string())
+}
+
+fn body(bytes: &[u8]) -> Result<&[u8], String> {
     match bytes.split_first() {
-        Some((&ROW_VERSION, body)) => match postcard::take_from_bytes(body) {
-            Ok((row, [])) => Ok(row),
-            Ok((_, rest)) => Err(format!("{} trailing bytes", rest.len())),
-            Err(error) => Err(error.to_string()),
-        },
+        Some((&ROW_VERSION, body)) => Ok(body),
         Some((version, _)) => Err(format!("unknown row version {version}")),
         None => Err("row is empty".to_owned()),
     }
@@ -44,19 +43,16 @@ pub fn decode<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, String> {
 
 /// Splits an encoded [`Stamped`] row into its revision and its undecoded body.
 pub fn revision_and_rest(bytes: &[u8]) -> Result<(Revision, &[u8]), String> {
-    match bytes.split_first() {
-        Some((&ROW_VERSION, body)) => postcard::take_from_bytes(body).map_err(|error| error.to_string()),
-        Some((version, _)) => Err(format!("unknown row version {version}")),
-        None => Err("row is empty".to_owned()),
-    }
+    let (stamp, rest) = encoding::take::<Stamped<()>>(body(bytes)?).map_err(|error| error.to_string())?;
+    Ok((stamp.revision, rest))
 }
 
 /// Encodes a [`Stamped`] row from a revision and an already encoded body.
 pub fn with_revision(revision: Revision, row: &[u8]) -> Vec<u8> {
-    [&encode(&revision), row].concat()
+    [&encode(&Stamped { revision, row: () }), row].concat()
 }
 
-/// A versioned row.
+/// A versioned row. It cannot gain fields, because `row` must come last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamped<R> {
     /// In the head, the revision that wrote the row; in the history, the one that replaced or removed it.
@@ -464,9 +460,9 @@ mod tests {
         let rejection = OperationError::OutOfRange { what: Quantity::FileLength, value: 9, limit: 8 };
         let row = CachedResultRow { result: Err(rejection) };
         let mut bytes = encode(&row);
-        assert_eq!(bytes, [ROW_VERSION, 1, 10, Quantity::FileLength.number(), 9, 8]);
+        assert_eq!(bytes, [ROW_VERSION, 0b1, 1, 10, 0b111, Quantity::FileLength.number(), 9, 8]);
         assert_eq!(decode::<CachedResultRow>(&bytes), Ok(row));
-        bytes[3] = 200;
+        bytes[5] = 200;
         assert!(decode::<CachedResultRow>(&bytes).is_err());
     }
 
