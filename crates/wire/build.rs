@@ -27,6 +27,7 @@ const PUBLIC: &[&str] = &[
     "repositories",
     "restores",
     "schedules",
+    "shares",
     "sites",
     "snapshots",
     "tiering",

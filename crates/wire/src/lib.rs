@@ -17,6 +17,7 @@ pub mod peer;
 mod pool;
 mod request_id;
 mod requester;
+mod status;
 mod transport;
 pub mod v1;
 
