@@ -1,9 +1,9 @@
 //! Request counts of reading and coalescing.
 
 use bytes::Bytes;
-use repo::{InodeRow, RecoveryKit, Repository, Unlock};
+use repo::{EntryRecord, EntryRow, InodeRow, RecoveryKit, Repository, Unlock};
 use site::Operation;
-use types::{Epoch, Lin};
+use types::{Epoch, FileKind, Lin, Name};
 
 use crate::fixture::{Fixture, REPOSITORY, SET, check, read};
 
@@ -77,4 +77,37 @@ async fn large_run_falls_back_to_mirror_per_row_group() {
     let repository = fixture.open().await.list().await.unwrap();
     assert_eq!(read(&repository, 3).await.unwrap(), expected);
     assert_eq!(repository.take_damage()[0].name, run);
+}
+
+#[tokio::test]
+async fn listing_from_a_name_skips_the_earlier_row_groups() {
+    let mut fixture = Fixture::new(73).await;
+    fixture.options = repo::CoalesceOptions::default();
+    fixture.options.runs.rows_per_group = 500;
+    // Incompressible, after a prefix that is longer than Parquet's default statistics.
+    let name = |number: usize| {
+        let noise = fixture.seed.bytes::<180>().map(|byte| byte | 0x80);
+        Name::new([format!("{number:075}").as_bytes(), &noise[..]].concat()).unwrap()
+    };
+    let names: Vec<_> = (0..16_000).map(name).collect();
+    let (mut object, entry) = (fixture.object(1, 0), Some(EntryRecord { lin: Lin(9), kind: FileKind::File }));
+    for name in names.iter().cloned() {
+        let (from, seq) = (Epoch(1), repo::ObjectNumber::OWN);
+        object.add_entry(EntryRow { set: SET, parent: Lin(1), name, from, seq, entry });
+    }
+    let commit = fixture.commit(1, None, &[fixture.put(&object.finish().unwrap()).await]).await;
+    assert!(commit.runs.iter().any(|run| run.size > 2 << 20));
+
+    let backup = fixture.open().await.list().await.unwrap().at(SET, Epoch(1)).unwrap();
+    let _ = fixture.recording.take();
+    let mut page = backup.directory_from(Lin(1), format!("{:075}", 15_450).as_bytes()).await.unwrap();
+    for name in &names[15_450..15_550] {
+        assert_eq!(&page.next().await.unwrap().unwrap().name, name);
+    }
+    let requests = fixture.recording.take();
+    assert!(requests.total() <= 3 && requests.bytes_down < 400_000, "{requests:?}");
+    for index in [0, 499, 500, 15_999] {
+        assert!(backup.entry(Lin(1), &names[index]).await.unwrap().is_some(), "{index}");
+    }
+    assert_eq!(backup.entry(Lin(1), &Name::new("z").unwrap()).await.unwrap(), None);
 }
