@@ -58,6 +58,33 @@ fn tree_round_trips() {
     assert_eq!(comparison.differences, []);
 }
 
+#[test]
+fn snapshot_restore_puts_back_a_deleted_tree() {
+    let cluster = Cluster::formed(1).unwrap();
+    let (cli, [tree, back]) = (cluster.cli(1), ["tree", "back"].map(|name| cluster.path(name)));
+    make(&tree, TreeOptions { entries: 100, bytes_max: 2 << 20 }, &testkit::seed()).unwrap();
+    // More than one page of entries, with a hard link across pages.
+    fs::create_dir(tree.join("many")).unwrap();
+    (0..300).for_each(|number| fs::write(tree.join(format!("many/{number:03}")), number.to_string()).unwrap());
+    fs::hard_link(tree.join("many/000"), tree.join("many/link")).unwrap();
+    let put = cli.json(&["fs", "put", "-r", &tree.display().to_string(), "/tree"]).unwrap();
+    cli.ok(&["snapshot", "create", "monday"]).unwrap();
+    let exit = |path: &str| cli.run(&["snapshot", "restore", "monday", path]).unwrap().code;
+    assert_eq!((exit("/tree"), exit("/tree/many/000"), exit("/missing")), (Some(4), Some(4), Some(3)));
+    cli.ok(&["fs", "rm", "-r", "/tree"]).unwrap();
+
+    let restored = cli.json(&["snapshot", "restore", "monday", "/tree"]).unwrap();
+    cli.ok(&["snapshot", "restore", "monday", "/tree/many/007", "--to", "/new/parents/seven"]).unwrap();
+    cli.ok(&["snapshot", "delete", "monday"]).unwrap();
+
+    for count in ["files", "directories", "symlinks", "hard_links", "failed"] {
+        assert_eq!(restored[count], put[count], "{count}");
+    }
+    cli.ok(&["fs", "get", "-r", "/tree", &back.display().to_string()]).unwrap();
+    assert_eq!(compare(&tree, &back, CompareOptions::default()).unwrap().differences, []);
+    assert_eq!(cli.ok(&["fs", "cat", "/new/parents/seven"]).unwrap(), b"7");
+}
+
 /// Uploads the contents of `tree` into the existing `/tree`, then downloads it to `back`.
 fn put_again_and_get(cluster: &Cluster, tree: &Path, back: &Path) {
     let content = format!("{}/.", tree.display());
