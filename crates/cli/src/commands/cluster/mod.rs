@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Cluster commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a cluster on the node at --socket and save the admin credentials as a context
+    /// Create a cluster on the local node and save the admin credentials as a context
     #[command(after_help = examples(&[
         "holdfast --socket /run/holdfast/holdfastd.sock cluster init --bootstrap-expect 3",
     ]))]
