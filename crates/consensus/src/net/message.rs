@@ -1,6 +1,6 @@
 //! The wire format between members: a version byte, the recipient's id and a body in [`types::encoding`].
 //!
-//! Messages embed openraft types, so an openraft upgrade that changes their encoding needs a new version.
+//! Messages embed openraft types, so an openraft upgrade must preserve their encoding (rule P46).
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -128,7 +128,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Co
 
 #[cfg(test)]
 mod tests {
+    use openraft::entry::RaftEntry;
+
     use super::*;
+    use crate::raft::position::Position;
+    use crate::raft::{Entry, EntryPayload, LogId, Payload};
 
     #[test]
     fn rejects_message_for_another_node() {
@@ -136,6 +140,22 @@ mod tests {
         assert!(matches!(decode_message(NodeId(2), &bytes), Ok(Message::ReadIndex)));
         let wrong = decode_message(NodeId(3), &bytes);
         assert!(matches!(wrong, Err(ConsensusError::WrongNode { to: NodeId(2), node: NodeId(3) })));
+    }
+
+    /// Fails if an upgrade of openraft changes what the previous release expects.
+    #[test]
+    fn openraft_types_keep_their_encoding() {
+        let vote = Vote::new_committed(3, 2);
+        let id = LogId::from(Position { term: 3, leader: 2, index: 9 });
+        let entries = vec![Entry::new(id, EntryPayload::Normal(Payload(Bytes::from_static(b"a"))))];
+        let append = AppendRequest { vote, prev_log_id: Some(id), entries, leader_commit: None };
+        const VOTE: &[u8] = &[3, 3, 3, 2, 1];
+        const ID: &[u8] = &[3, 3, 3, 2, 9];
+        let check = |bytes: Bytes, parts: &[&[u8]]| assert_eq!(bytes[1..], parts.concat());
+        check(encode(&Message::Append(append)), &[&[0, 15], VOTE, &[1], ID, &[1, 3], ID, &[1, 1, b'a', 0]]);
+        check(encode(&Message::Vote(VoteRequest::new(vote, Some(id)))), &[&[1, 7], VOTE, &[1], ID, &[0]]);
+        check(encode(&Response::Append(AppendResponse::HigherVote(vote))), &[&[0, 3], VOTE]);
+        check(encode(&Response::Vote(VoteResponse::new(vote, Some(id), true))), &[&[1, 7], VOTE, &[1, 1], ID]);
     }
 
     #[test]

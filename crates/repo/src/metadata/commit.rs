@@ -138,3 +138,22 @@ impl Commit {
         if matches_name { Ok(commit) } else { Err(RepoError::damaged(name, "contents do not match the object name")) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reader that took it for damage would fall back to an older commit, and a sweep would trust that.
+    #[test]
+    fn commit_of_a_newer_release_is_not_damage() {
+        let (keys, seed) = (WriterKeys::from_bytes(&[5; 96]).unwrap(), Seed::fixed(1));
+        let repository = RepositoryId(seed.uuid());
+        let open = |field_mask: u64| {
+            let sealed = KIND.seal("name", repository, &keys, &seed, &encoding::encode(&field_mask)).unwrap();
+            Commit::open("name", repository, &keys, &sealed).unwrap_err()
+        };
+        assert!(open(1).is_damage());
+        let error = open(1 << 63);
+        assert!(matches!(error, RepoError::Newer { .. }) && !error.is_damage(), "{error}");
+    }
+}

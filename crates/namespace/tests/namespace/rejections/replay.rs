@@ -19,9 +19,8 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// The state digest after the history below.
 ///
 /// Nodes compare this digest. If it changes, this release and the previous one derive different states from the same
-/// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. For an intended
-/// one, bump the store format (see `FORMAT.md`) so that the releases reject each other's stores, and only then update
-/// this value. Once feature levels exist, keep the old behaviour until the level is raised instead (rule P34).
+/// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. An intended
+/// one needs a new format level, and must keep the old behaviour until the cluster is raised to it (rule P46).
 const GOLDEN_DIGEST: &str = "560a150c78829e2d054255a6274cef18243e218d0dd6adf91efbfe045193fc7f";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
