@@ -106,6 +106,7 @@ pub async fn cluster_status(
     nodes.iter_mut().for_each(|status| records.annotate(status));
     let mut warnings = records.cluster_warnings(raft.leader, identity.bootstrap_expect);
     warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
+    warnings.extend(version_warning(&nodes));
     let time_jump =
         |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
     let mut status = v1::ClusterStatus {
@@ -260,6 +261,42 @@ impl Records {
     }
 }
 
+/// Describes an unfinished upgrade.
+fn version_warning(nodes: &[v1::NodeStatus]) -> Option<String> {
+    let mut releases = BTreeMap::<_, Vec<&str>>::new();
+    for status in nodes.iter().filter(|status| status.reachable) {
+        let name = status.node.as_ref().map_or("", |node| node.name.as_str());
+        releases.entry((status.format_level, &status.version)).or_default().push(name);
+    }
+    let described: Vec<_> = releases
+        .iter()
+        .map(|((level, version), names)| format!("{version} (format level {level}) on {}", names.join(", ")))
+        .collect();
+    (described.len() > 1).then(|| format!("Nodes run different releases: {}.", described.join("; ")))
+}
+
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_while_online_nodes_run_different_releases() {
+        let node = |name: &str, version: &str, format_level| v1::NodeStatus {
+            node: Some(v1::Node { name: name.to_owned(), ..Default::default() }),
+            reachable: format_level > 0,
+            version: version.to_owned(),
+            format_level,
+            ..Default::default()
+        };
+        let nodes = [node("a", "0.1.0", 1), node("b", "", 0), node("c", "0.1.0", 1), node("d", "0.2.0", 2)];
+        assert_eq!(version_warning(&nodes[..3]), None);
+        assert_eq!(
+            version_warning(&nodes).unwrap(),
+            "Nodes run different releases: 0.1.0 (format level 1) on a, c; 0.2.0 (format level 2) on d."
+        );
+    }
 }

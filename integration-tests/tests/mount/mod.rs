@@ -5,6 +5,7 @@ mod exports;
 mod failures;
 mod posix;
 mod recovery;
+mod rolling_restart;
 mod samba;
 mod tiering;
 

@@ -291,11 +291,13 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         let record = node.node.clone().unwrap_or_default();
         json!({
             "node": record.id,
-        "name": record.name,
+            "name": record.name,
             "address": record.address,
             "volumes": record.volumes,
             "role": role_name(node.role()),
             "reachable": node.reachable,
+            "version": node.reachable.then_some(&node.version),
+            "format_level": node.reachable.then_some(node.format_level),
             "labels": labels::value(&labels::of(node.labels.as_ref())),
             "capacity_bytes": node.capacity_bytes,
             "free_bytes": node.free_bytes,

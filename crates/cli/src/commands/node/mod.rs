@@ -1,6 +1,7 @@
 //! `holdfast node`: lists, labels and diagnoses nodes, and takes them out of service or out of the cluster.
 
 mod diagnose;
+mod maintenance;
 mod set;
 
 use clap::Subcommand;
@@ -50,14 +51,17 @@ pub enum Command {
     },
     /// Prepare to stop a node: its replicas and its vote stay however long it is down
     ///
-    /// Fails if stopping the node would interrupt service. End the maintenance with `node resume`.
-    #[command(after_help = examples(&["holdfast node maintenance nas-3"]))]
+    /// Fails if stopping the node would interrupt service, unless --wait is given. End the maintenance with `node resume`.
+    #[command(after_help = examples(&["holdfast node maintenance nas-3 --wait"]))]
     Maintenance {
         /// Name or ID of the node
         node: String,
         /// Proceed even if stopping the node would interrupt service
         #[arg(long)]
         force: bool,
+        /// Wait until the other nodes have a quorum and have caught up, as in a rolling restart
+        #[arg(long, conflicts_with = "force")]
+        wait: bool,
     },
     /// Return a node to service after maintenance or a drain, and cancel the retirement of its disks
     #[command(after_help = examples(&["holdfast node resume nas-3"]))]
@@ -86,7 +90,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Diagnose(arguments) => return diagnose::run(arguments, invocation).await,
         Command::Drain { node, no_wait } => (node, NodeMode::Draining, false, !no_wait),
         Command::Remove { node, accept_loss, no_wait } => (node, NodeMode::Removing, accept_loss, !no_wait),
-        Command::Maintenance { node, force } => (node, NodeMode::Maintenance, force, false),
+        Command::Maintenance { node, force, wait } => (node, NodeMode::Maintenance, force, wait),
         Command::Resume { node } => (node, NodeMode::InService, false, false),
     };
     set_mode(&node, mode, force, wait, invocation).await
@@ -104,7 +108,12 @@ async fn set_mode(
     let names = NodeNames::of(&status);
     let id = names.resolve(node)?.0;
     let name = names.name(id);
-    client.set_node_mode(v1::SetNodeModeRequest { node: id, mode: mode.into(), force }).await?;
+    let request = v1::SetNodeModeRequest { node: id, mode: mode.into(), force };
+    if mode == NodeMode::Maintenance && wait {
+        maintenance::enter(&client, request, &invocation.output).await?;
+    } else {
+        client.set_node_mode(request).await?;
+    }
     let is_removal = mode == NodeMode::Removing;
     if is_removal {
         // The context may know no other node than the one that is leaving.
@@ -113,7 +122,7 @@ async fn set_mode(
         invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
         client = invocation.connect().await?;
     }
-    if wait {
+    if wait && mode != NodeMode::Maintenance {
         let (subject, request) = (format!("node {name}"), v1::DrainProgressRequest { node: id, volume: String::new() });
         let drain = Drain { subject, request, until_removed: is_removal, asks_subject: status.answered_by == id };
         drain.wait(&client, &invocation.output).await?;
@@ -140,6 +149,7 @@ async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
             "ROLE",
             "MODE",
             "HEALTH",
+            "VERSION",
             "GROUPS",
             "DATA",
             "CAPACITY",
@@ -172,13 +182,15 @@ fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
         "role": role,
         "mode": mode,
         "health": health,
+        "version": status.reachable.then_some(&status.version),
+        "format_level": status.reachable.then_some(status.format_level),
         "labels": super::labels::value(&labels),
         "placement_groups": groups,
         "block_bytes": status.reachable.then_some(status.block_bytes),
         "capacity_bytes": status.reachable.then_some(status.capacity_bytes),
     });
     let mut cells = vec![name, id.to_string(), address];
-    cells.extend([role, mode, health].map(str::to_owned));
+    cells.extend([role, mode, health, if status.reachable { status.version.as_str() } else { "?" }].map(str::to_owned));
     cells.extend([groups.to_string(), size(status.block_bytes), size(status.capacity_bytes)]);
     cells.extend([labels.rank.to_string(), labels.location, labels.organization]);
     (cells, value)
