@@ -66,3 +66,5 @@ mod sessions;
 mod sites;
 #[cfg(test)]
 mod tiering;
+#[cfg(test)]
+mod upgrades;

@@ -27,17 +27,23 @@ pub struct Daemon {
     program: PathBuf,
     dir: NodeDir,
     environment: Vec<(String, OsString)>,
+    working_dir: PathBuf,
     process: Option<Child>,
 }
 
 impl Daemon {
     pub(super) fn new(number: usize, program: PathBuf, dir: NodeDir) -> Self {
-        Self { number, program, dir, environment: Vec::new(), process: None }
+        Self { number, program, dir, environment: Vec::new(), working_dir: ".".into(), process: None }
     }
 
     /// Sets an environment variable for subsequent starts.
     pub fn set_variable(&mut self, name: &str, value: impl Into<OsString>) {
         self.environment.push((name.to_owned(), value.into()));
+    }
+
+    /// Makes the node's directory its working directory, from the next start.
+    pub fn work_in_own_dir(&mut self) {
+        self.working_dir = self.dir().to_owned();
     }
 
     /// Appends TOML tables to the configuration for subsequent starts.
@@ -98,6 +104,7 @@ impl Daemon {
         let log = log.map_err(|source| self.dir.error("open", &path, source))?;
         crate::cloud::isolate(&mut Command::new(&self.program))
             .env("HOME", self.dir())
+            .current_dir(&self.working_dir)
             .arg("--config")
             .arg(self.dir.configuration())
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

@@ -1,0 +1,74 @@
+//! Opens the data that earlier releases wrote (rule P46).
+//!
+//! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
+//! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use testkit::cluster::{Cli, Cluster};
+use testkit::compare::{CompareOptions, compare};
+
+/// Returns the archive and the expectations of each release.
+fn fixtures() -> Vec<(PathBuf, Value)> {
+    let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")).unwrap();
+    let listings = files.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
+    let read = |path: PathBuf| (path.with_extension("tgz"), serde_json::from_slice(&fs::read(path).unwrap()).unwrap());
+    let fixtures: Vec<_> = listings.map(read).collect();
+    assert!(!fixtures.is_empty());
+    fixtures
+}
+
+/// Extracts some directories of an archive and starts a node next to them.
+fn start(archive: &Path, members: &[&str]) -> Cluster {
+    let cluster = Cluster::start_prepared(1, |node| {
+        let mut tar = Command::new("tar");
+        tar.args(["--extract", "--preserve-permissions", "--xattrs", "--file"]).arg(archive).args(members);
+        assert!(tar.current_dir(node.dir()).status().unwrap().success());
+        // The URL of the site is relative to the working directory.
+        node.work_in_own_dir();
+    });
+    cluster.unwrap()
+}
+
+/// Runs each step's command in `dir`. Output may have gained fields since the fixture was made.
+fn run_steps(cli: &Cli, dir: &Path, steps: &Value) {
+    assert!(!steps.as_array().unwrap().is_empty());
+    for (number, step) in steps.as_array().unwrap().iter().enumerate() {
+        let (line, out) = (step["command"].as_str().unwrap(), format!("out-{number}"));
+        let words: Vec<_> = line.split(' ').map(|word| if word == "OUT" { out.as_str() } else { word }).collect();
+        let output = cli.command(&words).arg("--json").current_dir(dir).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        if let Some(tree) = step["tree"].as_str() {
+            let comparison = compare(&dir.join(tree), &dir.join(&out), CompareOptions::default()).unwrap();
+            assert!(comparison.entries > 1 && comparison.differences.is_empty(), "{line}: {comparison:#?}");
+        }
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let rows: Vec<Value> = stdout.lines().map(|row| serde_json::from_str(row).unwrap()).collect();
+        for expected in step["rows"].as_array().into_iter().flatten() {
+            let matches = |row: &Value| expected.as_object().unwrap().iter().all(|(key, value)| row[key] == *value);
+            assert!(rows.iter().any(matches), "{line}: no row has {expected}:\n{stdout}");
+        }
+    }
+}
+
+#[test]
+fn repositories_of_earlier_releases_are_restored_and_adopted() {
+    for (archive, steps) in fixtures() {
+        let cluster = start(&archive, &["bucket", "kit", "passphrase", "trees"]);
+        run_steps(cluster.cli_without_cluster(), &cluster.path("n1"), &steps["repository"]);
+        cluster.form().unwrap();
+        run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["recovery"]);
+    }
+}
+
+#[test]
+fn nodes_of_earlier_releases_replay_their_log_and_continue() {
+    for (archive, steps) in fixtures() {
+        let cluster = start(&archive, &["bucket", "kit", "trees", "data", "volume"]);
+        cluster.wait_until_ready().unwrap();
+        run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["node"]);
+    }
+}
