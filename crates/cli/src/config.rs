@@ -105,6 +105,18 @@ impl ClusterOptions {
         }
     }
 
+    /// Selects the node on this machine instead of the current context: `--socket`, else the default socket.
+    pub fn select_local_node(&mut self) -> Result<(), CliError> {
+        if self.socket.is_none() {
+            if self.context.is_some() || !Path::new(DEFAULT_SOCKET).exists() {
+                let message = "this command runs on a node, without --context: start holdfastd, or pass its --socket";
+                return Err(CliError::Usage { message: message.to_owned() });
+            }
+            self.socket = Some(DEFAULT_SOCKET.into());
+        }
+        Ok(())
+    }
+
     /// Checks that a new context can be saved: the name is unused, and its directories are writable and have free
     /// space.
     pub fn prepare(&self, name: &str) -> Result<(), CliError> {

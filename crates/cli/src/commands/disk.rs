@@ -19,10 +19,10 @@ pub enum Command {
     /// List the disks of all nodes
     #[command(after_help = examples(&["holdfast disk list"]))]
     List,
-    /// Add a disk to the node at --socket; data moves onto it in the background
+    /// Add a disk to the local node; data moves onto it in the background
     ///
     /// The node remembers the disk, so its configuration file need not change.
-    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock disk add /srv/disk3"]))]
+    #[command(after_help = examples(&["holdfast disk add /srv/disk3"]))]
     Add {
         /// Empty directory on the disk
         dir: PathBuf,
@@ -56,7 +56,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 .table(&["NODE", "DIRECTORY", "UUID", "STATE", "GROUPS", "DATA", "FREE", "CAPACITY"], &rows)
         }
         Command::Add { dir } => {
-            super::cluster::require_socket(invocation)?;
+            invocation.cluster.select_local_node()?;
             let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
             let volume =
                 invocation.connect().await?.add_volume(v1::AddVolumeRequest { dir: dir.clone() }).await?.volume;

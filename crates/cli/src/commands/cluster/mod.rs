@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Command {
     /// Create a cluster on the local node and save the admin credentials as a context
     #[command(after_help = examples(&[
-        "holdfast --socket /run/holdfast/holdfastd.sock cluster init --bootstrap-expect 3",
+        "holdfast cluster init --bootstrap-expect 3",
     ]))]
     Init {
         /// Wait for this many nodes (1, 3 or 5) before accepting writes
@@ -41,8 +41,8 @@ pub enum Command {
         #[command(flatten)]
         labels: LabelOptions,
     },
-    /// Join the node at --socket to a cluster
-    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN", "holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN --location osaka --rank A"]))]
+    /// Join the local node to a cluster
+    #[command(after_help = examples(&["holdfast cluster join TOKEN", "holdfast cluster join TOKEN --location osaka --rank A"]))]
     Join {
         /// One-time token from `cluster init` or `cluster token`
         token: String,
@@ -125,7 +125,7 @@ async fn init(
     labels: LabelOptions,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
-    require_socket(invocation)?;
+    invocation.cluster.select_local_node()?;
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
@@ -149,7 +149,7 @@ async fn init(
     }
     if !created.tokens.is_empty() {
         lines.push("run one of these commands on each of the other nodes:".to_owned());
-        lines.extend(created.tokens.iter().map(|token| format!("  holdfast --socket SOCKET cluster join {token}")));
+        lines.extend(created.tokens.iter().map(|token| format!("  holdfast cluster join {token}")));
     }
     let value = json!({
         "cluster": created.cluster,
@@ -163,22 +163,13 @@ async fn init(
 }
 
 async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) -> Result<(), CliError> {
-    require_socket(invocation)?;
+    invocation.cluster.select_local_node()?;
     let client = invocation.connect().await?;
     let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
     let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
-}
-
-pub(super) fn require_socket(invocation: &Invocation) -> Result<(), CliError> {
-    match invocation.cluster.socket {
-        Some(_) => Ok(()),
-        None => {
-            Err(CliError::Usage { message: "this command must run on the node itself: pass its --socket".to_owned() })
-        }
-    }
 }
 
 /// Polls until the cluster is ready.

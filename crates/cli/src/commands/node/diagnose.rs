@@ -16,7 +16,7 @@ use crate::ui::output::Format;
 pub struct Arguments {
     /// Name or ID of a member [default: the connected node]
     node: Option<String>,
-    /// Diagnose the node at --socket as a candidate for the cluster of this join token, which stays valid
+    /// Diagnose the local node as a candidate for the cluster of this join token, which stays valid
     #[arg(long, conflicts_with = "node")]
     token: Option<String>,
     #[command(flatten)]
@@ -25,10 +25,8 @@ pub struct Arguments {
 
 pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let is_candidate = token.is_some();
-    if is_candidate && invocation.cluster.socket.is_none() {
-        return Err(CliError::Usage {
-            message: "run this command on the candidate itself: pass its --socket".to_owned(),
-        });
+    if is_candidate {
+        invocation.cluster.select_local_node()?;
     }
     let client = invocation.connect().await?;
     let node = match node {
@@ -67,7 +65,7 @@ fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.probers.join(", "));
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
     if is_candidate {
-        format!("{found}\nto accept, run: holdfast --socket SOCKET cluster join TOKEN {options}")
+        format!("{found}\nto accept, run: holdfast cluster join TOKEN {options}")
     } else if labels.rank == rank {
         found
     } else {

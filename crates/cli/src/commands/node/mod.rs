@@ -78,7 +78,7 @@ pub enum Command {
     /// only.
     #[command(after_help = examples(&[
         "holdfast node diagnose nas-2",
-        "holdfast --socket /run/holdfast/holdfastd.sock node diagnose --token TOKEN --building A --power B",
+        "holdfast node diagnose --token TOKEN --building A --power B",
     ]))]
     Diagnose(diagnose::Arguments),
 }
