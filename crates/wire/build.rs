@@ -14,6 +14,7 @@ const PUBLIC: &[&str] = &[
     "blocks",
     "catalog",
     "cluster",
+    "console",
     "diagnosis",
     "exports",
     "files",

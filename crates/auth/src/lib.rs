@@ -21,8 +21,8 @@ mod secret;
 mod tls;
 
 pub use authz::{
-    Access, Authorizer, AuthorizerLayer, Caller, KnownKey, Listener, Membership, Revocations, RolePolicy, Rule,
-    is_removal,
+    Access, Authorizer, AuthorizerLayer, Caller, Delegation, KnownKey, Listener, Membership, Revocations, RolePolicy,
+    Rule, is_removal,
 };
 pub use identity::{AddedVolume, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{

@@ -6,18 +6,20 @@ use auth::RolePolicy;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
-use runtime::Clock;
+use runtime::{Clock, Tasks};
 
 use crate::sessions::Sessions;
-use crate::{Api, PageError, guard, layout, login, pages};
+use crate::{PageError, guard, layout, login, pages};
 
 /// The state of the console's router. Clones share it.
 #[derive(Clone)]
 pub struct App {
-    pub(crate) api: Api,
+    pub(crate) api: wire::Handler,
     pub(crate) policy: Arc<RolePolicy>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) clock: Clock,
+    /// The console's task group.
+    pub tasks: Tasks,
     /// The name of this node.
     pub(crate) node: Arc<str>,
     /// The host in login links.

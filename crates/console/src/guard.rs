@@ -35,7 +35,8 @@ pub async fn require_known_host(State(app): State<App>, request: Request, next: 
 
 /// Passes a request on with its [`Page`] if it belongs to a session whose user is still valid.
 pub async fn require_session(State(app): State<App>, request: Request, next: Next) -> Response {
-    let Some(session) = login::session_token(&app, request.headers()).and_then(|token| app.sessions.find(&token)) else {
+    let Some(session) = login::session_token(&app, request.headers()).and_then(|token| app.sessions.find(&token))
+    else {
         return login::sign_in_page("You are not signed in.");
     };
     if let Err(status) = session.delegation.check(&app.clock) {

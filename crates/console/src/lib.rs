@@ -8,7 +8,6 @@
 //! - `guard` checks every request: host, session, origin and CSRF token.
 //! - `pages` has a module for each entry of the navigation. A handler receives a [`Page`] and builds on [`ui`].
 
-mod api;
 mod app;
 mod config;
 mod error;
@@ -21,9 +20,9 @@ mod service;
 mod sessions;
 pub mod ui;
 
-pub use api::{Api, Channel};
 pub use app::App;
 pub use config::Config;
 pub use error::{PageError, PageResult};
 pub use page::Page;
 pub use service::{Console, Environment, StartError};
+pub use wire::Transport as Channel;

@@ -36,7 +36,16 @@ impl Page {
     /// Returns the transport for a gRPC client that acts as the user.
     #[must_use]
     pub fn api(&self) -> Channel {
-        Channel { api: self.app.api.clone(), delegation: self.session.delegation.clone() }
+        Channel::InProcess(self.handler())
+    }
+
+    /// Returns the node's services, called as the user.
+    pub(crate) fn handler(&self) -> wire::Handler {
+        let (api, delegation) = (Arc::clone(&self.app.api), self.session.delegation.clone());
+        Arc::new(move |mut request: Request<tonic::body::Body>| {
+            request.extensions_mut().insert(delegation.clone());
+            api(request)
+        })
     }
 
     /// Returns whether the user may call a method, such as `Policies/Create`. This only decides which controls to show;

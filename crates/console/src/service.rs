@@ -14,7 +14,7 @@ use web::{Tls, TlsError};
 use wire::{Failure, code, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
-use crate::{Api, App, Config, login};
+use crate::{App, Config, login};
 
 /// A browser opens up to six.
 const CONNECTIONS_MAX: usize = 256;
@@ -27,8 +27,8 @@ pub struct Environment {
     pub advertise: String,
     /// Where to keep the self-signed certificate and its key.
     pub certificate_path: PathBuf,
-    /// The node's services.
-    pub api: Api,
+    /// The node's services, behind an authorizer for [`auth::Listener::Delegated`].
+    pub api: wire::Handler,
     /// The time source.
     pub clock: Clock,
     /// The source of tokens.
@@ -117,7 +117,17 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();
     let (sessions, policy) = (Arc::new(Sessions::new(clock.clone(), seed)), Arc::new(RolePolicy::of_protocol()));
     let is_https = tls.is_some();
-    let app = App { api, policy, sessions: Arc::clone(&sessions), clock, node: node.into(), host, cookie, is_https };
+    let app = App {
+        api,
+        policy,
+        sessions: Arc::clone(&sessions),
+        clock,
+        tasks: tasks.clone(),
+        node: node.into(),
+        host,
+        cookie,
+        is_https,
+    };
     let server = web::Server { connections_max: CONNECTIONS_MAX, tls };
     tasks.spawn("console", OnError::Exit, server.serve(listener, app.into_router(), tasks.clone()));
     tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");

@@ -112,7 +112,10 @@ impl<T> Tokens<T> {
     }
 
     fn remove(&mut self, token: &str, now: i64) -> Option<T> {
-        self.entries.remove(&blake3::hash(token.as_bytes())).filter(|entry| now < entry.expires).map(|entry| entry.value)
+        self.entries
+            .remove(&blake3::hash(token.as_bytes()))
+            .filter(|entry| now < entry.expires)
+            .map(|entry| entry.value)
     }
 }
 

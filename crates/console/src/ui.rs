@@ -131,3 +131,22 @@ pub fn live(id: &str, body: impl Render) -> Markup {
 pub fn icon(outline: &str) -> Markup {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(outline) {} } }
 }
+
+/// The badge for a state of a schedule or site, as the API names it.
+#[must_use]
+pub fn state(name: &str) -> Markup {
+    let tone = match name {
+        "ok" => Tone::Good,
+        "running" => Tone::Info,
+        "new" => Tone::Neutral,
+        "paused" | "partial" => Tone::Warn,
+        _ => Tone::Bad,
+    };
+    badge(tone, name)
+}
+
+/// The badges for all states of a policy or snapshot schedule.
+#[must_use]
+pub fn states(status: &wire::v1::ScheduleStatus) -> Markup {
+    html! { @for name in status.states() { (state(name)) " " } }
+}

@@ -29,6 +29,8 @@ pub enum NodeError {
     Runtime { source: std::io::Error },
     #[error(transparent)]
     Net(#[from] NetError),
+    #[error("{0}")]
+    Console(console::StartError),
     #[error("the {server} server failed: {source}")]
     Server { server: &'static str, source: tonic::transport::Error },
     #[error(transparent)]
@@ -94,7 +96,7 @@ impl From<NodeError> for Failure {
             NodeError::Config(error) => (error.kind(), "node"),
             NodeError::AdminName { .. } => (ErrorKind::InvalidRequest, "node"),
             NodeError::Lock(LockError::Held { .. }) => (ErrorKind::Conflict, "node"),
-            NodeError::Net(_) => (ErrorKind::Unavailable, "node"),
+            NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, "node"),
             NodeError::Telemetry(_)
             | NodeError::Lock(_)
             | NodeError::Runtime { .. }

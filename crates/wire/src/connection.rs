@@ -40,6 +40,8 @@ clients! {
     enrolment: peer::enrolment_client::EnrolmentClient,
     /// Returns a client of the service Cluster.
     cluster: v1::cluster_client::ClusterClient,
+    /// Returns a client of the service Console.
+    console: v1::console_client::ConsoleClient,
     /// Returns a client of the service Nodes.
     nodes: v1::nodes_client::NodesClient,
     /// Returns a client of the service Namespace.

@@ -18,6 +18,7 @@ mod pool;
 mod request_id;
 mod requester;
 mod status;
+mod system_status;
 mod transport;
 pub mod v1;
 
@@ -30,6 +31,7 @@ pub use invalid::{InvalidMessage, each, time, uuid};
 pub use pool::ChannelPool;
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
 pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
+pub use system_status::{Alert, SystemStatus};
 pub use transport::{Handler, Transport};
 
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.

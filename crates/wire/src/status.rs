@@ -3,6 +3,10 @@
 use types::Health;
 
 use crate::v1;
+use crate::v1::principal::Principal;
+
+/// The failed paths that the summary of a restore job names.
+const FAILURES_SHOWN: usize = 5;
 
 impl v1::ScheduleStatus {
     /// Returns all that apply of the health, `running` and `paused`. If none does, returns `ok`, or `new` before the
@@ -29,6 +33,50 @@ impl v1::SiteVerification {
             (true, ..) => "ok",
             (false, 0, _) => "failed",
             (false, ..) => "damaged",
+        }
+    }
+}
+
+impl v1::ClusterStatus {
+    /// Returns `healthy`, `degraded` or `unavailable`.
+    #[must_use]
+    pub fn health_name(&self) -> &'static str {
+        match self.health() {
+            v1::ClusterHealth::Healthy => "healthy",
+            v1::ClusterHealth::Degraded => "degraded",
+            v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
+        }
+    }
+}
+
+impl v1::RestoreJob {
+    /// Describes what needs attention, in lines. They may contain control characters from file names.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter((!self.problem.is_empty()).then(|| self.problem.clone()));
+        lines.extend(self.failures.iter().take(FAILURES_SHOWN).cloned());
+        if self.incomplete {
+            lines.push(format!(
+                "the recovery is incomplete: see `holdfast restore-job wait {0}`, then run `holdfast restore-job dismiss {0}`",
+                self.id
+            ));
+        }
+        lines
+    }
+}
+
+impl v1::AuditRecord {
+    /// Describes who acted, such as `admin ada`. `node_name` resolves the ID of a node.
+    pub fn principal_name(&self, node_name: impl FnOnce(u64) -> String) -> String {
+        match self.principal.as_ref().and_then(|principal| principal.principal.as_ref()) {
+            Some(Principal::Admin(name)) => format!("admin {name}"),
+            Some(Principal::Operator(name)) => format!("operator {name}"),
+            Some(Principal::Viewer(name)) => format!("viewer {name}"),
+            Some(Principal::Client(name)) => format!("client {name}"),
+            Some(Principal::User(uid)) => format!("user {uid}"),
+            Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
+            Some(Principal::Node(node)) => format!("node {}", node_name(*node)),
+            None => "-".to_owned(),
         }
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! A user's certificate is checked for expiry and revocation with every request, because connections outlive both.
 
+mod delegation;
 mod rejection_log;
 mod revocations;
 mod role_policy;
@@ -28,6 +29,8 @@ use tonic::transport::server::UdsConnectInfo;
 use tower::{Layer, Service};
 use types::{ClusterId, NodeId, UserRole};
 
+use self::delegation::DELEGATING_METHOD;
+pub use self::delegation::Delegation;
 use self::rejection_log::RejectionLog;
 pub use self::revocations::Revocations;
 pub use self::role_policy::{Access, RolePolicy, Rule};
@@ -112,6 +115,8 @@ pub enum Listener {
         /// The cluster's revoked users.
         revocations: Revocations,
     },
+    /// Calls within the process, each with a [`Delegation`].
+    Delegated,
 }
 
 /// Wraps services in an [`Authorizer`].
@@ -146,23 +151,34 @@ impl AuthorizerLayer {
     }
 
     fn caller(&self, extensions: &http::Extensions) -> Result<Caller, Status> {
-        let Listener::Network { cluster, membership, revocations } = &self.listener else {
-            return local_caller(extensions);
-        };
-        let Some(peer) = extensions.get::<PeerCertificate>() else { return Ok(Caller::Anonymous) };
-        let Some(principal) = peer.principal(*cluster) else { return Ok(Caller::Anonymous) };
-        let principal = principal.map_err(Status::permission_denied)?;
-        match &principal.role {
-            Role::Node(node) => node_caller(*node, &principal.fingerprint, membership.as_ref()),
-            Role::User { name, generation, .. } if revocations.contains(name, *generation) => {
-                Err(Status::permission_denied(format!("the certificate of user {name:?} has been revoked")))
-            }
-            Role::User { name, .. } if self.clock.wall().seconds > principal.not_after => {
-                Err(Status::permission_denied(format!("the certificate of user {name:?} has expired")))
-            }
-            Role::User { name, role, generation } => {
-                Ok(Caller::User { name: name.clone(), role: *role, generation: *generation, address: peer.address })
-            }
+        match &self.listener {
+            Listener::Local => local_caller(extensions),
+            Listener::Network { .. } => network_caller(&self.listener, extensions.get(), &self.clock),
+            Listener::Delegated => match extensions.get::<Delegation>() {
+                Some(delegation) => delegation.check(&self.clock).map(|()| delegation.caller.clone()),
+                None => Ok(Caller::Anonymous),
+            },
+        }
+    }
+}
+
+/// Identifies the owner of a certificate that was presented on `listener`, and checks that it is still valid.
+fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &Clock) -> Result<Caller, Status> {
+    let (Listener::Network { cluster, membership, revocations }, Some(peer)) = (listener, peer) else {
+        return Ok(Caller::Anonymous);
+    };
+    let Some(principal) = peer.principal(*cluster) else { return Ok(Caller::Anonymous) };
+    let principal = principal.map_err(Status::permission_denied)?;
+    match &principal.role {
+        Role::Node(node) => node_caller(*node, &principal.fingerprint, membership.as_ref()),
+        Role::User { name, generation, .. } if revocations.contains(name, *generation) => {
+            Err(Status::permission_denied(format!("the certificate of user {name:?} has been revoked")))
+        }
+        Role::User { name, .. } if clock.wall().seconds > principal.not_after => {
+            Err(Status::permission_denied(format!("the certificate of user {name:?} has expired")))
+        }
+        Role::User { name, role, generation } => {
+            Ok(Caller::User { name: name.clone(), role: *role, generation: *generation, address: peer.address })
         }
     }
 }
@@ -221,6 +237,10 @@ where
     fn call(&mut self, mut request: http::Request<RequestBody>) -> Self::Future {
         match self.layer.authorize(request.uri().path(), request.extensions()) {
             Ok(caller) => {
+                if request.uri().path() == DELEGATING_METHOD && request.extensions().get::<Delegation>().is_none() {
+                    let (listener, certificate) = (self.layer.listener.clone(), request.extensions().get().cloned());
+                    request.extensions_mut().insert(Delegation { caller: caller.clone(), listener, certificate });
+                }
                 request.extensions_mut().insert(caller);
                 Either::Left(self.inner.call(request))
             }

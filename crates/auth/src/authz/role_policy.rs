@@ -55,6 +55,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/Status", Access::Monitor),
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/Fsck", Access::Operator),
+    rule("/holdfast.v1.Console/CreateLink", Access::Viewer),
     rule("/holdfast.v1.Nodes/SetMode", Access::Admin),
     rule("/holdfast.v1.Nodes/Progress", Access::Admin),
     rule("/holdfast.v1.Nodes/AddVolume", Access::Local),

@@ -51,16 +51,7 @@ fn since(input: &str) -> Result<Timestamp, String> {
 }
 
 fn principal_name(record: &v1::AuditRecord, names: &NodeNames) -> String {
-    match record.principal.as_ref().and_then(|principal_of| principal_of.principal.as_ref()) {
-        Some(Principal::Admin(name)) => format!("admin {name}"),
-        Some(Principal::Operator(name)) => format!("operator {name}"),
-        Some(Principal::Viewer(name)) => format!("viewer {name}"),
-        Some(Principal::Client(name)) => format!("client {name}"),
-        Some(Principal::User(uid)) => format!("user {uid}"),
-        Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
-        Some(Principal::Node(node)) => format!("node {}", names.name(*node)),
-        None => "-".to_owned(),
-    }
+    record.principal_name(|node| names.name(node))
 }
 
 fn time(record: &v1::AuditRecord) -> Option<Timestamp> {

@@ -8,6 +8,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod completions;
+mod console;
 mod context;
 mod disk;
 mod drain;
@@ -88,6 +89,11 @@ pub enum Command {
         /// File or directory in the cluster
         path: Option<std::ffi::OsString>,
     },
+    /// Print a link that signs a browser in to the web console
+    ///
+    /// The link works once. The browser then acts as you, until it signs out or for 12 hours.
+    #[command(after_help = examples(&["holdfast console", "holdfast console --role viewer"]))]
+    Console(console::Arguments),
     /// Create or update the sites, policies and snapshot schedules declared in a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
@@ -206,6 +212,7 @@ impl Command {
             Self::Status { path: Some(path) } => {
                 Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await
             }
+            Self::Console(arguments) => Box::pin(console::run(arguments, invocation)).await,
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,

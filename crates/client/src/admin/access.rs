@@ -23,6 +23,19 @@ macro_rules! rpc {
 pub(super) use rpc;
 
 impl Client {
+    /// Creates a one-time login link to the console of the connected node.
+    ///
+    /// # Errors
+    /// `Denied` if `role` exceeds the caller's; `Conflict` if the console is disabled.
+    pub async fn console_link(&self, role: Option<&str>) -> Result<v1::ConsoleLink, ClientError> {
+        let send = |to: Connection| {
+            let request = v1::CreateLinkRequest { role: role.map(str::to_owned) };
+            async move { to.console().create_link(request).await }
+        };
+        // Retrying is safe: a link from a lost response is never disclosed, and expires.
+        self.router().call("create a console link", send).await
+    }
+
     rpc! {
         /// Exports a directory.
         create_export(CreateExportRequest) -> Export = exports.create, "create the export"

@@ -36,6 +36,9 @@ pub struct Config {
     pub labels: LabelsConfig,
     /// The NFS server; off if absent.
     pub nfs: Option<NfsConfig>,
+    /// The web console.
+    #[serde(default)]
+    pub console: console::Config,
     /// The Prometheus endpoint.
     #[serde(default)]
     pub metrics: MetricsConfig,
@@ -296,6 +299,7 @@ impl Config {
         // `join` leaves absolute paths unchanged.
         self.data_dir = dir.join(&self.data_dir);
         self.admin.socket = dir.join(&self.admin.socket);
+        self.console.resolve_paths(dir);
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }

@@ -39,6 +39,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_blocks(&config.blocks)?;
     check_network(config)?;
     check_nfs(config)?;
+    config.console.check().map_err(|(key, reason)| InvalidValue { key, reason: reason.to_owned() })?;
     check_log(config)?;
     check_socket(config)?;
     let entries = config.metadata.log_entries;

@@ -61,6 +61,12 @@ impl DataDir {
         self.path.join("clock.toml")
     }
 
+    /// Returns the file of the console's self-signed certificate and its key.
+    #[must_use]
+    pub fn console_certificate(&self) -> PathBuf {
+        self.path.join("console.pem")
+    }
+
     /// Returns the directory for the temporary files of backup jobs.
     #[must_use]
     pub fn scratch(&self) -> PathBuf {

@@ -40,6 +40,8 @@ pub struct Daemon {
     pub network: Tasks,
     /// Serves backup workers, once the backup runner has started.
     pub work: backup::WorkService,
+    /// Issues login links, once the console has started.
+    pub console: console::Console,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
     stage: Stage,
@@ -89,6 +91,7 @@ impl Daemon {
             network: listeners.child("network"),
             listeners,
             work: backup::WorkService::default(),
+            console: console::Console::default(),
             block_metrics,
             stage: Stage::default(),
         }

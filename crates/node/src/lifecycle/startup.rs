@@ -79,6 +79,7 @@ async fn serve(platform: Platform, config: Config) -> Result<(), NodeError> {
 /// Starts the node and waits until an essential task fails.
 async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>) -> Result<(), NodeError> {
     serve_metrics(daemon).await?;
+    serve_console(daemon).await?;
     file_access::start(daemon).await?;
     start_as_member(daemon).await?;
     let serving = commands::serve(Arc::clone(daemon), receiver);
@@ -98,9 +99,24 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
     let Platform { metrics, tasks, .. } = daemon.platform.clone();
     let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
     crate::metrics::describe_node(&metrics, &daemon.config.name);
-    let serving = crate::metrics::serve(listener, daemon.config.metrics.clients.clone(), metrics, tasks.shutdown());
+    let serving = crate::metrics::serve(listener, daemon.config.metrics.clients.clone(), metrics, tasks.clone());
     tasks.spawn("metrics", OnError::Exit, serving);
     Ok(())
+}
+
+async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    let Platform { clock, seed, files, .. } = daemon.platform.clone();
+    let environment = console::Environment {
+        node: daemon.config.name.clone(),
+        advertise: daemon.config.network.advertise.clone(),
+        certificate_path: daemon.dir.console_certificate(),
+        api: rpc::delegated(daemon),
+        clock,
+        seed,
+        files,
+        tasks: daemon.listeners.child("console"),
+    };
+    daemon.console.start(&daemon.config.console, environment).await.map_err(NodeError::Console)
 }
 
 /// Resumes membership if the data directory has an identity; otherwise waits for `cluster init` or `cluster join`.

@@ -18,7 +18,7 @@ use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
 use wire::{Failure, InvalidMessage, RequestId};
 
-pub use self::server::{serve_local, serve_network, serve_probes};
+pub use self::server::{delegated, serve_local, serve_network, serve_probes};
 
 /// A DNS name and a port.
 const ADDRESS_LENGTH_MAX: usize = 300;

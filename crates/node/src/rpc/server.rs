@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use auth::{Acceptor, AuthorityCertificate};
 use auth::{AcceptorLimits, AuthorizerLayer, ConnectionQueues, Listener, RolePolicy, TlsConnection};
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use runtime::OnError;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tower::{Layer as _, ServiceExt as _};
 use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
@@ -67,6 +68,17 @@ pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stopped)
         .await
         .map_err(|source| NodeError::Server { server: "admin", source })
+}
+
+/// Returns the services for calls within the process, which present a user's [`auth::Delegation`].
+pub fn delegated(daemon: &Arc<Daemon>) -> wire::Handler {
+    let authorizer =
+        AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Delegated, daemon.platform.clock.clone());
+    let service =
+        TrackingLayer::new(daemon.requests.clone(), "console").layer(authorizer.layer(routes(daemon).prepare()));
+    Arc::new(move |request: http::Request<tonic::body::Body>| {
+        service.clone().oneshot(request).map(|response| response.unwrap_or_else(|never| match never {})).boxed()
+    })
 }
 
 /// Serves the TLS port until the listeners are shut down.
@@ -185,6 +197,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
     let routes = routes_of! {
         v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
+        v1::console_server::ConsoleServer(daemon().console.clone()),
         v1::nodes_server::NodesServer(super::admin::NodesService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),

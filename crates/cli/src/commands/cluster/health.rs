@@ -6,15 +6,6 @@ use wire::v1;
 
 use crate::ui::text;
 
-/// Returns `healthy`, `degraded` or `unavailable`.
-pub fn name(status: &v1::ClusterStatus) -> &'static str {
-    match status.health() {
-        v1::ClusterHealth::Healthy => "healthy",
-        v1::ClusterHealth::Degraded => "degraded",
-        v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
-    }
-}
-
 /// Returns the reasons for the health, the other warnings, and the progress of recovery.
 pub fn lines(status: &v1::ClusterStatus) -> Vec<String> {
     let others = status.warnings.iter().filter(|warning| !status.reasons.contains(warning));

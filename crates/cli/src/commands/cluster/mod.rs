@@ -103,7 +103,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
             show_status(&status, invocation)?;
             if check && status.health() != v1::ClusterHealth::Healthy {
-                return Err(CliError::Unhealthy { subjects: format!("cluster ({})", health::name(&status)) });
+                return Err(CliError::Unhealthy { subjects: format!("cluster ({})", status.health_name()) });
             }
             Ok(())
         }
@@ -214,7 +214,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = if status.pools.is_empty() { "forming" } else { health::name(status) };
+    let state = if status.pools.is_empty() { "forming" } else { status.health_name() };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
@@ -311,7 +311,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         "applied_index": status.applied_index,
         "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
-        "health": health::name(status),
+        "health": status.health_name(),
         "reasons": status.reasons,
         "recovery": health::recovery_value(status),
         "placement_groups": status.placement_groups,

@@ -7,9 +7,6 @@ use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use crate::ui::summary::Copied;
 use crate::ui::text;
 
-/// Failed paths that `status` names.
-const FAILURES_SHOWN: usize = 5;
-
 fn phase(job: &RestoreJob) -> &'static str {
     match job.phase() {
         RestorePhase::Unspecified | RestorePhase::Preparing => "preparing",
@@ -49,15 +46,7 @@ pub fn status_line(job: &RestoreJob) -> String {
 
 /// Describes what needs attention, in lines.
 pub fn problems(job: &RestoreJob) -> Vec<String> {
-    let mut lines = Vec::from_iter((!job.problem.is_empty()).then(|| job.problem.clone()));
-    lines.extend(job.failures.iter().take(FAILURES_SHOWN).map(|failure| printable(failure.as_bytes())));
-    if job.incomplete {
-        lines.push(format!(
-            "the recovery is incomplete: see `holdfast restore-job wait {0}`, then run `holdfast restore-job dismiss {0}`",
-            job.id
-        ));
-    }
-    lines
+    job.problems().iter().map(|line| printable(line.as_bytes())).collect()
 }
 
 /// Says that a recovery which has stopped early leaves the old cluster fenced.

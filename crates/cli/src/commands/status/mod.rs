@@ -7,7 +7,7 @@ mod tiering;
 
 use serde_json::{Value, json};
 use types::Timestamp;
-use wire::v1;
+use wire::{SystemStatus, v1};
 
 use super::cluster;
 use super::settings::{self, Fields};
@@ -20,32 +20,19 @@ pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NE
 
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let (client, output) = (invocation.connect().await?, &mut invocation.output);
-    let cluster = client.status().await?;
-    let health = cluster::health::name(&cluster);
-    // Without a leader the request would only time out.
-    let schedules = if cluster.ready { Some(client.schedule_status().await?) } else { None };
-    let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
-    restores.retain(|job| job.finished.is_none() || job.incomplete);
-    let is_known = schedules.is_some();
-    let sites = if is_known { client.verification_status().await? } else { Vec::new() };
-    let tiered = if is_known { client.tiering_status().await? } else { v1::TieringStatus::default() };
-    let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules.unwrap_or_default();
-    let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
-
-    let mut subjects = Vec::from_iter((health != "healthy").then(|| format!("cluster ({health})")));
-    for (kind, statuses) in sections {
-        let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
-        subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
+    let mut status = SystemStatus { cluster: client.status().await?, ..SystemStatus::default() };
+    let (health, is_known) = (status.cluster.health_name(), status.cluster.ready);
+    if is_known {
+        status.schedules = client.schedule_status().await?;
+        status.restores = client.restores().await?;
+        status.sites = client.verification_status().await?;
+        status.tiering = client.tiering_status().await?;
     }
-    let unhealthy = exposures.iter().filter(|exposure| exposure.problem.is_some());
-    subjects.extend(
-        unhealthy.map(|exposure| format!("protection of policy {} at site {}", exposure.policy, exposure.site)),
-    );
-    let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
-    subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, site.health())));
-    let unhealthy = restores.iter().filter(|job| !super::restore_job::problems(job).is_empty());
-    subjects.extend(unhealthy.map(|job| format!("restore job {}", job.id)));
-    subjects.extend(tiered.problems.keys().map(|subject| format!("tiering of {subject}")));
+    let subjects: Vec<_> = status.alerts().into_iter().map(|alert| alert.subject).collect();
+    let restores: Vec<_> = status.open_restores().cloned().collect();
+    let SystemStatus { cluster, schedules, sites, tiering: tiered, .. } = status;
+    let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
+    let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({

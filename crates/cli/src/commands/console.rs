@@ -1,0 +1,46 @@
+//! `holdfast console`: prints a one-time login link to the web console.
+
+use clap::Args;
+use serde_json::json;
+
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, Verbosity, print_stderr};
+
+/// Arguments of `console`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Limit the session to this role [default: your own]
+    #[arg(long, value_parser = ["admin", "operator", "viewer"])]
+    role: Option<String>,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let link = invocation.connect().await?.console_link(arguments.role.as_deref()).await?;
+    let value = json!({
+        "url": link.url,
+        "role": link.role,
+        "valid_seconds": link.valid_seconds,
+        "certificate_sha256": link.certificate_sha256,
+    });
+    let output = &mut invocation.output;
+    output.result(&link.url, &value)?;
+    if output.format() == Format::Json || output.verbosity() == Verbosity::Quiet {
+        return Ok(());
+    }
+    // Standard output holds only the link, so that it can be passed to a browser.
+    output.flush()?;
+    print_stderr(format_args!(
+        "Open this link within {} minutes to sign in as {}. It works once.",
+        link.valid_seconds / 60,
+        link.role
+    ));
+    if let Some(address) = &link.loopback_address {
+        let port = address.rsplit(':').next().unwrap_or_default();
+        print_stderr(format_args!("From another machine, first run: ssh -N -L {port}:{address} {}", link.node_host));
+    }
+    if let Some(digest) = &link.certificate_sha256 {
+        print_stderr(format_args!("The certificate is self-signed. Its SHA-256 fingerprint is {digest}."));
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! The audit log, newest event first.
+
+use axum::Router;
+use axum::extract::Query;
+use axum::routing::get;
+use maud::{Markup, html};
+use serde::Deserialize;
+use web::format;
+use wire::v1;
+use wire::v1::audit_client::AuditClient;
+use wire::v1::cluster_client::ClusterClient;
+
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageResult};
+
+const EVENTS_PER_PAGE: u32 = 50;
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/audit", get(log))
+}
+
+#[derive(Deserialize)]
+struct Position {
+    /// The revision of the last event on the previous page.
+    before: Option<u64>,
+}
+
+async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageResult {
+    // The extra event tells whether there is another page.
+    let request = v1::ListAuditRequest { before, since: None, limit: EVENTS_PER_PAGE + 1 };
+    let v1::ListAuditResponse { mut records, truncated, .. } =
+        AuditClient::new(page.api()).list(request).await?.into_inner();
+    let has_more = records.len() > EVENTS_PER_PAGE as usize;
+    records.truncate(EVENTS_PER_PAGE as usize);
+    let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
+    let rows = html! { @for record in &records { (row(record, &nodes)) } };
+    let body = html! {
+        @if records.is_empty() {
+            (ui::empty("No events", "Administrative actions and their results are recorded here."))
+        } @else {
+            (ui::table(&["Time", "Principal", "Action", "Resource", "Node", "Result"], rows))
+        }
+        nav.pager aria-label="Pages" {
+            @if !has_more && truncated > 0 {
+                span.muted { (format::plural(truncated, "older event has", "older events have")) " been dropped." }
+            }
+            @if before.is_some() { a.button href="/audit" { "Newest" } }
+            @if let Some(last) = records.last().filter(|_| has_more) {
+                a.button href={ "/audit?before=" (last.revision) } { "Older" }
+            }
+        }
+    };
+    Ok(page.render("Audit log", body))
+}
+
+fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus]) -> Markup {
+    // A node that has been removed is known only by its ID.
+    let node_name = |id: u64| {
+        let node = nodes.iter().filter_map(|status| status.node.as_ref()).find(|node| node.id == id);
+        node.map_or_else(|| id.to_string(), |node| node.name.clone())
+    };
+    html! {
+        tr {
+            td { @if let Some(at) = record.at { (ui::time(at.seconds)) } }
+            td { (ui::name(record.principal_name(node_name).as_bytes())) }
+            td.mono { (record.action) }
+            td { (ui::name(record.resource.as_bytes())) }
+            td.nowrap { (node_name(record.node)) }
+            td {
+                @if let Some(error) = &record.error {
+                    (ui::badge(Tone::Bad, "rejected")) " " span.muted { (ui::message(&error.message)) }
+                } @else {
+                    (ui::badge(Tone::Good, "ok"))
+                }
+            }
+        }
+    }
+}

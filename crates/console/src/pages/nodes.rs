@@ -1,0 +1,159 @@
+//! Nodes, their disks, pools and the progress of recovery.
+
+use axum::Router;
+use axum::routing::get;
+use maud::{Markup, html};
+use web::format;
+use wire::v1;
+use wire::v1::cluster_client::ClusterClient;
+use wire::v1::pools_client::PoolsClient;
+
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageResult};
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/nodes", get(nodes))
+}
+
+async fn nodes(page: Page) -> PageResult {
+    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
+    let nodes = html! { @for node in &cluster.nodes { (node_row(node, cluster.leader)) } };
+    let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
+    let body = html! {
+        @for reason in &cluster.reasons { (ui::alert(Tone::Bad, ui::message(reason))) }
+        (recovery(&cluster))
+        (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space"], nodes)))
+        (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
+        @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
+    };
+    Ok(page.render("Nodes", ui::live("nodes", body)))
+}
+
+/// Shows the progress of recovery, or nothing if all replicas are in place.
+pub fn recovery(cluster: &v1::ClusterStatus) -> Markup {
+    let recovery = cluster.recovery.unwrap_or_default();
+    if recovery.under_replicated_bytes == 0 && recovery.misplaced_bytes == 0 {
+        return html! {};
+    }
+    let pace = match recovery.seconds_left {
+        Some(left) => format!("{}/s, about {} left", format::bytes(recovery.bytes_per_second), format::duration(left)),
+        None => "Nothing is being copied".to_owned(),
+    };
+    let facts = [
+        ("Under-replicated", html! { (format::bytes(recovery.under_replicated_bytes)) }),
+        ("To move", html! { (format::bytes(recovery.misplaced_bytes)) }),
+        ("Placement groups", html! { (format::count(recovery.moving_groups.into())) " moving" }),
+        ("Progress", html! { (pace) }),
+    ];
+    ui::card("Recovery", ui::facts(&facts))
+}
+
+/// A bar for the used share of some space, which changes color as it fills.
+pub fn fill(capacity: u64, free: u64) -> Markup {
+    let tone = match free {
+        free if free < capacity / 20 => Tone::Bad,
+        free if free < capacity / 5 => Tone::Warn,
+        _ => Tone::Info,
+    };
+    html! { div class=(tone.class()) { (ui::progress(capacity.saturating_sub(free), capacity)) } }
+}
+
+/// The cell for some space. The capacity is 0 if it is unknown.
+fn space(capacity: u64, free: u64) -> Markup {
+    html! {
+        td.space {
+            @if capacity == 0 {
+                span.muted { "unknown" }
+            } @else {
+                (format::bytes(free)) span.muted { " free of " (format::bytes(capacity)) } (fill(capacity, free))
+            }
+        }
+    }
+}
+
+fn name(status: &v1::NodeStatus) -> &str {
+    status.node.as_ref().map_or("", |node| &node.name)
+}
+
+fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
+    let (node, labels) = (status.node.clone().unwrap_or_default(), status.labels.clone().unwrap_or_default());
+    let role = match status.role() {
+        _ if leader == Some(node.id) => "leader",
+        v1::NodeRole::Voter => "voter",
+        v1::NodeRole::Learner | v1::NodeRole::Unspecified => "learner",
+    };
+    html! {
+        tr {
+            td { strong { (node.name) } div.muted { (node.address) } }
+            td { @for (tone, state) in node_states(status) { (ui::badge(tone, state)) " " } }
+            td { (role) }
+            td { (labels.rank().as_str_name().trim_start_matches("RANK_")) }
+            td { (labels.location()) div.muted { (labels.organization()) } }
+            td.num {
+                (format::count(status.missing_replicas))
+                @if status.repair_bytes_per_second > 0 {
+                    div.muted { "copying " (format::bytes(status.repair_bytes_per_second)) "/s" }
+                }
+            }
+            td.num { @if status.reachable { (format::bytes(status.block_bytes)) } }
+            (space(status.capacity_bytes, status.free_bytes))
+        }
+    }
+}
+
+fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
+    let health = match status.health() {
+        v1::NodeHealth::Out => (Tone::Bad, "out"),
+        _ if status.reachable => (Tone::Good, "online"),
+        _ => (Tone::Bad, "offline"),
+    };
+    let others = [
+        (status.mode() == v1::NodeMode::Maintenance).then_some((Tone::Warn, "maintenance")),
+        (status.mode() == v1::NodeMode::Draining).then_some((Tone::Warn, "draining")),
+        (status.mode() == v1::NodeMode::Removing).then_some((Tone::Warn, "removing")),
+        (status.backfilling_groups > 0).then_some((Tone::Info, "backfilling")),
+        (status.damaged_blocks > 0).then_some((Tone::Bad, "damaged blocks")),
+        (!status.failed_volumes.is_empty()).then_some((Tone::Bad, "failed disk")),
+        status.diverged.then_some((Tone::Bad, "diverged")),
+    ];
+    std::iter::once(health).chain(others.into_iter().flatten())
+}
+
+fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
+    let failure = node.failed_volumes.iter().find(|failed| failed.volume == volume.volume);
+    let (tone, state) = match failure {
+        _ if volume.out => (Tone::Bad, "out"),
+        Some(_) => (Tone::Bad, "failed"),
+        None if !node.reachable => (Tone::Neutral, "unknown"),
+        None if volume.retiring => (Tone::Warn, "retiring"),
+        None => (Tone::Good, "ok"),
+    };
+    let label = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
+    html! {
+        tr {
+            td.nowrap { (name(node)) }
+            td.mono { (ui::name(label.as_bytes())) }
+            td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (failure.reason) } } }
+            td.num { (format::count(volume.placement_groups.into())) }
+            td.num { @if node.reachable { (format::bytes(volume.block_bytes)) } }
+            (space(volume.capacity_bytes, volume.free_bytes))
+        }
+    }
+}
+
+fn pool_table(pools: &[v1::PoolStatus]) -> Markup {
+    let rows = html! {
+        @for pool in pools {
+            tr {
+                td { strong { (pool.name) } @if !pool.problem.is_empty() { div.muted { (ui::message(&pool.problem)) } } }
+                td { (pool.constraint) }
+                td.num { (pool.replicas) }
+                td.num { (format::bytes(pool.under_replicated_bytes)) }
+                td.num { (format::bytes(pool.data_bytes)) }
+                (space(pool.capacity_bytes, pool.available_bytes))
+            }
+        }
+    };
+    ui::table(&["Pool", "Nodes", "#Replicas", "#Under-replicated", "#Data", "Space"], rows)
+}

@@ -1,0 +1,199 @@
+//! The overview: whether the data is safe, as `holdfast status` judges it.
+
+use axum::Router;
+use axum::routing::get;
+use maud::{Markup, html};
+use web::format;
+use wire::v1::cluster_client::ClusterClient;
+use wire::v1::pools_client::PoolsClient;
+use wire::v1::restores_client::RestoresClient;
+use wire::v1::schedules_client::SchedulesClient;
+use wire::v1::tiering_client::TieringClient;
+use wire::v1::verification_client::VerificationClient;
+use wire::{Alert, SystemStatus, v1};
+
+use super::nodes;
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
+const WARNING_ICON: &str = "M12 3l10 17H2zM12 10v4M12 17h.1";
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/", get(overview))
+}
+
+async fn overview(page: Page) -> PageResult {
+    let status = fetch(&page).await?;
+    let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
+    let body = html! {
+        (verdict(&status))
+        @for warning in warnings(&status) { (ui::alert(Tone::Warn, ui::message(&warning))) }
+        (figures(&status, &pools, page.now()))
+        (nodes::recovery(&status.cluster))
+        @if status.cluster.ready {
+            (ui::card("Protection", protection(&page, &status.schedules)))
+            div.columns {
+                (ui::card("Sites", sites(&status.sites, page.now())))
+                (ui::card("Snapshot schedules", snapshot_schedules(&status.schedules.snapshot_schedules, page.now())))
+            }
+        }
+    };
+    Ok(page.render("Overview", ui::live("overview", body)))
+}
+
+async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
+    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    if !cluster.ready {
+        return Ok(SystemStatus { cluster, ..SystemStatus::default() });
+    }
+    let schedules = SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner();
+    let sites = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
+    let restores = RestoresClient::new(page.api()).list(v1::ListRestoresRequest {}).await?.into_inner().jobs;
+    let tiering = TieringClient::new(page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
+    Ok(SystemStatus { cluster, schedules, sites, restores, tiering })
+}
+
+/// Green requires more than the absence of alerts: every policy must have a recovery point at each of its sites.
+fn verdict(status: &SystemStatus) -> Markup {
+    let (alerts, exposures) = (status.alerts(), &status.schedules.exposures);
+    let (tone, title, detail) = if status.cluster.pools.is_empty() && status.cluster.leader.is_some() {
+        (Tone::Warn, "The cluster is waiting for its nodes", "")
+    } else if status.cluster.health_name() == "unavailable" {
+        (Tone::Bad, "The cluster is unavailable", "")
+    } else if !alerts.is_empty() {
+        (Tone::Bad, "Attention is needed", "")
+    } else if exposures.is_empty() {
+        (Tone::Warn, "Nothing is backed up", "The cluster is healthy, but no policy copies its files to a site.")
+    } else if exposures.iter().any(|exposure| exposure.recovery_point.is_none()) {
+        (Tone::Warn, "Waiting for the first backup", "The cluster is healthy, but a policy has no backup yet.")
+    } else {
+        (
+            Tone::Good,
+            "Your data is protected",
+            "The cluster is healthy, every policy has a backup, and none is overdue.",
+        )
+    };
+    html! {
+        section #verdict class={ "alert verdict " (tone.class()) } {
+            (ui::icon(if tone == Tone::Good { CHECK_ICON } else { WARNING_ICON }))
+            div {
+                h2 { (title) }
+                (detail)
+                @if !alerts.is_empty() { ul { @for alert in &alerts { (alert_item(alert)) } } }
+            }
+        }
+    }
+}
+
+fn alert_item(Alert { subject, reasons }: &Alert) -> Markup {
+    html! { li { strong { (subject) } @for reason in reasons { div { (ui::message(reason)) } } } }
+}
+
+/// Returns the findings that do not affect the health.
+fn warnings(SystemStatus { cluster, schedules, .. }: &SystemStatus) -> Vec<String> {
+    let of_cluster = cluster.warnings.iter().filter(|warning| !cluster.reasons.contains(warning)).cloned();
+    let statuses = schedules.policies.iter().chain(&schedules.snapshot_schedules);
+    let of_schedules = statuses.flat_map(|of| of.warnings.iter().map(move |warning| format!("{}: {warning}", of.name)));
+    of_cluster.chain(of_schedules).collect()
+}
+
+fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup {
+    let (nodes, exposures) = (&status.cluster.nodes, &status.schedules.exposures);
+    let online = nodes.iter().filter(|node| node.reachable).count();
+    let capacity: u64 = nodes.iter().map(|node| node.capacity_bytes).sum();
+    let free: u64 = nodes.iter().map(|node| node.free_bytes).sum();
+    let data = format::bytes(pools.iter().map(|pool| pool.data_bytes).sum());
+    let replicas = pools.first().map(|pool| format::plural(pool.replicas.into(), "replica", "replicas"));
+    // `None` sorts first, so a policy without a backup counts as the oldest.
+    let oldest = exposures.iter().map(|exposure| exposure.recovery_point.map(|time| time.seconds)).min().flatten();
+    let oldest = oldest.map(|time| ui::ago(now, time));
+    let unknown = if status.cluster.ready { "None" } else { "Unknown" };
+    html! {
+        div.stats {
+            (ui::stat("Nodes online", format!("{online} of {}", nodes.len()), html! {
+                a href="/nodes" { "Cluster " (status.cluster.health_name()) }
+            }))
+            (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("{count} by default"))))
+            (ui::stat("Free disk space", format::bytes(free), html! {
+                "of " (format::bytes(capacity)) (nodes::fill(capacity, free))
+            }))
+            (ui::stat("Oldest recovery point", oldest.unwrap_or_else(|| html! { (unknown) }), "of all policies and sites"))
+        }
+    }
+}
+
+fn protection(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Markup {
+    if schedules.policies.is_empty() {
+        let hint = html! {
+            "A policy says what is backed up, to which site, and when. "
+            @if page.may("Policies/Create") { a href="/policies" { "Create one" } }
+        };
+        return ui::empty("No backup policies", hint);
+    }
+    let row = |exposure: &v1::Exposure| {
+        let status = schedules.policies.iter().find(|status| status.name == exposure.policy);
+        html! {
+            tr {
+                td { a href="/policies" { (exposure.policy) } }
+                td { (exposure.site) @if exposure.continuous { " " (ui::badge(Tone::Info, "continuous")) } }
+                td { @if let Some(status) = status { (ui::states(status)) } }
+                td { (relative(page.now(), exposure.recovery_point, "none")) }
+                td { (unprotected(exposure)) }
+                td { (relative(page.now(), status.and_then(|status| status.next_run), "not scheduled")) }
+            }
+        }
+    };
+    let rows = html! { @for exposure in &schedules.exposures { (row(exposure)) } };
+    ui::table(&["Policy", "Site", "Status", "Recovery point", "Unprotected changes", "Next run"], rows)
+}
+
+fn unprotected(exposure: &v1::Exposure) -> Markup {
+    html! {
+        @if exposure.changed {
+            @if exposure.truncated { "at least " }
+            (format::plural(exposure.files, "file", "files")) ", " (format::bytes(exposure.bytes))
+            span.muted { ", for up to " (format::duration(exposure.seconds)) }
+        } @else {
+            span.muted { "none" }
+        }
+    }
+}
+
+fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
+    if sites.is_empty() {
+        return ui::empty("No sites", ui::message("Add a bucket or directory with `holdfast site add`."));
+    }
+    let rows = html! {
+        @for site in sites {
+            tr {
+                td { a href="/sites" { (site.site) } }
+                td { (ui::state(site.health())) }
+                td { (relative(now, site.verified, "never")) }
+                td { (relative(now, site.drill.as_ref().and_then(|drill| drill.time), "never")) }
+            }
+        }
+    };
+    ui::table(&["Site", "Status", "Last verified", "Last drill"], rows)
+}
+
+fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
+    if schedules.is_empty() {
+        return ui::empty("No snapshot schedules", ui::message("Create one with `holdfast snapshot schedule create`."));
+    }
+    let rows = html! {
+        @for status in schedules {
+            tr {
+                td { (status.name) }
+                td { (ui::states(status)) }
+                td { (relative(now, status.last_success, "never")) }
+                td { (relative(now, status.next_run, "not scheduled")) }
+            }
+        }
+    };
+    ui::table(&["Schedule", "Status", "Last snapshot", "Next run"], rows)
+}
+
+fn relative(now: i64, time: Option<v1::Timestamp>, otherwise: &str) -> Markup {
+    time.map_or_else(|| html! { span.muted { (otherwise) } }, |time| ui::ago(now, time.seconds))
+}
