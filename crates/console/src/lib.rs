@@ -9,6 +9,7 @@
 //! - `pages` has a module for each entry of the navigation. A handler receives a [`Page`] and builds on [`ui`].
 
 mod app;
+mod chart;
 mod config;
 mod error;
 mod guard;

@@ -132,14 +132,14 @@ pub fn icon(outline: &str) -> Markup {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(outline) {} } }
 }
 
-/// The badge for a state of a schedule or site, as the API names it.
+/// The badge for a state of a schedule, job or site, as the API names it.
 #[must_use]
 pub fn state(name: &str) -> Markup {
     let tone = match name {
-        "ok" => Tone::Good,
-        "running" => Tone::Info,
-        "new" => Tone::Neutral,
-        "paused" | "partial" => Tone::Warn,
+        "ok" | "succeeded" => Tone::Good,
+        "running" | "packing" | "coalescing" | "committing" => Tone::Info,
+        "new" | "cancelled" => Tone::Neutral,
+        "paused" | "partial" | "read-only" => Tone::Warn,
         _ => Tone::Bad,
     };
     badge(tone, name)

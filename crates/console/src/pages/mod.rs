@@ -2,6 +2,7 @@
 
 mod audit;
 mod browser;
+mod inventory;
 mod jobs;
 mod nodes;
 mod overview;

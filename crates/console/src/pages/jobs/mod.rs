@@ -1,9 +1,113 @@
-//! Backup jobs.
+//! Backup jobs: the list with its history charts, and the page of one job.
+
+mod detail;
+mod history;
 
 use axum::Router;
+use axum::extract::{Path, Query};
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use serde::Deserialize;
+use types::{Job, PolicyId, Timestamp};
+use web::format;
+use wire::v1;
+use wire::v1::backups_client::BackupsClient;
 
-use crate::App;
+pub use self::history::charts;
+use super::inventory::Inventory;
+use crate::{App, Page, PageError, PageResult, ui};
+
+/// The most jobs in a list or chart. The cluster keeps as many for each policy and site.
+const JOBS_MAX: u32 = 100;
 
 pub fn routes() -> Router<App> {
     Router::new()
+        .route("/jobs", get(list))
+        .route("/jobs/{id}", get(detail::show))
+        .route("/jobs/{id}/cancel", post(cancel))
+}
+
+#[derive(Deserialize)]
+struct Filter {
+    policy: Option<u64>,
+}
+
+async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
+    let inventory = Inventory::fetch(&page).await?;
+    let selected = filter.policy.map(|id| inventory.policy(PolicyId(id))).transpose()?.map(|policy| policy.id);
+    let jobs = fetch(&page, selected).await?;
+    let current = |id: Option<PolicyId>| (id == selected).then_some("page");
+    let body = html! {
+        @if jobs.is_empty() {
+            (ui::empty("No jobs yet", html! { "Each run of a " a href="/policies" { "policy" } " appears here." }))
+        } @else {
+            (charts(&inventory, &jobs))
+            (table(&page, &inventory, &jobs))
+            @if jobs.len() == JOBS_MAX as usize { p.muted { "Only the newest " (JOBS_MAX) " jobs are shown." } }
+        }
+    };
+    let tabs = html! {
+        nav.tabs {
+            a href="/jobs" aria-current=[current(None)] { "All policies" }
+            @for policy in inventory.policies.iter().filter(|policy| policy.is_primary()) {
+                a href={ "/jobs?policy=" (policy.id.0) } aria-current=[current(Some(policy.id))] {
+                    (ui::name(policy.spec.name.as_bytes()))
+                }
+            }
+        }
+    };
+    Ok(page.render("Jobs", html! { @if !inventory.policies.is_empty() { (tabs) } (ui::live("jobs", body)) }))
+}
+
+async fn cancel(page: Page, Path(job): Path<u64>) -> PageResult {
+    BackupsClient::new(page.api()).cancel(v1::CancelBackupRequest { job }).await?;
+    Ok(page.redirect(&format!("/jobs/{job}"), &format!("Cancelled job {job}.")))
+}
+
+/// Returns the newest jobs, newest first, optionally of one policy only.
+pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>, PageError> {
+    let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_MAX };
+    Ok(wire::each(BackupsClient::new(page.api()).list(request).await?.into_inner().jobs)?)
+}
+
+/// Lists jobs.
+pub fn table(page: &Page, inventory: &Inventory, jobs: &[Job]) -> Markup {
+    let rows = html! {
+        @for job in jobs {
+            tr {
+                td.nowrap { a href={ "/jobs/" (job.id.0) } { "Job " (job.id.0) } }
+                td { (inventory.policy_link(job.policy)) }
+                td { (inventory.site_name(job.site)) }
+                td {
+                    (ui::state(job.phase_name()))
+                    @if !job.totals.warnings.is_empty() {
+                        " " span.muted.nowrap { (format::plural(job.totals.warnings.len() as u64, "warning", "warnings")) }
+                    }
+                    @if !job.is_finished() { " " (ui::progress(job.totals.units_done, job.totals.units)) }
+                }
+                td.nowrap { (ui::ago(page.now(), job.started.seconds)) }
+                td.num { (duration(elapsed(job, page.now()))) }
+                td.num { (format::count(job.totals.lins_changed)) }
+                td.num { (format::bytes(job.totals.bytes_plain)) }
+                td.num { (format::bytes(job.totals.bytes_uploaded)) }
+            }
+        }
+    };
+    ui::table(&["Job", "Policy", "Site", "State", "Started", "#Duration", "#Changed", "#Read", "#Uploaded"], rows)
+}
+
+/// Returns how long a job has run by the Unix time `now`, in seconds.
+fn elapsed(job: &Job, now: i64) -> f64 {
+    let end = job.finished.unwrap_or(Timestamp { seconds: now, ..job.started });
+    let seconds = |time: Timestamp| time.seconds as f64 + f64::from(time.nanoseconds) / 1e9;
+    (seconds(end) - seconds(job.started)).max(0.0)
+}
+
+/// Returns bytes per second, or zero if no time has passed.
+fn rate(bytes: u64, seconds: f64) -> f64 {
+    if seconds > 0.0 { bytes as f64 / seconds } else { 0.0 }
+}
+
+fn duration(seconds: f64) -> String {
+    if seconds < 10.0 { format!("{seconds:.1} s") } else { format::duration(seconds as u64) }
 }

@@ -1,9 +1,223 @@
-//! Backup policies.
+//! Backup policies: the list, the page of one policy, and the actions on it.
 
-use axum::Router;
+mod draft;
+mod editor;
+mod fields;
+mod preview;
 
-use crate::App;
+use axum::extract::Path;
+use axum::routing::{get, post};
+use axum::{Form, Router};
+use maud::{Markup, html};
+use serde::Deserialize;
+use types::{Policy, PolicyId, PolicySpec};
+use wire::v1;
+use wire::v1::backups_client::BackupsClient;
+use wire::v1::policies_client::PoliciesClient;
+use wire::v1::schedules_client::SchedulesClient;
+
+use self::fields::{Control, FIELDS};
+use super::inventory::{Inventory, relative_time};
+use super::jobs;
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+/// The number of jobs listed on a policy's page.
+const RECENT_JOBS: usize = 10;
 
 pub fn routes() -> Router<App> {
     Router::new()
+        .route("/policies", get(list))
+        .route("/policies/new", get(editor::blank).post(editor::create))
+        .route("/policies/new/preview", post(preview::of_new))
+        .route("/policies/{id}", get(show))
+        .route("/policies/{id}/edit", get(editor::edit).post(editor::update))
+        .route("/policies/{id}/preview", post(preview::of_existing))
+        .route("/policies/{id}/pause", post(|page: Page, Path(id): Path<u64>| set_paused(page, id, true)))
+        .route("/policies/{id}/resume", post(|page: Page, Path(id): Path<u64>| set_paused(page, id, false)))
+        .route("/policies/{id}/run", post(run))
+        .route("/policies/{id}/delete", post(delete))
+}
+
+async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
+    Ok(SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner().policies)
+}
+
+async fn list(page: Page) -> PageResult {
+    let (inventory, statuses) = (Inventory::fetch(&page).await?, statuses(&page).await?);
+    let rows = html! {
+        @for status in &statuses {
+            @if let Some(policy) = inventory.policy_named(&status.name) {
+                tr {
+                    td { (inventory.policy_link(policy.id)) }
+                    td { (ui::states(status)) }
+                    td.mono { (lines(&policy.spec.definition.paths.join("\n"), 3)) }
+                    td { (inventory.site_names(policy)) }
+                    td.mono.nowrap { (policy.spec.schedule.expression.as_deref().unwrap_or("manual")) }
+                    td.nowrap { (relative_time(&page, status.last_success, "never")) }
+                    td.nowrap { (relative_time(&page, status.next_run, "none")) }
+                    td.nowrap { (run_button(&page, policy, status)) }
+                }
+            }
+        }
+    };
+    let body = html! {
+        @for status in &statuses { (problems(status)) }
+        @if statuses.is_empty() {
+            (ui::empty("No policies yet", "Nothing is backed up until a policy says what, where to and when."))
+        } @else {
+            (ui::table(&["Policy", "State", "Paths", "Sites", "Schedule", "Last success", "Next run", ""], rows))
+        }
+    };
+    let actions = html! { @if page.may("Policies/Create") { a.button.primary href="/policies/new" { "New policy" } } };
+    Ok(page.render_with("Policies", actions, ui::live("policies", body)))
+}
+
+async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+    let inventory = Inventory::fetch(&page).await?;
+    let policy = inventory.policy(PolicyId(id))?;
+    let (statuses, jobs) = (statuses(&page).await?, jobs::fetch(&page, Some(policy.id)).await?);
+    let status = statuses.into_iter().find(|status| status.name == policy.spec.name).unwrap_or_default();
+    let exact = |time: Option<v1::Timestamp>| html! { @if let Some(time) = time { (ui::time(time.seconds)) } };
+    let live = html! {
+        (problems(&status))
+        div.stats {
+            (ui::stat("State", ui::states(&status), ""))
+            (ui::stat("Last success", relative_time(&page, status.last_success, "never"), exact(status.last_success)))
+            (ui::stat("Next run", relative_time(&page, status.next_run, "none"), exact(status.next_run)))
+        }
+        (jobs::charts(&inventory, &jobs))
+        @if !jobs.is_empty() { (jobs::table(&page, &inventory, jobs.get(..RECENT_JOBS).unwrap_or(&jobs))) }
+        @if jobs.len() > RECENT_JOBS { p { a href={ "/jobs?policy=" (policy.id.0) } { "All jobs of this policy" } } }
+    };
+    let body = html! {
+        (ui::live("policy", live))
+        div.columns {
+            (ui::card("Settings", settings(&inventory, &policy.spec)))
+            @if page.may("Backups/Run") { (ui::card("Back up with options", run_options(&page, policy))) }
+        }
+    };
+    Ok(page.render_with(&format!("Policy {}", name(policy)), actions(&page, policy), body))
+}
+
+fn problems(status: &v1::ScheduleStatus) -> Markup {
+    let line = |message: &str| html! { strong { (ui::name(status.name.as_bytes())) } ": " (ui::message(message)) };
+    html! {
+        @if let Some(problem) = &status.problem { (ui::alert(Tone::Bad, line(problem))) }
+        @for warning in &status.warnings { (ui::alert(Tone::Warn, line(warning))) }
+    }
+}
+
+fn run_button(page: &Page, policy: &Policy, status: &v1::ScheduleStatus) -> Markup {
+    html! {
+        @if let Some(job) = status.running_job {
+            a href={ "/jobs/" (job) } { "Job " (job) }
+        } @else if page.may("Backups/Run") {
+            (page.button(&url(policy, "/run"), "Back up now", None))
+        }
+    }
+}
+
+fn actions(page: &Page, policy: &Policy) -> Markup {
+    let question = format!("Delete policy {}? Its backups are kept, but no new ones will be made.", name(policy));
+    html! {
+        @if page.may("Backups/Run") { (page.button(&url(policy, "/run"), "Back up now", None)) }
+        @if page.may("Policies/Update") {
+            a.button href=(url(policy, "/edit")) { "Edit" }
+            @if policy.spec.schedule.paused {
+                (page.button(&url(policy, "/resume"), "Resume", None))
+            } @else if policy.spec.schedule.expression.is_some() {
+                (page.button(&url(policy, "/pause"), "Pause", None))
+            }
+        }
+        @if page.may("Policies/Delete") { (page.button(&url(policy, "/delete"), "Delete", Some(question.as_str()))) }
+    }
+}
+
+fn run_options(page: &Page, policy: &Policy) -> Markup {
+    let fields = html! {
+        p { label.check { input type="checkbox" name="full" value="true"; "Upload everything again" } }
+        p {
+            label.check {
+                input type="checkbox" name="accept_shrunk" value="true";
+                "Proceed even if most files of the previous backup are gone"
+            }
+        }
+        button { "Start backup" }
+    };
+    page.form(&url(policy, "/run"), fields)
+}
+
+/// Lists the settings that differ from their defaults.
+fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
+    let set = FIELDS.iter().map(|field| (field, (field.get)(spec))).filter(|(_, text)| !text.is_empty());
+    let facts = set.map(|(field, text)| {
+        let value = match field.control {
+            Control::Sites => html! {
+                @for site in spec.sites() {
+                    @let query = format!("site={site}&policy={}", web::name::encode(spec.name.as_bytes()));
+                    div { (inventory.site_name(site)) " (" a href={ "/backups?" (query) } { "backups" } ")" }
+                }
+            },
+            // The path of a webhook is often a token.
+            Control::Url => html! {
+                (schedule::webhook_url(&text).map(|url| url.origin().ascii_serialization()).unwrap_or_default()) "/…"
+            },
+            Control::Checkbox => html! { (text) },
+            Control::Text(_) | Control::Lines(_) | Control::Count => html! { div.mono { (lines(&text, 20)) } },
+        };
+        (field.label, value)
+    });
+    let mut facts: Vec<_> = facts.collect();
+    facts.extend(schedule::rules(spec.retention).is_empty().then(|| ("Retention", html! { "all backups are kept" })));
+    ui::facts(&facts)
+}
+
+/// Shows the first `limit` lines of a text.
+fn lines(text: &str, limit: usize) -> Markup {
+    let omitted = text.lines().count().saturating_sub(limit);
+    html! {
+        @for line in text.lines().take(limit) { div { (ui::name(line.as_bytes())) } }
+        @if omitted > 0 { div.muted { "and " (omitted) " more" } }
+    }
+}
+
+fn name(policy: &Policy) -> String {
+    web::name::display(policy.spec.name.as_bytes())
+}
+
+fn url(policy: &Policy, suffix: &str) -> String {
+    format!("/policies/{}{suffix}", policy.id)
+}
+
+async fn set_paused(page: Page, id: u64, paused: bool) -> PageResult {
+    let mut policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
+    policy.spec.schedule.paused = paused;
+    let request = v1::UpdatePolicyRequest { spec: Some(policy.spec.clone().into()) };
+    PoliciesClient::new(page.api()).update(request).await?;
+    let notice = format!("{} policy {}.", if paused { "Paused" } else { "Resumed" }, name(&policy));
+    Ok(page.redirect(&url(&policy, ""), &notice))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RunOptions {
+    full: bool,
+    accept_shrunk: bool,
+}
+
+async fn run(page: Page, Path(id): Path<u64>, Form(options): Form<RunOptions>) -> PageResult {
+    let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
+    let RunOptions { full, accept_shrunk } = options;
+    let request = v1::RunBackupRequest { policy: policy.id.0, full, accept_shrunk, ..Default::default() };
+    let job = BackupsClient::new(page.api()).run(request).await?.into_inner();
+    // With several sites there is a job for each.
+    let target = if policy.spec.copies.sites.is_empty() { format!("/jobs/{}", job.id) } else { url(&policy, "") };
+    Ok(page.redirect(&target, &format!("Started a backup of policy {}.", name(&policy))))
+}
+
+async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {
+    let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
+    PoliciesClient::new(page.api()).delete(v1::DeletePolicyRequest { policy: policy.id.0 }).await?;
+    Ok(page.redirect("/policies", &format!("Deleted policy {}. Its backups are kept.", name(&policy))))
 }

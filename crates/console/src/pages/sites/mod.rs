@@ -1,9 +1,95 @@
-//! Backup sites.
+//! The list of backup sites. Only the CLI adds them, so that no node ever sees a repository's private key.
 
 use axum::Router;
+use axum::routing::get;
+use maud::{Markup, html};
+use types::Site;
+use wire::v1;
+use wire::v1::verification_client::VerificationClient;
 
-use crate::App;
+use super::inventory::{Inventory, relative_time};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageResult};
+
+const COMMANDS: &str = "holdfast site add cloud s3://BUCKET/PREFIX\nholdfast repo kit cloud --output cloud.kit";
 
 pub fn routes() -> Router<App> {
-    Router::new()
+    Router::new().route("/sites", get(list))
+}
+
+async fn list(page: Page) -> PageResult {
+    let inventory = Inventory::fetch(&page).await?;
+    let statuses = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner();
+    let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
+    let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
+    let headings = ["Site", "State", "URL", "Policies", "Last verified", "Last drill"];
+    let body = html! {
+        @for (site, status) in &sites {
+            @for problem in obstacle(site).map(|(_, advice)| advice).iter().chain(&status.problems) {
+                (ui::alert(Tone::Bad, html! { strong { (inventory.site_name(site.id)) } ": " (ui::message(problem)) }))
+            }
+        }
+        @if sites.is_empty() {
+            (ui::empty("No sites yet", "A site is a bucket or directory that stores backups."))
+        } @else {
+            (ui::table(&headings, html! { @for (site, status) in &sites { (row(&page, &inventory, site, status)) } }))
+        }
+    };
+    Ok(page.render("Sites", html! { (ui::live("sites", body)) @if page.may("Sites/Add") { (instructions()) } }))
+}
+
+fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerification) -> Markup {
+    let policies: Vec<_> = inventory.policies.iter().filter(|policy| policy.spec.site == site.id).collect();
+    let labels = [site.organization.as_str(), site.location.as_str()];
+    html! {
+        tr {
+            td {
+                a href={ "/backups?site=" (site.id.0) } { (inventory.site_name(site.id)) }
+                @for label in labels { @if !label.is_empty() { div.muted { (label) } } }
+            }
+            td { (ui::state(obstacle(site).map_or(status.health(), |(state, _)| state))) }
+            td.mono { (ui::name(site.url.as_bytes())) }
+            td {
+                @for policy in &policies { div { (inventory.policy_link(policy.id)) } }
+                @if policies.is_empty() { span.muted { "none" } }
+            }
+            td.nowrap { (relative_time(page, status.verified, "never")) }
+            td.nowrap {
+                (relative_time(page, status.drill.as_ref().and_then(|drill| drill.time), "never"))
+                @if status.drill.as_ref().is_some_and(|drill| drill.failure.is_some()) { " " (ui::state("failed")) }
+            }
+        }
+    }
+}
+
+/// Returns the state of a site that accepts no backups, and what to do about it.
+fn obstacle(site: &Site) -> Option<(&'static str, String)> {
+    let name = &site.name;
+    if site.awaits_adoption() {
+        Some(("not adopted", format!("take over its repository with `holdfast site adopt {name} --kit FILE`")))
+    } else if site.is_read_only() {
+        Some(("read-only", "it comes from a recovery rehearsal, and accepts no backups".to_owned()))
+    } else if site.state.kit_exported {
+        None
+    } else {
+        let command = format!("holdfast repo kit {name} --output FILE");
+        Some(("no recovery kit", format!("no backup can start until its recovery kit is exported: `{command}`")))
+    }
+}
+
+/// Explains how to add a site.
+pub fn instructions() -> Markup {
+    let body = html! {
+        p {
+            "Sites are added on the command line, which generates the repository's private key, so that no node ever \
+             sees it. Run these with the bucket's credentials in the environment, and keep the recovery kit outside \
+             the cluster:"
+        }
+        pre { code { (COMMANDS) } }
+        p.muted {
+            "The URL can also be " code { "az://CONTAINER/PREFIX" } ", " code { "gs://BUCKET/PREFIX" } " or "
+            code { "file:///PATH" } "."
+        }
+    };
+    ui::card("Add a site", body)
 }

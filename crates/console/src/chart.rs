@@ -1,0 +1,227 @@
+//! Line charts over time, as inline SVG.
+//!
+//! The colors have enough contrast on light and dark backgrounds. The SVG contains only text that this module formats;
+//! the title and the legend are HTML.
+
+use std::error::Error;
+
+use maud::{Markup, PreEscaped, html};
+use plotters::prelude::{
+    BindKeyPoints as _, ChartBuilder, Color as _, IntoDrawingArea as _, IntoFont as _, LineSeries, RGBColor, SVGBackend,
+};
+use types::Timestamp;
+
+use crate::ui::{self, Tone};
+
+/// Width and height in pixels, before scaling.
+const SIZE: (u32, u32) = (440, 220);
+const COLORS: [RGBColor; 6] = [
+    RGBColor(0x3b, 0x82, 0xf6),
+    RGBColor(0xd9, 0x77, 0x06),
+    RGBColor(0x10, 0xa3, 0x74),
+    RGBColor(0xdb, 0x4f, 0x9b),
+    RGBColor(0x94, 0x6b, 0xf0),
+    RGBColor(0x78, 0x88, 0x96),
+];
+const GRAY: RGBColor = RGBColor(0x80, 0x88, 0x90);
+/// Longer series are drawn without a marker at each point.
+const MARKERS_MAX: usize = 60;
+/// The most intervals between the ticks of an axis.
+const INTERVALS_MAX: i64 = 4;
+/// The value axis is measured in fractions of an interval, because only integer axes accept custom ticks.
+const RESOLUTION: i64 = 1000;
+const DAY: i64 = 86_400;
+/// Round intervals of time, in seconds.
+const TIME_STEPS: [i64; 20] =
+    [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200, DAY, 2 * DAY, 4 * DAY, 7 * DAY];
+
+/// What the values of a chart measure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    Bytes,
+    BytesPerSecond,
+    Seconds,
+}
+
+/// One line of a chart.
+#[derive(Clone, Debug)]
+pub struct Series {
+    pub name: String,
+    /// Unix seconds and a value that is not negative, in order of time.
+    pub points: Vec<(i64, f64)>,
+}
+
+/// A chart whose time axis is in UTC and whose value axis starts at zero.
+#[derive(Clone, Copy, Debug)]
+pub struct Chart<'a> {
+    pub title: &'a str,
+    pub unit: Unit,
+    /// Only as many are drawn as there are colors.
+    pub series: &'a [Series],
+}
+
+impl Chart<'_> {
+    /// Returns the chart as a figure with a caption and a legend.
+    pub fn render(&self) -> Markup {
+        let omitted = self.series.len().saturating_sub(COLORS.len());
+        html! {
+            figure.chart.card {
+                figcaption { (self.title) }
+                @match self.draw() {
+                    Ok(Some(svg)) => {
+                        div role="img" aria-label=(self.title) { (PreEscaped(svg)) }
+                        ul.legend {
+                            @for (series, color) in self.series.iter().zip(COLORS) {
+                                li { (swatch(color)) (ui::name(series.name.as_bytes())) }
+                            }
+                            @if omitted > 0 { li.muted { (omitted) " more not shown" } }
+                            li.muted.zone { "UTC" }
+                        }
+                    },
+                    Ok(None) => { p.muted { "No data yet." } },
+                    Err(error) => { (ui::alert(Tone::Bad, format!("Cannot draw the chart: {error}"))) },
+                }
+            }
+        }
+    }
+
+    /// Returns the SVG, or `None` if there are no points.
+    fn draw(&self) -> Result<Option<String>, Box<dyn Error>> {
+        let points = || self.series.iter().take(COLORS.len()).flat_map(|series| series.points.iter().copied());
+        let times = || points().map(|(time, _)| time);
+        let Some((first, last)) = times().min().zip(times().max()) else { return Ok(None) };
+        let time = TimeAxis::covering(first, last);
+        let value = ValueAxis::covering(self.unit, points().map(|(_, value)| value).fold(0.0, f64::max));
+        let (time_label, value_label) = (|at: &i64| time.label(*at), |at: &i64| value.label(*at));
+        let mut svg = String::new();
+        {
+            let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+            let x = (time.start..time.end).with_key_points(time.ticks());
+            let y = (0..value.intervals * RESOLUTION).with_key_points(value.ticks());
+            let mut builder = ChartBuilder::on(&area);
+            builder.margin_top(12).margin_right(36).x_label_area_size(26).y_label_area_size(78);
+            let mut chart = builder.build_cartesian_2d(x, y)?;
+            chart
+                .configure_mesh()
+                .disable_x_mesh()
+                .bold_line_style(GRAY.mix(0.25))
+                .axis_style(GRAY.mix(0.6))
+                .label_style(("sans-serif", 16).into_font().color(&GRAY))
+                .x_label_formatter(&time_label)
+                .y_label_formatter(&value_label)
+                .draw()?;
+            for (series, color) in self.series.iter().zip(COLORS) {
+                let points = series.points.iter().map(|&(time, amount)| (time, value.position(amount)));
+                let radius = if series.points.len() <= MARKERS_MAX { 2 } else { 0 };
+                chart.draw_series(LineSeries::new(points, color.filled().stroke_width(2)).point_size(radius))?;
+            }
+            area.present()?;
+        }
+        Ok(Some(svg))
+    }
+}
+
+fn swatch(RGBColor(red, green, blue): RGBColor) -> Markup {
+    let fill = format!("#{red:02x}{green:02x}{blue:02x}");
+    html! { svg viewBox="0 0 2 2" aria-hidden="true" { circle cx="1" cy="1" r="1" fill=(fill) {} } }
+}
+
+/// A range of Unix seconds, with a tick at each multiple of `step`.
+struct TimeAxis {
+    start: i64,
+    end: i64,
+    step: i64,
+}
+
+impl TimeAxis {
+    fn covering(first: i64, last: i64) -> Self {
+        let margin = ((last - first) / 40).max(1);
+        let (start, end) = (first - margin, last + margin);
+        let least = (end - start) / INTERVALS_MAX + 1;
+        let step = TIME_STEPS.into_iter().find(|step| *step >= least).unwrap_or((least / DAY + 1) * DAY);
+        Self { start, end, step }
+    }
+
+    fn ticks(&self) -> Vec<i64> {
+        (self.start.div_euclid(self.step) + 1..=self.end.div_euclid(self.step)).map(|index| index * self.step).collect()
+    }
+
+    fn label(&self, seconds: i64) -> String {
+        let format = match self.step {
+            ..60 => "%T",
+            60..DAY if seconds % DAY != 0 => "%R",
+            _ if self.end - self.start < 300 * DAY => "%b %-d",
+            _ => "%F",
+        };
+        schedule::utc(Timestamp { seconds, nanoseconds: 0 }).strftime(format).to_string()
+    }
+}
+
+/// A range from zero, in equal intervals that are round in the unit of the labels.
+struct ValueAxis {
+    intervals: i64,
+    /// The length of an interval, in units of `scale`.
+    step: f64,
+    scale: f64,
+    symbol: String,
+}
+
+impl ValueAxis {
+    fn covering(unit: Unit, largest: f64) -> Self {
+        let binary = || (0..).map(|power| 1024_f64.powi(power)).zip(["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"]);
+        let scales: Vec<(f64, String)> = match unit {
+            Unit::Bytes => binary().map(|(scale, symbol)| (scale, symbol.to_owned())).collect(),
+            Unit::BytesPerSecond => binary().map(|(scale, symbol)| (scale, format!("{symbol}/s"))).collect(),
+            Unit::Seconds => vec![(0.001, "ms".into()), (1.0, "s".into()), (60.0, "min".into()), (3600.0, "h".into())],
+        };
+        let largest = if largest.is_normal() { largest } else { 1.0 };
+        let fitting = scales.iter().rev().find(|(scale, _)| *scale <= largest).or(scales.first());
+        let (scale, symbol) = fitting.cloned().unwrap_or_default();
+        let least = largest / scale / INTERVALS_MAX as f64;
+        let power = 10_f64.powf(least.log10().floor());
+        let step = power * [1.0_f64, 2.0, 5.0].into_iter().find(|factor| factor * power >= least).unwrap_or(10.0);
+        Self { intervals: (largest / scale / step).ceil() as i64, step, scale, symbol }
+    }
+
+    fn position(&self, value: f64) -> i64 {
+        (value / self.scale / self.step * RESOLUTION as f64) as i64
+    }
+
+    fn ticks(&self) -> Vec<i64> {
+        (0..=self.intervals).map(|index| index * RESOLUTION).collect()
+    }
+
+    fn label(&self, position: i64) -> String {
+        let decimals = usize::from(self.step < 1.0 && position > 0);
+        format!("{:.decimals$} {}", (position / RESOLUTION) as f64 * self.step, self.symbol)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axes_have_round_labels() {
+        let values = |unit, largest| {
+            let axis = ValueAxis::covering(unit, largest);
+            axis.ticks().into_iter().map(|tick| axis.label(tick)).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!(values(Unit::Bytes, 5.5 * 1024.0 * 1024.0), "0 MiB, 2 MiB, 4 MiB, 6 MiB");
+        assert_eq!(values(Unit::Seconds, 80.0), "0 min, 0.5 min, 1.0 min, 1.5 min");
+        assert_eq!(values(Unit::BytesPerSecond, 0.0), "0 B/s, 0.5 B/s, 1.0 B/s");
+        let times = |first, last| {
+            let axis = TimeAxis::covering(first, last);
+            axis.ticks().into_iter().map(|tick| axis.label(tick)).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!(times(DAY - 3600, DAY + 3600), "23:00, Jan 2, 01:00");
+        assert_eq!(times(61, 61), "00:01:01, 00:01:02");
+    }
+
+    #[test]
+    fn names_are_escaped() {
+        let series = [Series { name: "<script>".to_owned(), points: vec![(5, 0.0)] }];
+        let chart = Chart { title: "<b>", unit: Unit::Bytes, series: &series }.render().into_string();
+        assert!(chart.contains("<circle") && chart.contains("&lt;script&gt;") && !chart.contains("<b>"), "{chart}");
+    }
+}

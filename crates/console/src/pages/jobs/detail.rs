@@ -1,0 +1,139 @@
+//! The page of one job: its progress, the share of each worker, and what went wrong.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use types::{Job, JobPhase, NodeId};
+use web::format;
+use wire::v1::backups_client::BackupsClient;
+use wire::v1::cluster_client::ClusterClient;
+use wire::{InvalidMessage, v1};
+
+use super::{duration, elapsed, rate};
+use crate::pages::inventory::Inventory;
+use crate::ui::{self, Tone};
+use crate::{Page, PageResult};
+
+pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+    let mut states = BackupsClient::new(page.api()).watch(v1::WatchBackupRequest { job: id }).await?.into_inner();
+    let job = Job::try_from(states.message().await?.ok_or(InvalidMessage::Missing { field: "job" })?)?;
+    drop(states);
+    let inventory = Inventory::fetch(&page).await?;
+    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let seconds = elapsed(&job, page.now());
+    let body = html! {
+        (problems(&job))
+        (totals(&job, seconds))
+        @if !job.is_finished() { (ui::card("Progress", progress(&page, &job))) }
+        (ui::card("Workers", workers(&job, &cluster.nodes, seconds)))
+        (ui::card("Details", details(&inventory, &job)))
+    };
+    Ok(page.render(
+        &format!("Job {id}"),
+        if job.is_finished() {
+            html! { div #job { (body) } }
+        } else {
+            ui::live("job", body)
+        },
+    ))
+}
+
+fn problems(job: &Job) -> Markup {
+    let unreadable = format::plural(job.totals.files_unreadable, "file", "files");
+    html! {
+        @if let JobPhase::Failed(reason) = &job.phase {
+            (ui::alert(Tone::Bad, html! { strong { "The job failed and made no backup: " } (ui::message(reason)) }))
+        }
+        @if job.is_partial() {
+            (ui::alert(Tone::Bad, html! {
+                strong { "The backup lacks " (unreadable) " that could not be read. " }
+                code { "holdfast restore --dry-run" } " lists them all, and the next backup will retry them."
+            }))
+        }
+        @if !job.totals.warnings.is_empty() {
+            (ui::alert(Tone::Warn, html! { @for warning in &job.totals.warnings { div { (ui::message(warning)) } } }))
+        }
+    }
+}
+
+fn totals(job: &Job, seconds: f64) -> Markup {
+    let totals = &job.totals;
+    let inodes = match totals.lins_in_set {
+        0 => "files and directories".to_owned(),
+        all => format!("of {} files and directories", format::count(all)),
+    };
+    let time = format!("{} {}", if job.is_finished() { "after" } else { "running for" }, duration(seconds));
+    let objects = format!("in {}", format::plural(totals.objects, "object", "objects"));
+    html! {
+        div.stats {
+            (ui::stat("State", ui::state(job.phase_name()), time))
+            (ui::stat("Changed", format::count(totals.lins_changed), inodes))
+            (ui::stat("Read", format::bytes(totals.bytes_plain), throughput(totals.bytes_plain, seconds)))
+            (ui::stat("Uploaded", format::bytes(totals.bytes_uploaded), objects))
+        }
+    }
+}
+
+fn progress(page: &Page, job: &Job) -> Markup {
+    let (done, planned) = (job.totals.units_done, job.totals.units);
+    let is_committing = matches!(job.phase, JobPhase::Committing(_));
+    let question = "Cancel this job? It will make no backup.";
+    html! {
+        (ui::progress(done, planned))
+        p { (format::count(done)) " of " (format::plural(planned, "work unit", "work units")) " planned so far" }
+        @if page.may("Backups/Cancel") && !is_committing {
+            (page.button(&format!("/jobs/{}/cancel", job.id), "Cancel job", Some(question)))
+        }
+    }
+}
+
+/// Lists the current nodes, and removed ones that took part.
+fn workers(job: &Job, nodes: &[v1::NodeStatus], seconds: f64) -> Markup {
+    let nodes: BTreeMap<NodeId, (&v1::Node, bool)> = nodes
+        .iter()
+        .filter_map(|status| status.node.as_ref().map(|node| (NodeId(node.id), (node, status.reachable))))
+        .collect();
+    let mut read: BTreeMap<NodeId, u64> = nodes.keys().map(|id| (*id, 0)).collect();
+    read.extend(job.totals.bytes_by_node.iter().copied());
+    let rows = html! {
+        @for (id, bytes) in &read {
+            @let node = nodes.get(id);
+            tr {
+                td {
+                    (node.map_or_else(|| format!("removed node {id}"), |(node, _)| node.name.clone()))
+                    @if *id == job.coordinator { " " (ui::badge(Tone::Neutral, "coordinator")) }
+                    @if !job.is_finished() && matches!(node, Some((_, false))) { " " (ui::state("offline")) }
+                }
+                td.share { (ui::progress(*bytes, job.totals.bytes_plain)) }
+                td.num { (format::bytes(*bytes)) }
+                td.num { (throughput(*bytes, seconds)) }
+            }
+        }
+    };
+    ui::table(&["Node", "Share of the data", "#Read", "#Average rate"], rows)
+}
+
+fn details(inventory: &Inventory, job: &Job) -> Markup {
+    let kind = job.base.map_or_else(|| "full".to_owned(), |base| format!("incremental to backup {base}"));
+    let backup = html! {
+        @if matches!(job.phase, JobPhase::Succeeded(_)) {
+            a href=(format!("/files?site={}&backup={}", job.site, job.epoch)) { "Backup " (job.epoch.0) } ", "
+        }
+        (kind)
+    };
+    let mut facts = vec![
+        ("Policy", inventory.policy_link(job.policy)),
+        ("Site", html! { (inventory.site_name(job.site)) }),
+        ("Backup", backup),
+        ("Paths", html! { @for path in &job.definition.paths { div.mono { (ui::name(path.as_bytes())) } } }),
+        ("Started", ui::time(job.started.seconds)),
+    ];
+    facts.extend(job.finished.map(|finished| ("Finished", ui::time(finished.seconds))));
+    facts.extend((job.takeovers > 0).then(|| ("Coordinator changes", html! { (job.takeovers) })));
+    ui::facts(&facts)
+}
+
+fn throughput(bytes: u64, seconds: f64) -> String {
+    format!("{}/s", format::bytes(rate(bytes, seconds) as u64))
+}

@@ -1,0 +1,261 @@
+//! The form that creates or changes a policy.
+
+use axum::Form;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+use types::{Copies, Policy, PolicyId, PolicySpec};
+use wire::v1;
+use wire::v1::files_client::FilesClient;
+use wire::v1::policies_client::PoliciesClient;
+use wire::v1::tiering_client::TieringClient;
+
+use super::draft::{Draft, Errors, NAME, original_key};
+use super::fields::{CHECKED, Control, FIELDS, Field, Section};
+use super::{name, url};
+use crate::pages::inventory::Inventory;
+use crate::pages::sites;
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+/// The controls of a submitted form.
+pub type Controls = Vec<(String, String)>;
+
+/// The sections that are folded unless they contain a setting or an error.
+const ADVANCED: [(Section, &str); 5] = [
+    (Section::Exclusions, "Exclusions"),
+    (Section::Copies, "Copies at several sites"),
+    (Section::Transfer, "Bandwidth and continuous protection"),
+    (Section::Tiering, "Tiering"),
+    (Section::Alerts, "Notifications"),
+];
+
+/// The editor for one policy.
+pub struct Editor {
+    pub page: Page,
+    pub inventory: Inventory,
+    /// The stored policy, unless it is new.
+    pub current: Option<Policy>,
+}
+
+pub async fn blank(page: Page) -> PageResult {
+    let editor = Editor::open(page, None).await?;
+    let Some(site) = editor.inventory.sites.first() else {
+        let notice = ui::empty("No sites yet", "A policy needs a site that stores its backups.");
+        return Ok(editor.page.render("New policy", html! { (notice) (sites::instructions()) }));
+    };
+    let mut spec = PolicySpec::new("", site.id, &["/"]);
+    spec.schedule.expression = Some("0 2 * * *".to_owned());
+    Ok(editor.render(&Draft::of(&spec), &Errors::new(), None))
+}
+
+pub async fn edit(page: Page, Path(id): Path<u64>) -> PageResult {
+    let editor = Editor::open(page, Some(id)).await?;
+    Ok(editor.render(&editor.spec().map(Draft::of).unwrap_or_default(), &Errors::new(), None))
+}
+
+pub async fn create(page: Page, Form(controls): Form<Controls>) -> PageResult {
+    Editor::open(page, None).await?.submit(controls).await
+}
+
+pub async fn update(page: Page, Path(id): Path<u64>, Form(controls): Form<Controls>) -> PageResult {
+    Editor::open(page, Some(id)).await?.submit(controls).await
+}
+
+impl Editor {
+    /// Loads a policy, or prepares a new one.
+    pub async fn open(page: Page, id: Option<u64>) -> Result<Self, PageError> {
+        if !page.may(if id.is_some() { "Policies/Update" } else { "Policies/Create" }) {
+            return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can create or change policies."));
+        }
+        let inventory = Inventory::fetch(&page).await?;
+        let current = id.map(|id| inventory.policy(PolicyId(id)).cloned()).transpose()?;
+        Ok(Self { page, inventory, current })
+    }
+
+    pub fn spec(&self) -> Option<&PolicySpec> {
+        self.current.as_ref().map(|policy| &policy.spec)
+    }
+
+    /// Parses a submitted form. Compiling exclude patterns can take long.
+    pub async fn parse(&self, controls: Controls) -> (Draft, PolicySpec, Errors) {
+        let current = self.spec().cloned();
+        let parse = move || {
+            let mut draft = Draft::submitted(controls);
+            let (spec, errors) = draft.apply(current.as_ref());
+            (draft, spec, errors)
+        };
+        runtime::blocking(parse).await
+    }
+
+    /// Saves the policy, or shows the form again with what was typed.
+    async fn submit(&self, controls: Controls) -> PageResult {
+        let (draft, spec, mut errors) = self.parse(controls).await;
+        let failure = match self.check(&spec, &mut errors).await {
+            Err(failure) => failure,
+            Ok(()) if !errors.is_empty() => PageError::invalid("Check the marked fields."),
+            Ok(()) => match self.save(spec).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            },
+        };
+        Ok((failure.status, self.render(&draft, &errors, Some(&failure))).into_response())
+    }
+
+    /// Finds mistakes that the API accepts, but that would make backups or tiering fail later.
+    async fn check(&self, spec: &PolicySpec, errors: &mut Errors) -> Result<(), PageError> {
+        let before = self.spec().cloned().unwrap_or_default();
+        for path in &spec.definition.paths {
+            if before.definition.paths.contains(path) {
+                continue;
+            }
+            let found = FilesClient::new(self.page.api()).stat(v1::StatFileRequest { path: path.clone() }).await;
+            match found.map_err(PageError::from) {
+                Err(failure) if failure.status.is_server_error() => return Err(failure),
+                Err(failure) => errors.extend([("paths", failure.message)]),
+                Ok(_) => {}
+            }
+        }
+        let tiering = |spec: &PolicySpec| (spec.tier_after, spec.tier_watermark, spec.sites());
+        if (spec.tier_after.is_some() || spec.tier_watermark.is_some()) && tiering(spec) != tiering(&before) {
+            let status = TieringClient::new(self.page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
+            if !status.sites.iter().any(|site| site.has_read_key && spec.sites().iter().any(|id| id.0 == site.site)) {
+                let advice = "tiering needs the site's read key, which the nodes do not hold yet: turn it on with \
+                              `holdfast policy update`, which asks for the passphrase";
+                errors.insert(if spec.tier_after.is_some() { "tier_after" } else { "tier_watermark" }, advice.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn save(&self, spec: PolicySpec) -> PageResult {
+        let (mut policies, message) = (PoliciesClient::new(self.page.api()), Some(v1::PolicySpec::from(spec.clone())));
+        let Some(current) = &self.current else {
+            let request = v1::CreatePolicyRequest { spec: message, ..Default::default() };
+            let policy = Policy::from(policies.create(request).await?.into_inner());
+            return Ok(self.page.redirect(&url(&policy, ""), &format!("Created policy {}.", name(&policy))));
+        };
+        policies.update(v1::UpdatePolicyRequest { spec: message }).await?;
+        // The record of a site that the policy no longer uses may be gone.
+        let target = if spec.sites().contains(&current.spec.site) { url(current, "") } else { "/policies".to_owned() };
+        Ok(self.page.redirect(&target, &format!("Saved policy {}.", name(current))))
+    }
+
+    fn render(&self, draft: &Draft, errors: &Errors, failure: Option<&PageError>) -> Response {
+        let (title, action, preview, back) = match &self.current {
+            Some(policy) => (
+                format!("Edit policy {}", name(policy)),
+                url(policy, "/edit"),
+                url(policy, "/preview"),
+                url(policy, ""),
+            ),
+            None => ("New policy".into(), "/policies/new".into(), "/policies/new/preview".into(), "/policies".into()),
+        };
+        let fields = |section: Section| FIELDS.iter().filter(move |field| field.section == section);
+        let controls =
+            |section: Section| html! { @for field in fields(section) { (self.field(field, draft, errors)) } };
+        let is_used = |field: &Field| !draft.text(field.key).is_empty() || errors.contains_key(field.key);
+        let body = html! {
+            @if let Some(failure) = failure {
+                (ui::alert(Tone::Bad, html! { strong { "The policy was not saved. " } (ui::message(&failure.message)) }))
+            }
+            div.editor {
+                form method="post" action=(action) data-preview=(preview) data-target="preview" autocomplete="off" {
+                    (self.page.csrf())
+                    (ui::card("What and where", html! {
+                        @if self.current.is_none() { (name_field(draft, errors)) }
+                        (controls(Section::Data))
+                    }))
+                    (ui::card("When", html! { div.fields { (controls(Section::Schedule)) } }))
+                    (ui::card("Retention", html! {
+                        p.muted {
+                            "Each rule keeps the newest backup of that many hours, days, weeks, months or years. \
+                             Without rules, all backups are kept."
+                        }
+                        div.counts { (controls(Section::Retention)) }
+                    }))
+                    @for (section, title) in ADVANCED {
+                        details.card open[fields(section).any(is_used)] { summary { (title) } (controls(section)) }
+                    }
+                    div.actions {
+                        button.primary { @if self.current.is_some() { "Save" } @else { "Create policy" } }
+                        a.button href=(back) { "Cancel" }
+                    }
+                }
+                aside #preview aria-live="polite" {}
+            }
+        };
+        self.page.render(&title, body)
+    }
+
+    fn field(&self, field: &Field, draft: &Draft, errors: &Errors) -> Markup {
+        let (key, text, error) = (field.key, draft.text(field.key), errors.get(field.key));
+        let invalid = error.map(|_| "true");
+        let input = |placeholder: &str, mode: &str| {
+            html! {
+                input type="text" name=(key) value=(text) placeholder=(placeholder) inputmode=(mode) spellcheck="false"
+                    aria-invalid=[invalid];
+            }
+        };
+        let control = match field.control {
+            Control::Text(placeholder) => input(placeholder, "text"),
+            Control::Url => input("https://", "url"),
+            Control::Count => input("", "numeric"),
+            // HTML parsers drop the first line break of a text area.
+            Control::Lines(placeholder) => html! {
+                textarea.mono name=(key) rows="3" placeholder=(placeholder) spellcheck="false" aria-invalid=[invalid] {
+                    "\n" (text)
+                }
+            },
+            Control::Checkbox => html! { input type="checkbox" name=(key) value=(CHECKED) checked[text == CHECKED]; },
+            Control::Sites => self.site_selectors(key, text),
+        };
+        html! {
+            div {
+                @if field.control == Control::Checkbox {
+                    label.check { (control) (field.label) }
+                } @else {
+                    (ui::field(field.label, field.hint, control))
+                }
+                (message(error))
+                @if let Some(spec) = self.spec() {
+                    input type="hidden" name=(original_key(field)) value=((field.get)(spec));
+                }
+            }
+        }
+    }
+
+    /// Shows a selector for the preferred site, and one for each further site that a policy can have.
+    fn site_selectors(&self, key: &str, chosen: &str) -> Markup {
+        let sites = &self.inventory.sites;
+        html! {
+            span.selectors {
+                @for rank in 0..sites.len().min(Copies::SITES_MAX) {
+                    select name=(key) aria-label={ "Site " (rank + 1) } {
+                        @if rank > 0 { option value="" { "no further site" } }
+                        @for site in sites {
+                            @let id = site.id.to_string();
+                            option value=(id) selected[chosen.lines().nth(rank) == Some(id.as_str())] {
+                                (self.inventory.site_name(site.id))
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn name_field(draft: &Draft, errors: &Errors) -> Markup {
+    let error = errors.get(NAME);
+    let control = html! {
+        input type="text" name=(NAME) value=(draft.text(NAME)) placeholder="nightly" required
+            aria-invalid=[error.map(|_| "true")];
+    };
+    html! { div { (ui::field("Name", "It cannot be changed later.", control)) (message(error)) } }
+}
+
+fn message(error: Option<&String>) -> Markup {
+    html! { @if let Some(error) = error { p.invalid { (ui::message(error)) } } }
+}
