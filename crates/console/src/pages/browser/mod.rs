@@ -1,9 +1,31 @@
-//! Files, snapshots, backups and restores.
+//! One browser for the live file system, snapshots and backups, and the restores that start from it.
+//!
+//! A [`location`] in the query string selects a source and a path, and [`listing`] reads one page of it. Names are
+//! arbitrary bytes, so they travel percent-encoded in URLs, including those of forms, and never in hidden fields.
+
+mod backups;
+mod download;
+mod files;
+mod listing;
+mod location;
+mod restore;
+mod snapshots;
+mod versions;
 
 use axum::Router;
+use axum::routing::{get, post};
 
 use crate::App;
 
 pub fn routes() -> Router<App> {
     Router::new()
+        .route("/files", get(files::show))
+        .route("/files/jump", post(files::jump))
+        .route("/files/delete", post(files::delete))
+        .route("/files/download", get(download::download))
+        .route("/files/versions", get(versions::show))
+        .route("/snapshots", get(snapshots::list).post(snapshots::create))
+        .route("/snapshots/{id}/delete", post(snapshots::delete))
+        .route("/backups", get(backups::list))
+        .merge(restore::routes())
 }

@@ -1,0 +1,199 @@
+//! The page of a directory or file, in any source.
+
+use axum::Form;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+use types::{Attributes, Change, FileKind, Name, Removal};
+use web::format;
+
+use super::listing::{self, Entry, Listing, Version};
+use super::location::{Location, Source, escape, unescape};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+const ENTRIES_PER_PAGE: u32 = 100;
+
+pub async fn show(page: Page) -> PageResult {
+    let (location, from) = (Location::of(&page)?, page.query("from").unwrap_or_default());
+    let mut listing = match Listing::read(&page, &location, &from, ENTRIES_PER_PAGE).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND => return Ok(missing(&page, &location, &error)),
+        listing => listing?,
+    };
+    if location.source != Source::Live && page.may("Namespace/ReadDirectory") {
+        listing.mark_deleted(&page, &location, &from).await?;
+    }
+    let is_directory = listing.found.attributes.kind == FileKind::Directory;
+    let buttons = html! {
+        (versions_button(&page, &location))
+        @if location.source == Source::Live && page.may("Shares/Create") {
+            a.button href=(location.url("/shares")) { "Share" }
+        }
+        // Only an empty directory can be deleted.
+        @if location.source != Source::Live || (listing.entries.is_empty() && from.is_empty()) {
+            (actions(&page, &location, &listing.found))
+        }
+    };
+    let body = html! {
+        @if let Some(version) = &listing.version { (banner(&page, &location, version)) }
+        div.toolbar {
+            (location.breadcrumbs("/files"))
+            @if listing.next.is_some() || !from.is_empty() { (jump_form(&page, &location, &from)) }
+        }
+        @if is_directory { (directory(&page, &location, &listing, &from)) } @else { (file(&listing.found)) }
+    };
+    let title = match location.source {
+        Source::Live => "Files",
+        Source::Snapshot(_) => "Files in a snapshot",
+        Source::Backup(..) => "Files in a backup",
+    };
+    Ok(page.render_with(title, buttons, body))
+}
+
+fn missing(page: &Page, location: &Location, error: &PageError) -> Response {
+    let body = html! { (location.breadcrumbs("/files")) (ui::alert(Tone::Warn, ui::message(&error.message))) };
+    (error.status, page.render_with("Not found", versions_button(page, location), body)).into_response()
+}
+
+fn versions_button(page: &Page, location: &Location) -> Markup {
+    let label = if location.source == Source::Live { "Earlier versions" } else { "Other versions" };
+    html! {
+        @if page.may("Catalog/Browse") { a.button href=(location.within(Source::Live).url("/files/versions")) { (label) } }
+    }
+}
+
+fn banner(page: &Page, location: &Location, version: &Version) -> Markup {
+    let text = html! {
+        "Showing " strong { (version.label) } ", taken " (ui::time(version.time)) ". "
+        @if page.may("Namespace/Lookup") { a href=(location.within(Source::Live).url("/files")) { "Go to the live files" } }
+    };
+    ui::alert(Tone::Info, text)
+}
+
+fn jump_form(page: &Page, location: &Location, from: &[u8]) -> Markup {
+    html! {
+        form.actions method="post" action=(location.url("/files/jump")) {
+            (page.csrf())
+            input name="name" value=(escape(from)) placeholder="Start of a name" aria-label="Start of a name";
+            button { "Jump to name" }
+        }
+    }
+}
+
+fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8]) -> Markup {
+    let rows = html! { @for (name, entry) in &listing.entries { (row(page, &location.join(name), name, entry)) } };
+    html! {
+        @if !listing.entries.is_empty() {
+            (ui::table(&["Name", "#Size", "Modified", "Mode", "Owner", ""], rows))
+        } @else if !from.is_empty() {
+            (ui::empty("No further names", "Names are sorted by their bytes, so capitals come first."))
+        } @else if location.names.is_empty() && location.source == Source::Live {
+            (ui::empty("No files yet", ui::message("Add some with `holdfast mount` or `holdfast fs put`.")))
+        } @else {
+            (ui::empty("This directory is empty", "Deleted files may still be in a snapshot or backup."))
+        }
+        nav.pager aria-label="Pages" {
+            @if !from.is_empty() { a.button href=(location.url("/files")) { "First page" } }
+            @if let Some(next) = &listing.next { a.button rel="next" href=(location.url_from(next)) { "Next page" } }
+        }
+    }
+}
+
+fn row(page: &Page, location: &Location, name: &Name, entry: &Entry) -> Markup {
+    let Attributes { kind, mode, uid, gid, size, mtime, .. } = entry.attributes;
+    html! {
+        tr {
+            td.entry {
+                a href=(location.url("/files")) title=(kind.to_string()) { (icon(kind)) (ui::name(name.as_bytes())) }
+                @if kind == FileKind::Symlink { span.muted { " → " (ui::name(&entry.target)) } }
+                @if entry.is_deleted { " " (ui::badge(Tone::Warn, "deleted since")) }
+                @if entry.is_unreadable { " " (ui::badge(Tone::Bad, "content missing")) }
+            }
+            td.num { @if kind == FileKind::File { (format::bytes(size)) } }
+            td { (ui::time(mtime.seconds)) }
+            td.mono { (format!("{mode:04o}")) }
+            td.mono { (uid) ":" (gid) }
+            td {
+                @if kind != FileKind::Directory || location.source != Source::Live {
+                    div.actions { (actions(page, location, entry)) }
+                }
+            }
+        }
+    }
+}
+
+fn icon(kind: FileKind) -> Markup {
+    ui::icon(match kind {
+        FileKind::Directory => "M3 5h6l2 3h10v11H3z",
+        FileKind::File => "M6 3h8l4 4v14H6zM14 3v4h4",
+        FileKind::Symlink => "M5 20v-4a7 7 0 0 1 7-7h7M15 5l4 4-4 4",
+        _ => "M12 4l8 8-8 8-8-8z",
+    })
+}
+
+fn actions(page: &Page, location: &Location, entry: &Entry) -> Markup {
+    let has_data = entry.attributes.kind == FileKind::File && !matches!(location.source, Source::Backup(..));
+    let question = format!("Delete {}?", web::name::display(&location.path()));
+    html! {
+        @if has_data { a.button href=(location.url("/files/download")) { "Download" } }
+        @if location.source != Source::Live {
+            @if page.may("Restores/Start") {
+                a.button.primary[entry.is_deleted] href=(location.url("/restores/new")) { "Restore" }
+            }
+        } @else if !location.names.is_empty() {
+            (page.button(&location.url("/files/delete"), "Delete", Some(question.as_str())))
+        }
+    }
+}
+
+fn file(entry: &Entry) -> Markup {
+    let Attributes { kind, mode, uid, gid, nlink, size, mtime, .. } = entry.attributes;
+    let mut facts = vec![("Type", html! { (kind.to_string()) })];
+    match kind {
+        FileKind::File => facts.push(("Size", html! { (format::plural(size, "byte", "bytes")) })),
+        FileKind::Symlink => facts.push(("Target", ui::name(&entry.target))),
+        _ => {}
+    }
+    facts.extend([
+        ("Modified", ui::time(mtime.seconds)),
+        ("Mode", html! { (format!("{mode:04o}")) }),
+        ("Owner", html! { "user " (uid) ", group " (gid) }),
+        ("Hard links", html! { (nlink) }),
+    ]);
+    html! {
+        @if entry.is_unreadable { (ui::alert(Tone::Bad, "This backup is partial and lacks the file's content.")) }
+        section.card { (ui::facts(&facts)) }
+    }
+}
+
+#[derive(Deserialize)]
+pub struct Jump {
+    name: String,
+}
+
+pub async fn jump(page: Page, Form(Jump { name }): Form<Jump>) -> PageResult {
+    Ok(page.redirect(&Location::of(&page)?.url_from(&unescape(&name)), ""))
+}
+
+pub async fn delete(page: Page) -> PageResult {
+    let location = Location::of(&page)?;
+    let (Source::Live, Some(name)) = (location.source, location.names.last().cloned()) else {
+        return Err(PageError::invalid("Only live files and directories can be deleted."));
+    };
+    let client = page.client().await?;
+    let expect = match listing::existing(&client, &location, None).await?.kind {
+        FileKind::Directory => Removal::Directory,
+        _ => Removal::NotDirectory,
+    };
+    let directory = location.parent();
+    let parent = listing::existing(&client, &directory, None).await?.lin;
+    let session = client.open_session("console").await?;
+    let removed = session.execute_one("delete it", Change::Remove { parent, name, expect }).await;
+    // A session that is not closed expires.
+    let _ = session.close().await;
+    removed?;
+    let path = web::name::display(&location.path());
+    let notice = format!("Deleted {path}. If a snapshot or backup has it, restore it under Earlier versions.");
+    Ok(page.redirect(&directory.url("/files"), notice))
+}

@@ -1,0 +1,160 @@
+//! A path in the live file system, a snapshot or a backup, and its form in URLs and text fields.
+
+use client::FilePath;
+use maud::{Markup, html};
+use types::{Epoch, Name, SiteId, SnapshotId};
+
+use crate::{Page, PageError, ui};
+
+/// Where files are read from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Live,
+    Snapshot(SnapshotId),
+    Backup(SiteId, Epoch),
+}
+
+/// A path in a source.
+#[derive(Clone, Debug)]
+pub struct Location {
+    pub source: Source,
+    /// The components of the path.
+    pub names: Vec<Name>,
+}
+
+impl Location {
+    /// Parses the query parameters `path`, and either `snapshot` or `site` and `backup`.
+    pub fn of(page: &Page) -> Result<Self, PageError> {
+        let source = match (number(page, "snapshot")?, number(page, "site")?, number(page, "backup")?) {
+            (None, None, None) => Source::Live,
+            (Some(snapshot), None, None) => Source::Snapshot(SnapshotId(snapshot)),
+            (None, Some(site), Some(backup)) => Source::Backup(SiteId(site), Epoch(backup)),
+            _ => return Err(PageError::invalid("Specify either a snapshot, or a site and a backup.")),
+        };
+        Self::parse(source, &page.query("path").unwrap_or_default())
+    }
+
+    pub fn parse(source: Source, path: &[u8]) -> Result<Self, PageError> {
+        let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let names: Result<_, _> = names.map(|name| Name::new(name.to_vec())).collect();
+        Ok(Self { source, names: names.map_err(PageError::invalid)? })
+    }
+
+    /// Returns the absolute path.
+    pub fn path(&self) -> Vec<u8> {
+        let names: Vec<_> = self.names.iter().map(Name::as_bytes).collect();
+        [vec![b'/'], names.join(&b'/')].concat()
+    }
+
+    pub fn file_path(&self) -> Result<FilePath, PageError> {
+        FilePath::new(self.path()).map_err(PageError::invalid)
+    }
+
+    /// Returns the URL of `route` for this location.
+    pub fn url(&self, route: &str) -> String {
+        let source = match self.source {
+            Source::Live => String::new(),
+            Source::Snapshot(snapshot) => format!("snapshot={}&", snapshot.0),
+            Source::Backup(site, backup) => format!("site={}&backup={}&", site.0, backup.0),
+        };
+        format!("{route}?{source}path={}", web::name::encode(&self.path()))
+    }
+
+    /// Returns the URL of the directory's page that starts at `name`.
+    pub fn url_from(&self, name: &[u8]) -> String {
+        format!("{}&from={}", self.url("/files"), web::name::encode(name))
+    }
+
+    /// Returns the same path in another source.
+    pub fn within(&self, source: Source) -> Self {
+        Self { source, names: self.names.clone() }
+    }
+
+    pub fn join(&self, name: &Name) -> Self {
+        let mut child = self.clone();
+        child.names.push(name.clone());
+        child
+    }
+
+    /// Returns the containing directory. The root is its own parent.
+    pub fn parent(&self) -> Self {
+        self.ancestor(self.names.len().saturating_sub(1))
+    }
+
+    fn ancestor(&self, depth: usize) -> Self {
+        Self { source: self.source, names: self.names.iter().take(depth).cloned().collect() }
+    }
+
+    /// Returns whether the path is `other`, or above or below it.
+    pub fn overlaps(&self, other: &[u8]) -> bool {
+        let others = other.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        self.names.iter().zip(others).all(|(name, other)| name.as_bytes() == other)
+    }
+
+    /// Renders a link to each directory on the path.
+    pub fn breadcrumbs(&self, route: &str) -> Markup {
+        html! {
+            nav.crumbs aria-label="Path" {
+                a href=(self.ancestor(0).url(route)) { "All files" }
+                @for (index, name) in self.names.iter().enumerate() {
+                    " / " a href=(self.ancestor(index + 1).url(route)) { (ui::name(name.as_bytes())) }
+                }
+            }
+        }
+    }
+}
+
+/// Parses an optional numeric query parameter.
+pub fn number(page: &Page, key: &str) -> Result<Option<u64>, PageError> {
+    let parse = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).parse::<u64>();
+    page.query(key).map(parse).transpose().map_err(|_| PageError::invalid(format!("`{key}` must be a number.")))
+}
+
+/// Formats a path for a text field. Backslashes, and bytes that a browser would hide or alter, become `\xNN`.
+pub fn escape(path: &[u8]) -> String {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<Vec<_>>().concat();
+    let mut text = String::new();
+    for chunk in path.utf8_chunks() {
+        for letter in chunk.valid().chars().map(String::from) {
+            let is_plain = letter != "\\" && web::name::display(letter.as_bytes()) == letter;
+            text.push_str(&if is_plain { letter } else { hex(letter.as_bytes()) });
+        }
+        text.push_str(&hex(chunk.invalid()));
+    }
+    text
+}
+
+/// Reverses [`escape`]. A backslash that starts no escape sequence stands for itself.
+pub fn unescape(text: &str) -> Vec<u8> {
+    let mut parts = text.split("\\x");
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let decoded = part.split_at_checked(2).and_then(|(digits, rest)| Some((hex::decode(digits).ok()?, rest)));
+        let (prefix, rest) = decoded.unwrap_or((b"\\x".to_vec(), part));
+        bytes.extend(prefix);
+        bytes.extend(rest.as_bytes());
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_path_survives_a_text_field() {
+        let every_byte: Vec<u8> = (0..=255).collect();
+        for path in [&every_byte[..], br"\x41\\x", "/é\u{202e}".as_bytes()] {
+            assert_eq!(unescape(&escape(path)), path);
+        }
+        assert_eq!(escape("/é\n".as_bytes()), r"/é\x0a");
+        assert_eq!(unescape(r"a\b\xé\x4"), r"a\b\xé\x4".as_bytes());
+    }
+
+    #[test]
+    fn path_overlaps_its_ancestors_and_descendants() {
+        let location = Location::parse(Source::Live, b"/a/b").unwrap();
+        let overlaps = ["/", "/a", "/a/b/c", "/a/bc", "/b"].map(|other| location.overlaps(other.as_bytes()));
+        assert_eq!(overlaps, [true, true, true, false, false]);
+    }
+}

@@ -1,0 +1,94 @@
+//! Lists, creates and deletes snapshots.
+
+use axum::Form;
+use axum::extract::Path;
+use maud::{Markup, html};
+use serde::Deserialize;
+use types::{Name, Snapshot, SnapshotId, SnapshotState};
+
+use super::location::{Location, Source, number};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+const SNAPSHOTS_PER_PAGE: usize = 50;
+
+pub async fn list(page: Page) -> PageResult {
+    let before = number(&page, "before")?;
+    let mut snapshots = page.client().await?.snapshots().await?;
+    snapshots.retain(|snapshot| before.is_none_or(|before| snapshot.id.0 < before));
+    snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.id));
+    let has_more = snapshots.len() > SNAPSHOTS_PER_PAGE;
+    snapshots.truncate(SNAPSHOTS_PER_PAGE);
+    let form = html! {
+        @if page.may("Snapshots/Create") {
+            form.actions method="post" action="/snapshots" {
+                (page.csrf())
+                input name="name" placeholder="Name" aria-label="Name of the new snapshot" required;
+                button.primary { "Create snapshot" }
+            }
+        }
+    };
+    let rows = html! { @for snapshot in &snapshots { (row(&page, snapshot)) } };
+    let body = html! {
+        @if snapshots.is_empty() {
+            (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
+        } @else {
+            (ui::table(&["Name", "Created", "Age", "State", ""], rows))
+        }
+        nav.pager aria-label="Pages" {
+            @if before.is_some() { a.button href="/snapshots" { "Newest" } }
+            @if let Some(last) = snapshots.last().filter(|_| has_more) {
+                a.button href={ "/snapshots?before=" (last.id.0) } { "Older" }
+            }
+        }
+    };
+    Ok(page.render_with("Snapshots", form, body))
+}
+
+fn row(page: &Page, snapshot: &Snapshot) -> Markup {
+    let is_live = snapshot.state == SnapshotState::Live;
+    let root = Location { source: Source::Snapshot(snapshot.id), names: Vec::new() };
+    let name = web::name::display(snapshot.name.as_bytes());
+    let question = format!("Delete snapshot {name}? Files that only it contains will be lost.");
+    html! {
+        tr {
+            td { (ui::name(snapshot.name.as_bytes())) }
+            td { (ui::time(snapshot.created.seconds)) }
+            td { (ui::ago(page.now(), snapshot.created.seconds)) }
+            td {
+                @if !is_live {
+                    (ui::badge(Tone::Warn, "deleting"))
+                } @else if !snapshot.is_visible() {
+                    (ui::badge(Tone::Neutral, "used by backups"))
+                } @else if snapshot.pins > 0 {
+                    (ui::badge(Tone::Info, "in use"))
+                } @else {
+                    (ui::badge(Tone::Good, "ok"))
+                }
+            }
+            td { div.actions {
+                @if is_live && page.may("Namespace/Lookup") { a.button href=(root.url("/files")) { "Browse" } }
+                @if snapshot.is_visible() && snapshot.pins == 0 && page.may("Snapshots/Delete") {
+                    (page.button(&format!("/snapshots/{}/delete", snapshot.id.0), "Delete", Some(question.as_str())))
+                }
+            } }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub struct NewSnapshot {
+    name: String,
+}
+
+pub async fn create(page: Page, Form(NewSnapshot { name }): Form<NewSnapshot>) -> PageResult {
+    // The name appears in `.snapshot` directories.
+    Name::new(name.clone()).map_err(PageError::invalid)?;
+    page.client().await?.create_snapshot(&name).await?;
+    Ok(page.redirect("/snapshots", format!("Created snapshot {name}.")))
+}
+
+pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {
+    page.client().await?.delete_snapshot(SnapshotId(id)).await?;
+    Ok(page.redirect("/snapshots", "Deleted the snapshot. Its space is reclaimed in the background."))
+}
