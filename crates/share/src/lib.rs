@@ -1,1 +1,20 @@
-//! Share links: read-only pages for files and directories.
+//! Share links: read-only web pages for files and directories, with access figures and sponsor slots (rule P45).
+//!
+//! A link is a replicated record that names an inode and holds the hash of a random token. [`Shares`] manages these records
+//! for the API. A [`Listener`] serves them to visitors: it checks the token, the link and the path on one linearizable view,
+//! for every request and again for every chunk of a download. It counts accesses in memory, and adds them to a second
+//! record at a limited rate.
+
+mod api;
+mod config;
+mod counter;
+mod figures;
+mod link;
+mod reader;
+mod server;
+mod slot;
+mod token;
+
+pub use api::{Actor, Shares};
+pub use config::Config;
+pub use server::{Context, ListenError, Listener};

@@ -1,0 +1,214 @@
+//! Creating, listing and revoking links.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use cluster::ClusterError;
+use namespace::View;
+use types::{
+    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, Stored, Subject, Timestamp,
+};
+use web::name::display;
+use wire::v1;
+
+use super::{Actor, Shares, failure, figures, invalid, slots};
+use crate::figures::Figures;
+use crate::link::{Confinement, Link, unconfined};
+use crate::reader::{self, Reader};
+use crate::slot::SECONDS_PER_DAY;
+use crate::token::Token;
+
+const PATH_LENGTH_MAX: usize = 4096;
+const LIFETIME_DAYS_MAX: u64 = 36_500;
+/// For each creator, the links that are neither revoked nor expired.
+const LINKS_MAX: usize = 1000;
+/// For each creator, the revoked and expired links that are kept for their figures.
+const ENDED_LINKS_MAX: usize = 100;
+
+impl Shares {
+    /// Creates a link. `admission` is the export that confines the caller, if any.
+    ///
+    /// A retry creates another link. The token of the first was never disclosed, so nobody can use it.
+    pub async fn create(
+        &self,
+        actor: Actor,
+        admission: Option<(Export, Subject)>,
+        request: v1::CreateShareRequest,
+    ) -> Result<v1::CreateShareResponse, ClusterError> {
+        let (names, lifetime) = (parse_path(&request.path)?, request.lifetime_seconds.map(lifetime).transpose()?);
+        let (base, token, principal) = (self.public_url().await?, Token::generate(&self.seed), actor.principal.clone());
+        let prepare = move |view: &View, now: Timestamp| -> Result<(RecordUpdate, v1::Share), ClusterError> {
+            let (export, subject) = admission.unzip();
+            let root = resolve(view, subject.clone().unwrap_or_else(unconfined), &names)?;
+            let confinement = export.zip(subject).map(|(export, subject)| Confinement {
+                export: export.name,
+                export_id: export.id,
+                credentials: subject.credentials,
+            });
+            let link = Link {
+                hash: token.hash(),
+                root: root.lin,
+                path: reader::join(&names),
+                creator: actor.principal.to_string(),
+                account: actor.account.clone(),
+                owner: confinement.as_ref().map_or(root.uid, |confinement| confinement.credentials.uid),
+                confinement,
+                created: now,
+                // `now` is rounded down, which must not shorten the lifetime.
+                expires: lifetime.map(|lifetime| now.plus(lifetime + Duration::from_secs(1))),
+                revoked: None,
+                slot: None,
+            };
+            let id = token.id();
+            let update = make_room(view, &link.creator, now)?
+                .put(&id, &link, Condition::Absent)
+                .put(&id, &Figures::default(), Condition::Absent)
+                .audited(Action::CreateShare, resource(&id, &link));
+            Ok((update, message(view, now, &actor, &id, &link)?))
+        };
+        let (update, share) = self.read(prepare).await?;
+        self.state.propose_for(principal, update.into()).await?;
+        Ok(v1::CreateShareResponse { share: Some(share), url: base + &token.path() })
+    }
+
+    /// Lists the links that the caller may manage, newest first.
+    pub async fn list(&self, actor: Actor) -> Result<v1::ListSharesResponse, ClusterError> {
+        self.read(move |view, now| {
+            let mut links = view.records::<Link>()?;
+            links.sort_by_key(|link| Reverse(link.created));
+            let mut shares = Vec::new();
+            for link in links.iter().filter(|link| actor.may_manage(&link.value)) {
+                let share = message(view, now, &actor, &link.name, &link.value)?;
+                shares.push(v1::Share { contents: Default::default(), regions: Default::default(), ..share });
+            }
+            Ok(v1::ListSharesResponse { shares })
+        })
+        .await
+    }
+
+    /// Returns a link with all its figures.
+    pub async fn show(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
+        self.read(move |view, now| {
+            let link = actor.find(view, &request.link)?;
+            message(view, now, &actor, &link.name, &link.value)
+        })
+        .await
+    }
+
+    /// Revokes a link and cancels its bookings. Idempotent.
+    pub async fn revoke(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
+        self.change(actor.clone(), request.link, move |view, now, Stored { name: id, value: link, .. }| {
+            link.revoked.get_or_insert(now);
+            let mut update = RecordUpdate::default().audited(Action::RevokeShare, resource(id, link));
+            if let Some(slot) = &mut link.slot {
+                slot.offered = false;
+                for booking in &mut slot.bookings {
+                    update = booking.cancel(update, id, link.owner, now);
+                }
+            }
+            Ok((update, message(view, now, &actor, id, link)?))
+        })
+        .await
+    }
+
+    /// Returns the URL of this node's listener, or else of another's.
+    async fn public_url(&self) -> Result<String, ClusterError> {
+        if let Some(url) = &self.url {
+            return Ok(url.clone());
+        }
+        let mut urls = self.survey.nodes().await?.into_iter().map(|node| node.share_url);
+        urls.find(|url| !url.is_empty()).ok_or_else(|| {
+            let message = "no running node serves share links: add a `[share]` table with `listen = \"0.0.0.0:7403\"` to \
+                           the configuration of a node, and restart it";
+            failure(ErrorKind::Conflict, "sharing_disabled", message)
+        })
+    }
+}
+
+fn parse_path(path: &[u8]) -> Result<Vec<Name>, ClusterError> {
+    if path.is_empty() || path.len() > PATH_LENGTH_MAX {
+        return Err(invalid(format!("the path to share must be 1 to {PATH_LENGTH_MAX} bytes long")));
+    }
+    reader::split(path).map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
+}
+
+fn lifetime(seconds: u64) -> Result<Duration, ClusterError> {
+    if (1..=LIFETIME_DAYS_MAX * SECONDS_PER_DAY).contains(&seconds) {
+        return Ok(Duration::from_secs(seconds));
+    }
+    Err(invalid(format!("a link must expire after 1 second to {LIFETIME_DAYS_MAX} days, or never")))
+}
+
+/// Finds what is to be shared.
+fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, ClusterError> {
+    let reader = Reader::new(view, subject);
+    let error = match reader.resolve(reader.export_root(), path) {
+        Ok(file) => return Ok(file.attributes),
+        Err(namespace::Failure::Store(error)) => return Err(error.into()),
+        Err(namespace::Failure::Rejected(error)) => error,
+    };
+    let reason = match &error {
+        OperationError::NoEntry { .. } | OperationError::NoInode { .. } => "no such file or directory".to_owned(),
+        OperationError::AccessDenied { .. } => "you may not read it".to_owned(),
+        OperationError::NotDirectory { .. } | OperationError::WrongKind { .. } => {
+            "only files and directories can be shared, by a path without symbolic links".to_owned()
+        }
+        error => error.to_string(),
+    };
+    Err(wire::Failure { message: format!("{}: {reason}", display(&reader::join(path))), ..error.into() }.into())
+}
+
+/// Enforces a creator's limit, and returns the deletes of its oldest ended links.
+fn make_room(view: &View, creator: &str, now: Timestamp) -> Result<RecordUpdate, ClusterError> {
+    let links = view.records::<Link>()?.into_iter().filter(|link| link.value.creator == creator);
+    let (mut ended, others): (Vec<_>, Vec<_>) = links.partition(|link| link.value.ended(now).is_some());
+    if others.len() >= LINKS_MAX {
+        let message = format!("{creator} already has {LINKS_MAX} share links: revoke some");
+        return Err(failure(ErrorKind::OverQuota, "too_many_shares", message));
+    }
+    ended.sort_by_key(|link| Reverse(link.value.ended(now)));
+    Ok(ended.iter().skip(ENDED_LINKS_MAX).fold(RecordUpdate::default(), |update, link| {
+        update.delete::<Link>(&link.name, Condition::Any).delete::<Figures>(&link.name, Condition::Any)
+    }))
+}
+
+/// Names a link in the audit log.
+fn resource(id: &str, link: &Link) -> String {
+    let export = link.confinement.as_ref().map(|confinement| format!(" in export {}", confinement.export));
+    format!("{id}: {}{}", display(&link.path), export.unwrap_or_default())
+}
+
+fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) -> Result<v1::Share, ClusterError> {
+    let (state, path) = match link.open(view, now)? {
+        Ok(reader) => {
+            let base = if actor.is_client() { reader.export_root() } else { Lin::ROOT };
+            ("active", current_path(view, base, link.root)?)
+        }
+        Err(inactive) => (inactive.name(), None),
+    };
+    let figures = figures(view, id)?;
+    Ok(v1::Share {
+        id: id.to_owned(),
+        path: path.unwrap_or_else(|| link.path.clone()).into(),
+        creator: link.creator.clone(),
+        owner: link.owner,
+        state: state.to_owned(),
+        created: Some(link.created.into()),
+        expires: link.expires.map(Into::into),
+        total: Some(figures.total().into()),
+        contents: figures.contents.message(),
+        regions: figures.regions.message(),
+        slot: link.slot.as_ref().map(|slot| slots::message(id, link, slot, &figures, now)),
+    })
+}
+
+/// Returns a path of an inode from the directory `base`, if its first link is beneath it.
+fn current_path(view: &View, base: Lin, lin: Lin) -> Result<Option<Vec<u8>>, ClusterError> {
+    let names = |directory| -> Result<Option<Vec<Name>>, ClusterError> {
+        Ok(view.directory_path(directory)?.and_then(|path| reader::split(&path).ok()))
+    };
+    let Some((parent, name)) = view.links(lin)?.into_iter().next() else { return Ok(None) };
+    let (Some(base), Some(mut path)) = (names(base)?, names(parent)?) else { return Ok(None) };
+    path.push(name);
+    Ok(path.strip_prefix(base.as_slice()).map(reader::join))
+}

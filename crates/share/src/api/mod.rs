@@ -1,0 +1,109 @@
+//! The methods of the `Shares` service. Every change is one conditional, audited update of records.
+
+mod links;
+mod slots;
+
+use auth::Caller;
+use cluster::net::Survey;
+use cluster::{ClusterError, ReplicatedState};
+use namespace::View;
+use runtime::{Clock, Seed};
+use types::{Condition, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
+use wire::Failure;
+
+use crate::figures::Figures;
+use crate::link::{Account, Link, current_time};
+use crate::token;
+
+/// Manages links and their sponsor slots, on any node.
+///
+/// # Errors
+/// Every method fails without a quorum, for an invalid request, and if the link is changed concurrently. The links of other
+/// users are reported to a client as missing.
+pub struct Shares {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Finds a node that has a listener.
+    pub survey: Survey,
+    /// The public URL of this node's listener, if it has one.
+    pub url: Option<String>,
+    /// Decides what has expired.
+    pub clock: Clock,
+    /// The source of tokens.
+    pub seed: Seed,
+}
+
+/// The caller of a method.
+#[derive(Clone)]
+pub struct Actor {
+    principal: Principal,
+    account: Option<Account>,
+}
+
+impl Actor {
+    /// Describes a caller, whom the audit log names `principal`.
+    #[must_use]
+    pub fn new(principal: Principal, caller: Option<&Caller>) -> Self {
+        let account = match caller {
+            Some(Caller::User { name, generation, .. }) => Some(Account { name: name.clone(), generation: *generation }),
+            _ => None,
+        };
+        Self { principal, account }
+    }
+
+    const fn is_client(&self) -> bool {
+        matches!(self.principal, Principal::Client(_))
+    }
+
+    fn may_manage(&self, link: &Link) -> bool {
+        !self.is_client() || link.account == self.account
+    }
+
+    /// Finds a link by its ID or URL. Errors do not repeat the text, which may hold a token.
+    fn find(&self, view: &View, link: &str) -> Result<Stored<Link>, ClusterError> {
+        let id = token::parse_id(link).ok_or_else(|| invalid("expected the ID of a share link, or its URL"))?;
+        let found = view.record::<Link>(&id)?.filter(|link| self.may_manage(&link.value));
+        found.ok_or_else(|| failure(ErrorKind::NotFound, "no_share", format!("share link {id} does not exist")))
+    }
+}
+
+impl Shares {
+    /// Performs a linearizable read, which also receives the time.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View, Timestamp) -> Result<T, ClusterError> + Send + 'static,
+    ) -> Result<T, ClusterError> {
+        let clock = self.clock.clone();
+        self.state.read(move |view| read(&view, current_time(&view, &clock))).await
+    }
+
+    /// Reads a link, lets `change` modify it, and stores it together with the update that `change` returns.
+    async fn change<T: Send + 'static>(
+        &self,
+        actor: Actor,
+        link: String,
+        change: impl FnOnce(&View, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError> + Send + 'static,
+    ) -> Result<T, ClusterError> {
+        let principal = actor.principal.clone();
+        let prepare = move |view: &View, now: Timestamp| -> Result<(RecordUpdate, T), ClusterError> {
+            let mut link = actor.find(view, &link)?;
+            let (update, response) = change(view, now, &mut link)?;
+            Ok((update.put(&link.name, &link.value, Condition::Unchanged(link.modified)), response))
+        };
+        let (update, response) = self.read(prepare).await?;
+        self.state.propose_for(principal, update.into()).await?;
+        Ok(response)
+    }
+}
+
+fn figures(view: &View, id: &str) -> Result<Figures, ClusterError> {
+    Ok(view.record::<Figures>(id)?.map(|stored| stored.value).unwrap_or_default())
+}
+
+fn failure(kind: ErrorKind, code: &str, message: impl Into<String>) -> ClusterError {
+    Failure::new(kind, code, message).into()
+}
+
+fn invalid(message: impl Into<String>) -> ClusterError {
+    failure(ErrorKind::InvalidRequest, "invalid_setting", message)
+}

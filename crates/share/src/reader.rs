@@ -1,0 +1,98 @@
+//! Paths and listings with the permissions of a link's creator.
+//!
+//! A path is a list of [`Name`]s, which excludes `.`, `..` and `/`. Each is looked up among the stored entries of a directory,
+//! so symbolic links are not followed and `.snapshot` does not exist. One view serves all lookups, so no rename comes between.
+
+use bytes::Bytes;
+use namespace::{Failure, File, Need, View};
+use types::{Acl, Attributes, FileKind, Lin, Name, NameError, OperationError, Permissions, Subject};
+
+use crate::link::unless_rejected;
+
+/// The entries that one page examines.
+const PAGE_ENTRIES: usize = 200;
+
+/// Reads one view as one subject.
+pub struct Reader<'a> {
+    view: &'a View,
+    subject: Subject,
+}
+
+/// One page of a directory.
+pub struct Listing {
+    /// The files and directories that can be read.
+    pub entries: Vec<(Name, Attributes)>,
+    /// The name after which the next page begins, if there is one.
+    pub next: Option<Name>,
+}
+
+/// Splits a path at its slashes.
+pub fn split(path: &[u8]) -> Result<Vec<Name>, NameError> {
+    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    names.map(|name| Name::new(Bytes::copy_from_slice(name))).collect()
+}
+
+/// Returns the absolute path that consists of `names`.
+pub fn join(names: &[Name]) -> Vec<u8> {
+    let path = names.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/');
+    [b"/".as_slice(), &path].concat()
+}
+
+impl<'a> Reader<'a> {
+    pub const fn new(view: &'a View, subject: Subject) -> Self {
+        Self { view, subject }
+    }
+
+    /// Returns the root of the subject's export.
+    pub const fn export_root(&self) -> Lin {
+        self.subject.root
+    }
+
+    /// Checks that an inode is inside the subject's export, and readable.
+    pub fn check_root(&self, root: &Attributes) -> Result<(), Failure> {
+        self.view.authorize(&self.subject, root.lin, Need::Attributes)?;
+        self.check_readable(root)
+    }
+
+    /// Returns the readable file or directory at a path beneath `root`.
+    pub fn resolve(&self, root: Lin, path: &[Name]) -> Result<File, Failure> {
+        let mut lin = root;
+        for name in path {
+            self.view.authorize_entry(&self.subject, lin, Need::Search)?;
+            lin = self.view.lookup(lin, name)?.lin;
+        }
+        let file = self.view.file(lin)?;
+        self.check_readable(&file.attributes)?;
+        Ok(file)
+    }
+
+    /// Lists a directory from [`Self::resolve`].
+    pub fn list(&self, directory: Lin, after: Option<&Name>) -> Result<Listing, Failure> {
+        let mut page = self.view.read_directory(directory, after, PAGE_ENTRIES + 1)?;
+        let has_more = page.len() > PAGE_ENTRIES;
+        page.truncate(PAGE_ENTRIES);
+        let next = page.last().filter(|_| has_more).map(|entry| entry.name.clone());
+        let mut entries = Vec::new();
+        for entry in page {
+            let attributes = self.view.attributes(entry.lin)?;
+            if unless_rejected(self.check_readable(&attributes))?.is_some() {
+                entries.push((entry.name, attributes));
+            }
+        }
+        Ok(Listing { entries, next })
+    }
+
+    /// Stricter than [`Need::Read`], which also admits whoever owns or may execute a file, as NFS requires.
+    fn check_readable(&self, file: &Attributes) -> Result<(), Failure> {
+        let (lin, kind) = (file.lin, file.kind);
+        let acl = unless_rejected(self.view.xattr(lin, &Bytes::from_static(Acl::ACCESS)))?;
+        let acl = acl.and_then(|value| Acl::decode(&value));
+        let may = |wanted| self.subject.credentials.may(file, acl.as_ref(), wanted);
+        let is_readable = match kind {
+            FileKind::File => may(Permissions::READ),
+            FileKind::Directory => may(Permissions::READ) && may(Permissions::EXECUTE),
+            _ => return Err(OperationError::WrongKind { lin, kind }.into()),
+        };
+        if is_readable { Ok(()) } else { Err(OperationError::AccessDenied { lin }.into()) }
+    }
+}

@@ -1,0 +1,172 @@
+//! The listener for visitors.
+//!
+//! `/s/TOKEN` is the page of a link, and `/s/TOKEN/PATH` a directory's page or a file's content. Whatever is not served gets
+//! the same 404, and without a quorum every link gets the same 503.
+
+mod download;
+mod page;
+mod visit;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Extension, State};
+use axum::http::header::{CACHE_CONTROL, REFERRER_POLICY};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use cluster::{ClusterError, ReplicatedState};
+use gateway::Gateway;
+use runtime::net::NetError;
+use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
+use thiserror::Error;
+use tokio::net::TcpListener;
+
+use self::visit::{Content, Found, Visit};
+use crate::Config;
+use crate::counter::{Counter, Flusher};
+use crate::figures::Counts;
+use crate::link::current_time;
+
+/// Each may hold a chunk of a download.
+const CONNECTIONS_MAX: usize = 512;
+/// How long shutdown waits for responses, and then for their figures to be stored.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The listener cannot start.
+#[derive(Debug, Error)]
+pub enum ListenError {
+    /// The port cannot be bound.
+    #[error(transparent)]
+    Net(#[from] NetError),
+    /// The certificate or its key is unusable.
+    #[error("share.certificate: {0}")]
+    Tls(#[from] web::TlsError),
+}
+
+/// The handles of a cluster member that a [`Listener`] uses.
+pub struct Context {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Reads file data.
+    pub gateway: Arc<Gateway>,
+    /// Decides what has expired.
+    pub clock: Clock,
+    /// The source of batch IDs.
+    pub seed: Seed,
+}
+
+/// A bound port for share links.
+pub struct Listener {
+    config: Config,
+    socket: TcpListener,
+    tls: Option<web::Tls>,
+}
+
+impl Listener {
+    /// Loads the certificate and binds the port.
+    ///
+    /// # Errors
+    /// Either fails.
+    pub async fn bind(config: Config, files: Files) -> Result<Self, ListenError> {
+        let paths = config.certificate.clone().zip(config.key.clone());
+        let load = move || paths.map(|(certificate, key)| web::Tls::load(&files, &certificate, &key)).transpose();
+        let tls = blocking(load).await?;
+        Ok(Self { socket: runtime::net::listen(config.listen).await?, config, tls })
+    }
+
+    /// Serves links until `tasks` shuts down, and then stores the remaining figures.
+    pub fn spawn(self, context: Context, tasks: &Tasks) {
+        let Context { state, gateway, clock, seed } = context;
+        let (counter, connections, shutdown) = (Counter::default(), tasks.child("share"), tasks.shutdown());
+        let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
+        let server = Arc::new(Server { config: self.config, state, gateway, clock: clock.clone(), counter });
+        let router = Router::new().merge(web::stylesheet()).fallback(get(handle)).with_state(server);
+        let (socket, http) = (self.socket, web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls });
+        let group = connections.clone();
+        connections.spawn("listener", OnError::Exit, async move { http.serve(socket, router, group).await });
+        tasks.spawn("share figures", OnError::Exit, async move {
+            shutdown.unless_cancelled(Box::pin(flusher.run())).await;
+            // Downloads that take longer are aborted anyway.
+            let _ = connections.close(CLOSE_TIMEOUT).await;
+            if clock.timeout(FLUSH_TIMEOUT, Box::pin(flusher.drain())).await.is_err() {
+                tracing::warn!("cannot store the latest access figures of share links");
+            }
+        });
+    }
+}
+
+/// What requests share.
+struct Server {
+    config: Config,
+    state: ReplicatedState,
+    gateway: Arc<Gateway>,
+    clock: Clock,
+    counter: Counter,
+}
+
+impl Server {
+    /// Finds what a visit asks for, in the current state.
+    async fn find(&self, visit: &Arc<Visit>) -> Result<Option<Found>, ClusterError> {
+        let (visit, clock) = (Arc::clone(visit), self.clock.clone());
+        self.state.read(move |view| visit.find(&view, current_time(&view, &clock))).await
+    }
+
+    fn count(&self, visit: &Visit, counts: Counts) {
+        let content = web::name::display(&crate::reader::join(&visit.path));
+        self.counter.add(&visit.token.id(), &content, &visit.region, counts);
+    }
+
+    async fn respond(self: Arc<Self>, visit: Arc<Visit>, method: &Method, headers: &HeaderMap) -> Response {
+        match self.find(&visit).await {
+            Ok(Some(Found { content: Content::Download(file), .. })) => {
+                download::respond(self, visit, file, method, headers)
+            }
+            Ok(Some(found)) => {
+                if method == Method::GET {
+                    self.count(&visit, Counts::VIEW);
+                }
+                web::html(page::shared(&visit, &found))
+            }
+            Ok(None) => not_found(),
+            Err(error) => {
+                tracing::debug!(%error, "cannot serve a share link");
+                let page = page::error("Temporarily unavailable", "Please try again in a moment.");
+                (StatusCode::SERVICE_UNAVAILABLE, web::html(page)).into_response()
+            }
+        }
+    }
+}
+
+async fn handle(
+    State(server): State<Arc<Server>>,
+    Extension(web::Peer(peer)): Extension<web::Peer>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let region = server.config.region(peer.ip(), forwarded(&headers)).to_owned();
+    let response = match Visit::parse(&uri, region) {
+        Some(visit) => server.respond(Arc::new(visit), &method, &headers).await,
+        None => not_found(),
+    };
+    // The URL is a secret, and no cache may outlive a revocation.
+    let private = [
+        (CACHE_CONTROL, "no-store"),
+        (REFERRER_POLICY, "no-referrer"),
+        (HeaderName::from_static("x-robots-tag"), "noindex, nofollow"),
+    ];
+    (private, response).into_response()
+}
+
+/// Returns the addresses in `X-Forwarded-For`, last first.
+fn forwarded(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    headers.get_all("x-forwarded-for").into_iter().rev().flat_map(|line| line.to_str().unwrap_or_default().rsplit(','))
+}
+
+fn not_found() -> Response {
+    let page = page::error("Not found", "This link does not exist, has expired, or has been revoked.");
+    (StatusCode::NOT_FOUND, web::html(page)).into_response()
+}

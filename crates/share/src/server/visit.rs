@@ -1,0 +1,67 @@
+//! What a URL asks for, and what it leads to.
+
+use axum::http::Uri;
+use namespace::{Failure, File, StoreError, View};
+use types::{Attributes, FileKind, Name, Timestamp};
+
+use crate::link::{Link, unless_rejected};
+use crate::reader::{self, Listing, Reader};
+use crate::token::Token;
+
+/// A visitor's request.
+pub struct Visit {
+    pub token: Token,
+    /// Beneath the shared directory, or the name of the shared file.
+    pub path: Vec<Name>,
+    /// The name after which a listing begins.
+    pub after: Option<Name>,
+    pub region: String,
+}
+
+/// An active link and the requested part of it.
+pub struct Found {
+    pub link: Link,
+    pub content: Content,
+    pub now: Timestamp,
+}
+
+pub enum Content {
+    /// The page of a directory.
+    Directory(Listing),
+    /// The page of a shared file.
+    File(Attributes),
+    /// The data of a file.
+    Download(File),
+}
+
+impl Visit {
+    /// Returns `None` for a URL that no link can have. The path is decoded first, so that no encoding hides a `..`.
+    pub fn parse(uri: &Uri, region: String) -> Option<Self> {
+        let (token, path) = Token::split(uri.path())?;
+        let path = reader::split(&web::name::decode(path)).ok()?;
+        let after = uri.query().and_then(|query| web::name::query(query, "after"));
+        Some(Self { token, path, after: after.map(Name::new).transpose().ok()?, region })
+    }
+
+    /// Returns `None` if there is nothing that the visitor may see.
+    pub fn find(&self, view: &View, now: Timestamp) -> Result<Option<Found>, StoreError> {
+        // The time that this comparison takes can reveal only a hash, which does not help to find its token.
+        let link = view.record::<Link>(&self.token.id())?.filter(|link| link.value.hash == self.token.hash());
+        let Some(link) = link.map(|link| link.value) else { return Ok(None) };
+        let Ok(reader) = link.open(view, now)? else { return Ok(None) };
+        Ok(unless_rejected(self.content(&link, &reader))?.map(|content| Found { link, content, now }))
+    }
+
+    fn content(&self, link: &Link, reader: &Reader<'_>) -> Result<Content, Failure> {
+        let root = reader.resolve(link.root, &[])?;
+        let file = match (root.attributes.kind, self.path.as_slice()) {
+            (FileKind::File, []) => return Ok(Content::File(root.attributes)),
+            (FileKind::File, [name]) if name.as_bytes() == link.name() => root,
+            (_, path) => reader.resolve(link.root, path)?,
+        };
+        if file.attributes.kind == FileKind::Directory {
+            return reader.list(file.attributes.lin, self.after.as_ref()).map(Content::Directory);
+        }
+        Ok(Content::Download(file))
+    }
+}
