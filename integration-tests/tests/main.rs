@@ -63,6 +63,8 @@ mod schedules;
 #[cfg(test)]
 mod sessions;
 #[cfg(test)]
+mod sharing;
+#[cfg(test)]
 mod sites;
 #[cfg(test)]
 mod tiering;

@@ -34,6 +34,8 @@ pub struct NodeReporter {
     pub samples: Arc<StateSamples>,
     /// The `host:port` at which this node serves NFS, if it does.
     pub nfs_address: Option<String>,
+    /// The public URL at which this node serves share links, if it does.
+    pub share_url: Option<String>,
 }
 
 impl LocalStatus for NodeReporter {
@@ -54,6 +56,7 @@ impl LocalStatus for NodeReporter {
                 clock: Some(self.clock.report()),
                 state_samples: self.samples.samples(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
+                share_url: self.share_url.clone().unwrap_or_default(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 format_level: types::encoding::FORMAT_LEVEL,
                 ..Default::default()

@@ -29,6 +29,8 @@ pub enum NodeError {
     Runtime { source: std::io::Error },
     #[error(transparent)]
     Net(#[from] NetError),
+    #[error(transparent)]
+    Share(#[from] share::ListenError),
     #[error("{0}")]
     Console(console::StartError),
     #[error("the {server} server failed: {source}")]
@@ -100,6 +102,7 @@ impl From<NodeError> for Failure {
             NodeError::Telemetry(_)
             | NodeError::Lock(_)
             | NodeError::Runtime { .. }
+            | NodeError::Share(_)
             | NodeError::Server { .. }
             | NodeError::FirstNodeId { .. }
             | NodeError::CatchUpTimeout { .. }

@@ -120,9 +120,9 @@ pub const fn unconfined() -> Subject {
     Subject { root: Lin::ROOT, read_only: true, credentials: Credentials::ROOT, principal: None }
 }
 
-/// Returns the time in whole seconds. A node whose clock is slow must not serve links that the cluster has seen expire.
+/// Returns the time. A node whose clock is slow must not serve links that the cluster has seen expire.
 pub fn current_time(view: &View, clock: &Clock) -> Timestamp {
-    Timestamp { seconds: clock.wall().seconds.max(view.state_time().seconds), nanoseconds: 0 }
+    cluster::scheduler::wall_time(clock).max(view.state_time())
 }
 
 /// Turns a rejection, such as a missing inode or a lack of permission, into `None`.

@@ -30,6 +30,7 @@ mod restore;
 mod restore_job;
 mod retention;
 mod settings;
+mod share;
 mod site;
 mod snapshot;
 mod status;
@@ -129,6 +130,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast export create home /home --clients 192.0.2.0/24"]))]
     Export(export::Command),
+    /// Publish files and directories by link, and manage their sponsor slots
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
+    Share(share::Command),
     /// Manage users, their roles and their certificates
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast user create backup-bot --role operator"]))]
@@ -224,6 +229,7 @@ impl Command {
             }
             Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
+            Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,

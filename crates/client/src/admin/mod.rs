@@ -9,6 +9,7 @@ pub(crate) mod quotas;
 mod repositories;
 mod restores;
 pub(crate) mod schedules;
+mod shares;
 mod tiering;
 pub(crate) mod verification;
 

@@ -36,6 +36,8 @@ pub struct Config {
     pub labels: LabelsConfig,
     /// The NFS server; off if absent.
     pub nfs: Option<NfsConfig>,
+    /// The listener for share links; off if absent.
+    pub share: Option<share::Config>,
     /// The web console.
     #[serde(default)]
     pub console: console::Config,
@@ -295,11 +297,19 @@ impl Config {
         Some(if listen.ip().is_unspecified() { format!("{host}:{}", listen.port()) } else { listen.to_string() })
     }
 
+    /// Returns the URL at which visitors reach the listener for share links.
+    #[must_use]
+    pub fn share_url(&self) -> Option<String> {
+        let (host, _) = self.network.advertise.rsplit_once(':')?;
+        Some(self.share.as_ref()?.public_url(host))
+    }
+
     fn relative_to(mut self, dir: &Path) -> Self {
         // `join` leaves absolute paths unchanged.
         self.data_dir = dir.join(&self.data_dir);
         self.admin.socket = dir.join(&self.admin.socket);
         self.console.resolve_paths(dir);
+        self.share.iter_mut().for_each(|share| share.resolve_paths(dir));
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }

@@ -41,6 +41,18 @@ fn advertised_address_defaults_to_the_listener() {
 }
 
 #[test]
+fn share_url_is_an_origin_that_visitors_can_reach() {
+    let share = |keys| read(&format!("{MINIMAL}[share]\nlisten = \"0.0.0.0:7403\"\n{keys}")).map(|config| config.share_url());
+    assert_eq!(read(MINIMAL).unwrap().share_url(), None);
+    assert_eq!(share("").unwrap().unwrap(), "http://n1.example:7403");
+    assert_eq!(share("certificate = 'a'\nkey = 'b'").unwrap().unwrap(), "https://n1.example:7403");
+    assert_eq!(share("url = 'https://Files.example:443/'").unwrap().unwrap(), "https://files.example");
+    for (keys, key) in [("url = 'https://files.example/path'", "share.url"), ("certificate = 'a'", "share.key")] {
+        assert!(share(keys).unwrap_err().to_string().contains(key), "{keys}");
+    }
+}
+
+#[test]
 fn nfs_address_is_one_that_clients_can_reach() {
     let nfs = |listen| read(&format!("{MINIMAL}[nfs]\nlisten = \"{listen}\"")).map(|config| config.nfs_address());
     assert_eq!(read(MINIMAL).unwrap().nfs_address(), None);

@@ -52,10 +52,10 @@ pub struct Member {
     pub acknowledgements: Acknowledgements,
     pub activity: cluster::recovery::Activity,
 
-    /// File access for NFS and the `Files` service.
+    /// File access for NFS, share links and the `Files` service.
     pub gateway: Arc<Gateway>,
-    /// The task group of the NFS server.
-    pub nfs: Tasks,
+    /// The task group of the NFS server and of the listener for share links.
+    pub file_servers: Tasks,
 
     pub peers: Peers,
     pub survey: Survey,
@@ -91,6 +91,12 @@ impl Member {
     /// Returns a handle for tiering and recalling files.
     pub fn tiering(&self) -> tiering::Tiering {
         tiering::Tiering { state: self.state.clone(), cloud: Arc::clone(&self.cloud), mover: self.mover() }
+    }
+
+    /// Returns a handle for managing share links.
+    pub fn shares(&self) -> share::Shares {
+        let Platform { clock, seed, .. } = self.platform.clone();
+        share::Shares { state: self.state.clone(), survey: self.survey.clone(), url: self.config.share_url(), clock, seed }
     }
 
     /// Returns a handle for moving blocks.

@@ -1,4 +1,4 @@
-//! Starts and stops the file gateway and the NFS server.
+//! Starts and stops the file gateway and the servers that use it: NFS and share links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,24 +30,28 @@ pub fn new_gateway(daemon: &Daemon, state: ReplicatedState) -> Gateway {
     )
 }
 
-/// Binds the NFS port, if one is configured, and serves it once the node is a member.
+/// Binds the configured ports, and serves them once the node is a member.
 ///
 /// # Errors
-/// The port cannot be bound.
+/// A port cannot be bound, or a certificate cannot be loaded.
 pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let listener = match &daemon.config.nfs {
         Some(nfs) => Some((runtime::net::listen(nfs.listen).await?, nfs.listen.port())),
         None => None,
     };
+    let links = match daemon.config.share.clone() {
+        Some(config) => Some(share::Listener::bind(config, daemon.platform.files.clone()).await?),
+        None => None,
+    };
     let (tasks, daemon) = (&daemon.platform.tasks, Arc::clone(daemon));
     let shutdown = tasks.shutdown();
-    let supervising = async move { shutdown.unless_cancelled(supervise(&daemon, listener)).await.unwrap_or(Ok(())) };
+    let supervising = async move { shutdown.unless_cancelled(supervise(&daemon, listener, links)).await.unwrap_or(Ok(())) };
     tasks.spawn("gateway", OnError::Exit, supervising);
     Ok(())
 }
 
-/// Starts the NFS server, and reports a panic in the gateway's tasks.
-async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>) -> Result<(), NodeError> {
+/// Starts the servers, and reports a panic in the gateway's tasks.
+async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>, links: Option<share::Listener>) -> Result<(), NodeError> {
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };
@@ -55,7 +59,13 @@ async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>) -> Res
         let Platform { clock, metrics, .. } = &member.platform;
         let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
         let server = nfs::Server::new(Arc::clone(&member.gateway), port, secret.as_bytes(), clock.clone(), metrics);
-        member.nfs.spawn("listener", OnError::Exit, nfs::serve(server, listener, member.nfs.clone()));
+        let tasks = member.file_servers.child("nfs");
+        tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, tasks.clone()));
+    }
+    if let Some(links) = links {
+        let (state, gateway) = (member.state.clone(), Arc::clone(&member.gateway));
+        let Platform { clock, seed, .. } = member.platform.clone();
+        links.spawn(share::Context { state, gateway, clock, seed }, &member.file_servers);
     }
     let tasks = member.gateway.tasks();
     tasks.shutdown().cancelled().await;
@@ -64,7 +74,7 @@ async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>) -> Res
 
 /// Answers the NFS calls in progress, and commits buffered writes. Failures are harmless, since clients then repeat both.
 pub async fn stop(member: &Member) {
-    if let Err(stuck) = member.nfs.close(STOP_TIMEOUT).await {
+    if let Err(stuck) = member.file_servers.close(STOP_TIMEOUT).await {
         tracing::warn!(%stuck, "aborting NFS calls");
     }
     let result = member.platform.clock.timeout(STOP_TIMEOUT, Box::pin(member.gateway.shutdown())).await;

@@ -62,6 +62,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         clock: Arc::clone(&clock_tracker),
         samples: Arc::clone(&state_samples),
         nfs_address: config.nfs_address(),
+        share_url: config.share_url(),
     };
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
@@ -80,7 +81,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         acknowledgements: Acknowledgements::default(),
         activity,
         revocations,
-        nfs: gateway.tasks().child("nfs"),
+        file_servers: gateway.tasks().child("file servers"),
         gateway,
         identity,
         platform: daemon.platform.clone(),

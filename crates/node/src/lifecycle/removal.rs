@@ -22,7 +22,7 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
     daemon.network.shutdown().cancel();
     if let Some(member) = daemon.started_member() {
         member.background.shutdown().cancel();
-        member.nfs.shutdown().cancel();
+        member.file_servers.shutdown().cancel();
     }
     let (files, keystore, file) = (daemon.platform.files.clone(), daemon.dir.keystore(), daemon.identity_file());
     let mut removed = identity.clone();

@@ -1,7 +1,7 @@
 //! Orderly shutdown, in these steps under one deadline:
 //!
-//! 1. Stop NFS and commit its buffered writes. Reject new requests, signal the background tasks, and drain the requests in
-//!    flight while Raft keeps running.
+//! 1. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests, signal the background
+//!    tasks, and drain the requests in flight while Raft keeps running.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.

@@ -202,6 +202,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),
+        v1::shares_server::SharesServer(super::admin::SharesService::new(daemon())),
         v1::users_server::UsersServer(UsersService::new(daemon())),
         v1::files_server::FilesServer(FilesService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),

@@ -54,8 +54,7 @@ impl Shares {
                 owner: confinement.as_ref().map_or(root.uid, |confinement| confinement.credentials.uid),
                 confinement,
                 created: now,
-                // `now` is rounded down, which must not shorten the lifetime.
-                expires: lifetime.map(|lifetime| now.plus(lifetime + Duration::from_secs(1))),
+                expires: lifetime.map(|lifetime| now.plus(lifetime)),
                 revoked: None,
                 slot: None,
             };

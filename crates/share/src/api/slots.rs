@@ -86,7 +86,8 @@ impl Shares {
             }
             require_active(view, now, id, link)?;
             let slot = link.slot.as_mut().filter(|slot| slot.offered).ok_or_else(|| not_offered(id))?;
-            let (start, price) = (start.unwrap_or(now), slot.price);
+            // Whole seconds, so that the next booking can start at the time that is shown as this one's end.
+            let (start, price) = (Timestamp { nanoseconds: 0, ..start.unwrap_or(now) }, slot.price);
             let booking = Booking { id: booking_id, text, url, start, days, price, cancelled: false };
             check_period(&booking, link.expires, now)?;
             check_vacancy(slot, &booking, now)?;

@@ -1,0 +1,170 @@
+//! `holdfast share`: manages share links.
+
+mod slot;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use client::{FilePath, printable};
+use serde_json::{Value, json};
+use types::Timestamp;
+use wire::v1;
+
+use super::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, Output, Verbosity, print_stderr};
+use crate::ui::text;
+
+/// Share link commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Print a secret link to a read-only web page for a file or directory
+    ///
+    /// Anyone who has the link can download whatever you can read beneath the path. The link is not stored, and cannot be
+    /// shown again. At least one node needs a share table in its configuration.
+    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
+    Create(Create),
+    /// List links with their access figures
+    #[command(after_help = examples(&["holdfast share list"]))]
+    List,
+    /// Show a link's accesses by content and by region
+    #[command(after_help = examples(&["holdfast share show 5f0c2a9be417"]))]
+    Show(Link),
+    /// Disable a link at once and for good, and cancel its bookings
+    #[command(after_help = examples(&["holdfast share revoke 5f0c2a9be417"]))]
+    Revoke(Link),
+    /// Offer, list and book the spaces for sponsors on shared pages
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast share slot list"]))]
+    Slot(slot::Command),
+}
+
+/// Arguments of `share create`.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// File or directory in the cluster; the link follows it if it is renamed
+    path: OsString,
+    /// Disable the link after this time, such as 12h or 7d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
+    expires: Option<Duration>,
+    /// Share from this export, with the permissions of the calling process [default for a client: its first]
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
+}
+
+/// The link that a command is about.
+#[derive(Debug, Args)]
+pub struct Link {
+    /// Link ID, or the link itself
+    #[arg(value_name = "ID")]
+    link: String,
+}
+
+impl From<Link> for v1::ShareRequest {
+    fn from(Link { link }: Link) -> Self {
+        Self { link }
+    }
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let shares = match command {
+        Command::Create(arguments) => return create(arguments, invocation).await,
+        Command::List => invocation.connect().await?.shares(v1::ListSharesRequest {}).await?.shares,
+        Command::Show(link) => {
+            let share = invocation.connect().await?.share(link.into()).await?;
+            return show(&share, &mut invocation.output);
+        }
+        Command::Revoke(link) => vec![invocation.connect().await?.revoke_share(link.into()).await?],
+        Command::Slot(command) => return Box::pin(slot::run(command, invocation)).await,
+    };
+    let rows: Vec<_> = shares.iter().map(|share| (cells(share), value(share))).collect();
+    invocation.output.table(&HEADINGS, &rows)
+}
+
+/// Prints only the link to standard output, so that scripts can capture it.
+async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
+    let path = FilePath::new(path.into_encoded_bytes())?.absolute().as_bytes().to_vec().into();
+    invocation.select_export(export)?;
+    let request = v1::CreateShareRequest { path, lifetime_seconds: expires.map(|lifetime| lifetime.as_secs()) };
+    let v1::CreateShareResponse { share, url } = invocation.connect().await?.create_share(request).await?;
+    let (share, output) = (share.unwrap_or_default(), &mut invocation.output);
+    if output.format() == Format::Text && output.verbosity() == Verbosity::Normal {
+        let until = time(share.expires).unwrap_or_else(|| "it is revoked".to_owned());
+        let (path, id) = (printable(&share.path), &share.id);
+        print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
+    }
+    output.result(&url, &with(value(&share), [("url", json!(url))]))
+}
+
+fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
+    let field = |(heading, cell): (&&str, String)| format!("{:11}{cell}", heading.to_lowercase() + ":");
+    let mut lines: Vec<_> = HEADINGS.iter().zip(cells(share)).map(field).collect();
+    lines.push(format!("creator:   {}", share.creator));
+    if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
+        lines.push(format!("slot:      {} a day, credited to user {}", slot.price, share.owner));
+    }
+    let tables = [("contents", table_value(&share.contents)), ("regions", table_value(&share.regions))];
+    output.result(lines.join("\n"), &with(value(share), tables))?;
+    if output.format() == Format::Json {
+        return Ok(());
+    }
+    for (heading, table) in [("CONTENT", &share.contents), ("REGION", &share.regions)] {
+        let row = |(key, counts): (&String, &v1::AccessCounts)| {
+            ([vec![printable(key.as_bytes())], count_cells(*counts)].concat(), Value::Null)
+        };
+        if !table.is_empty() {
+            output.bytes(b"\n")?;
+            output.table(&[heading, "VIEWS", "DOWNLOADS", "SENT"], &table.iter().map(row).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+const HEADINGS: [&str; 7] = ["ID", "PATH", "STATE", "EXPIRES", "VIEWS", "DOWNLOADS", "SENT"];
+
+fn cells(share: &v1::Share) -> Vec<String> {
+    let expires = time(share.expires).unwrap_or_else(|| "never".to_owned());
+    let link = vec![share.id.clone(), printable(&share.path), share.state.clone(), expires];
+    [link, count_cells(share.total.unwrap_or_default())].concat()
+}
+
+fn count_cells(counts: v1::AccessCounts) -> Vec<String> {
+    vec![counts.views.to_string(), counts.downloads.to_string(), text::bytes(counts.bytes)]
+}
+
+fn value(share: &v1::Share) -> Value {
+    let link = [
+        ("id", json!(share.id)),
+        ("path", text::name(&share.path)),
+        ("creator", json!(share.creator)),
+        ("owner", json!(share.owner)),
+        ("state", json!(share.state)),
+        ("created", json!(time(share.created))),
+        ("expires", json!(time(share.expires))),
+        ("slot", json!(share.slot.as_ref().map(slot::value))),
+    ];
+    with(counts_value(share.total.unwrap_or_default()), link)
+}
+
+fn counts_value(v1::AccessCounts { views, downloads, bytes }: v1::AccessCounts) -> Value {
+    json!({ "views": views, "downloads": downloads, "bytes": bytes })
+}
+
+fn table_value(table: &BTreeMap<String, v1::AccessCounts>) -> Value {
+    Value::Object(table.iter().map(|(key, counts)| (key.clone(), counts_value(*counts))).collect())
+}
+
+/// Adds fields to an object.
+fn with<const N: usize>(mut value: Value, fields: [(&str, Value); N]) -> Value {
+    if let Some(object) = value.as_object_mut() {
+        object.extend(fields.map(|(key, field)| (key.to_owned(), field)));
+    }
+    value
+}
+
+fn time(time: Option<v1::Timestamp>) -> Option<String> {
+    time.map(|time| text::time(Timestamp { seconds: time.seconds, nanoseconds: 0 }))
+}
