@@ -1,0 +1,76 @@
+//! The task that takes samples while this node is the leader and billing is enabled.
+
+use std::time::Duration;
+
+use cluster::{ClusterError, Task};
+use namespace::View;
+use runtime::{Clock, blocking};
+use tokio::time::Instant;
+
+use crate::Billing;
+use crate::sample::{LentNode, Usage, UsageScan, lent_nodes};
+use crate::settings::Settings;
+
+/// How soon a change of the nodes or of the settings is noticed.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The next scan waits at least this many times as long as the last one took.
+const PAUSE_FACTOR: u32 = 10;
+
+/// Samples the usage at the configured interval, and the nodes also whenever their ranks or volumes change.
+pub struct MeterTask {
+    billing: Billing,
+    /// When the last scan ended, and how long it took.
+    last_scan: Option<(Instant, Duration)>,
+    /// The nodes at the last sample, without sizes.
+    nodes: Vec<LentNode>,
+}
+
+impl MeterTask {
+    /// Creates the task.
+    #[must_use]
+    pub const fn new(billing: Billing) -> Self {
+        Self { billing, last_scan: None, nodes: Vec::new() }
+    }
+
+    /// Measures the usage, and pauses after each step for as long as it took.
+    async fn scan(&self, clock: &Clock) -> Result<Usage, ClusterError> {
+        let mut scan = self.billing.state.read(UsageScan::start).await?;
+        while !scan.is_finished() {
+            let started = clock.now();
+            scan = blocking(move || scan.step()).await?;
+            clock.sleep(clock.now() - started).await;
+        }
+        Ok(scan.finish())
+    }
+}
+
+impl Task for MeterTask {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let read = |view: View| -> Result<_, ClusterError> {
+            let Some(settings) = Settings::if_enabled(&view)? else { return Ok(None) };
+            Ok(Some((Duration::from_secs(settings.interval_seconds), lent_nodes(&view)?)))
+        };
+        let state = &self.billing.state;
+        let wanted = if state.consensus.is_leader() { state.read_local(read).await? } else { None };
+        let Some((interval, nodes)) = wanted else {
+            self.last_scan = None;
+            return Ok(POLL_INTERVAL);
+        };
+        let started = clock.now();
+        if self.last_scan.is_none_or(|(ended, took)| started - ended >= interval.max(took * PAUSE_FACTOR)) {
+            let usage = self.scan(clock).await?;
+            // Also if the sample cannot be stored, so that failures do not cause continuous scans.
+            self.last_scan = Some((clock.now(), clock.now() - started));
+            Box::pin(self.billing.store_sample(Some(usage))).await?;
+        } else if nodes != self.nodes {
+            Box::pin(self.billing.store_sample(None)).await?;
+        }
+        self.nodes = nodes;
+        Ok(POLL_INTERVAL.min(interval))
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::info!(%error, "failed to store a billing sample; retrying");
+        POLL_INTERVAL
+    }
+}

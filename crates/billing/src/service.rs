@@ -1,0 +1,165 @@
+//! The requests of the `Billing` service. Any node serves them. Queries advance the records only in memory.
+
+use cluster::net::Survey;
+use cluster::{ClusterError, ReplicatedState};
+use namespace::View;
+use types::{Action, OperationError, Principal, RecordUpdate};
+use wire::v1;
+
+use crate::books::Books;
+use crate::report::{Statement, disabled, price_list};
+use crate::sample::{Usage, UsageScan, lent_nodes, with_sizes};
+
+/// The steps of a usage scan that a request waits for. A larger scan is left to the meter.
+const SCAN_STEPS_MAX: usize = 16;
+/// How often a change of the settings is tried while the meter stores samples.
+const ATTEMPTS_MAX: u32 = 8;
+
+/// A node's handle to the billing records.
+#[derive(Clone)]
+pub struct Billing {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Provides the sizes of the volumes.
+    pub survey: Survey,
+}
+
+impl Billing {
+    /// Changes the settings from now on.
+    ///
+    /// # Errors
+    /// A value is invalid, or there is no leader.
+    pub async fn configure(
+        &self,
+        principal: Principal,
+        request: v1::ConfigureBillingRequest,
+    ) -> Result<v1::PriceList, ClusterError> {
+        let mut attempt = 1;
+        loop {
+            match Box::pin(self.try_configure(principal.clone(), request.clone(), attempt)).await {
+                Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) if attempt < ATTEMPTS_MAX => {
+                    attempt += 1;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_configure(
+        &self,
+        principal: Principal,
+        request: v1::ConfigureBillingRequest,
+        attempt: u32,
+    ) -> Result<v1::PriceList, ClusterError> {
+        let statuses = self.survey.nodes().await?;
+        let usage = self.state.read(quick_usage).await?;
+        self.update_time().await?;
+        let change = move |view: View| -> Result<_, ClusterError> {
+            let mut books = Books::read(&view)?;
+            let reasons = books.configure(&request)?;
+            let resource = match request.enabled {
+                Some(false) => "billing was disabled".to_owned(),
+                _ if books.settings.enabled && !reasons.is_empty() => reasons.join("; "),
+                _ => "billing settings".to_owned(),
+            };
+            // The state machine would answer the same request ID and resource with the first attempt's rejection.
+            let resource = if attempt > 1 { format!("{resource} (attempt {attempt})") } else { resource };
+            take_sample(&mut books, &view, usage, &statuses)?;
+            books.review_prices(reasons);
+            Ok((books.update().audited(Action::ConfigureBilling, resource), price_list(&books.settings, &books.pricing)))
+        };
+        let (update, prices) = self.state.read(change).await?;
+        self.state.propose_for(principal, update.into()).await?;
+        Ok(prices)
+    }
+
+    /// Returns the invoices of a month.
+    ///
+    /// # Errors
+    /// Billing has never been enabled, the month or the owner has no invoice, or there is no leader.
+    pub async fn invoices(&self, request: v1::InvoicesRequest) -> Result<v1::InvoiceList, ClusterError> {
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let mut books = Books::read(&view)?;
+            if books.settings.enabled
+                && let Some(usage) = quick_usage(view.clone())?
+            {
+                books.set_usage(usage);
+            }
+            let invoices = Statement::read(&books, &view, &request.month)?.invoices(&request.owner)?;
+            Ok(invoices)
+        };
+        self.state.read(read).await
+    }
+
+    /// Returns the payouts of a month.
+    ///
+    /// # Errors
+    /// Billing has never been enabled, the month or the lender has no payout, or there is no leader.
+    pub async fn payouts(&self, request: v1::PayoutsRequest) -> Result<v1::PayoutList, ClusterError> {
+        let statuses = self.survey.nodes().await?;
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let mut books = Books::read(&view)?;
+            take_sample(&mut books, &view, None, &statuses)?;
+            let payouts = Statement::read(&books, &view, &request.month)?.payouts(&request.lender)?;
+            Ok(payouts)
+        };
+        self.state.read(read).await
+    }
+
+    /// Returns the prices in force, and their notices.
+    ///
+    /// # Errors
+    /// Billing has never been enabled, or there is no leader.
+    pub async fn prices(&self) -> Result<v1::PriceList, ClusterError> {
+        let books = self.state.read(|view| Books::read(&view)).await?;
+        if books.meter.months.is_empty() {
+            return Err(disabled().into());
+        }
+        Ok(price_list(&books.settings, &books.pricing))
+    }
+
+    /// Bills the time since the last sample, stores a new one, and revises the prices. Without `usage`, that part of the
+    /// sample is kept.
+    pub(crate) async fn store_sample(&self, usage: Option<Usage>) -> Result<(), ClusterError> {
+        let statuses = self.survey.nodes().await?;
+        self.update_time().await?;
+        let change = move |view: View| -> Result<_, ClusterError> {
+            let mut books = Books::read(&view)?;
+            take_sample(&mut books, &view, usage, &statuses)?;
+            books.review_prices(Vec::new());
+            Ok(books.settings.enabled.then(|| books.update()))
+        };
+        if let Some(update) = self.state.read(change).await? {
+            self.state.propose(update.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Cluster time is that of the last log entry. Without a new one, a change would take effect up to a minute ago.
+    async fn update_time(&self) -> Result<(), ClusterError> {
+        self.state.propose(RecordUpdate::default().into()).await.map(drop)
+    }
+}
+
+fn take_sample(
+    books: &mut Books,
+    view: &View,
+    usage: Option<Usage>,
+    statuses: &[v1::NodeStatus],
+) -> Result<(), ClusterError> {
+    let nodes = with_sizes(lent_nodes(view)?, statuses, &books.meter.nodes);
+    books.set_nodes(nodes);
+    if let Some(usage) = usage {
+        books.set_usage(usage);
+    }
+    Ok(())
+}
+
+/// Returns the usage, unless measuring it would take long.
+fn quick_usage(view: View) -> Result<Option<Usage>, ClusterError> {
+    let mut scan = UsageScan::start(view)?;
+    for _ in 0..SCAN_STEPS_MAX {
+        scan = scan.step()?;
+    }
+    Ok(scan.is_finished().then(|| scan.finish()))
+}

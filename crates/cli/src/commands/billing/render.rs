@@ -1,0 +1,165 @@
+//! Prints invoices, payouts and prices as tables, JSON or CSV.
+
+use client::{Sheet, printable};
+use serde_json::{Value, json};
+use types::{Rank, Timestamp};
+use wire::{Numbered as _, v1};
+
+use super::Layout;
+use crate::error::CliError;
+use crate::ui::output::Output;
+use crate::ui::text;
+
+/// The notices shown below the prices.
+const RECENT_NOTICES: usize = 5;
+const LEGEND: &str = "MONTHLY: a full month at the current capacity. AMOUNT: month to date. PROJECTED: at the month's end.";
+
+pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<(), CliError> {
+    let invoices = list.invoices.iter().map(invoice_value).collect();
+    statement(output, layout, list.period.as_ref(), &Sheet::invoices(list), ("invoices", invoices))
+}
+
+pub fn payouts(output: &mut Output, layout: Layout, list: &v1::PayoutList) -> Result<(), CliError> {
+    let payouts = list.payouts.iter().map(payout_value).collect();
+    statement(output, layout, list.period.as_ref(), &Sheet::payouts(list), ("payouts", payouts))
+}
+
+fn statement(
+    output: &mut Output,
+    layout: Layout,
+    period: Option<&v1::BillingPeriod>,
+    sheet: &Sheet,
+    (what, values): (&str, Vec<Value>),
+) -> Result<(), CliError> {
+    let v1::BillingPeriod { month, closed, until, currency, enabled, months } = period.cloned().unwrap_or_default();
+    let until = time(until.unwrap_or_default().seconds);
+    match layout {
+        Layout::Csv => output.bytes(&sheet.csv()),
+        Layout::Json => {
+            let value = json!({
+                "month": month, "closed": closed, "until": until, "currency": currency, "enabled": enabled,
+                "months": months, what: values,
+            });
+            output.result(&value, &value)
+        }
+        Layout::Table if values.is_empty() => line(output, &format!("no {what} for {month}: nothing has been metered")),
+        Layout::Table => {
+            let state = if closed { "closed".to_owned() } else { format!("open, as of {until}") };
+            line(output, &format!("{what} for {month} ({state}), in {currency}\n"))?;
+            table(output, &sheet.condensed(Sheet::PERIOD_COLUMNS))?;
+            if closed || !enabled { Ok(()) } else { output.summary(format!("\n{LEGEND}"), &Value::Null) }
+        }
+    }
+}
+
+pub fn prices(output: &mut Output, layout: Layout, list: &v1::PriceList, only_notices: bool) -> Result<(), CliError> {
+    let mut notices = Sheet::notices(list, time);
+    match (layout, only_notices) {
+        (Layout::Json, _) => {
+            let value = prices_value(list);
+            output.result(&value, &value)
+        }
+        (Layout::Csv, true) => output.bytes(&notices.csv()),
+        (Layout::Csv, false) => output.bytes(&Sheet::prices(list).csv()),
+        (Layout::Table, true) => table(output, &notices),
+        (Layout::Table, false) => {
+            let mode = if list.automatic { "follow the capacity" } else { "are fixed" };
+            line(output, &format!("prices and rates are per GB and month; unit prices {mode}\n"))?;
+            table(output, &Sheet::prices(list))?;
+            line(output, "")?;
+            notices.rows.truncate(RECENT_NOTICES);
+            table(output, &notices)
+        }
+    }
+}
+
+/// Reports the result of changing the settings.
+pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliError> {
+    let price = |price: &v1::RankPrice| format!("{} {}", rank(price.rank), price.unit_price);
+    let prices = list.ranks.iter().map(price).collect::<Vec<_>>().join(", ");
+    let summary = if list.enabled {
+        format!("billing is on; prices in {} per GB and month: {prices}", list.currency)
+    } else {
+        "billing is off; `holdfast billing enable` starts it".to_owned()
+    };
+    output.summary(summary, &prices_value(list))
+}
+
+fn line(output: &mut Output, text: &str) -> Result<(), CliError> {
+    output.result(text, &Value::Null)
+}
+
+fn table(output: &mut Output, sheet: &Sheet) -> Result<(), CliError> {
+    let heading = |column: &&str| column.replace("gb_months", "gb-months").replace('_', " ").to_uppercase();
+    let headings: Vec<String> = sheet.columns.iter().map(heading).collect();
+    let cells = |row: &Vec<String>| row.iter().map(|cell| printable(cell.as_bytes())).collect::<Vec<_>>();
+    let rows: Vec<_> = sheet.rows.iter().map(|row| (cells(row), Value::Null)).collect();
+    output.table(&headings.iter().map(String::as_str).collect::<Vec<_>>(), &rows)
+}
+
+fn time(seconds: i64) -> String {
+    text::time(Timestamp { seconds, nanoseconds: 0 })
+}
+
+fn rank(number: i32) -> Rank {
+    Rank::from_number("rank", number).unwrap_or_default()
+}
+
+fn invoice_value(invoice: &v1::Invoice) -> Value {
+    let line = |line: &v1::InvoiceLine| {
+        json!({
+            "rank": rank(line.rank), "gb": line.gb, "unit_price": line.unit_price, "monthly": line.monthly,
+            "gb_months": line.gb_months, "amount": line.amount,
+        })
+    };
+    let credit = |credit: &v1::InvoiceCredit| json!({ "description": credit.description, "amount": credit.amount });
+    let v1::BillingTotals { monthly, total, projected, due } = invoice.totals.clone().unwrap_or_default();
+    json!({
+        "owner": invoice.owner,
+        "name": invoice.name,
+        "lines": invoice.lines.iter().map(line).collect::<Vec<_>>(),
+        "credits": invoice.credits.iter().map(credit).collect::<Vec<_>>(),
+        "monthly": monthly, "total": total, "projected": projected, "due": due,
+    })
+}
+
+fn payout_value(payout: &v1::Payout) -> Value {
+    let line = |line: &v1::PayoutLine| {
+        json!({
+            "node": line.node, "rank": rank(line.rank), "factor": line.factor,
+            "lent_gb": line.lent_gb, "lent_rate": line.lent_rate, "lent_gb_months": line.lent_gb_months,
+            "used_gb": line.used_gb, "used_rate": line.used_rate, "used_gb_months": line.used_gb_months,
+            "monthly": line.monthly, "amount": line.amount,
+        })
+    };
+    let v1::BillingTotals { monthly, total, projected, due } = payout.totals.clone().unwrap_or_default();
+    json!({
+        "lender": payout.lender,
+        "lines": payout.lines.iter().map(line).collect::<Vec<_>>(),
+        "monthly": monthly, "total": total, "projected": projected, "due": due,
+    })
+}
+
+fn prices_value(list: &v1::PriceList) -> Value {
+    let price = |price: &v1::RankPrice| {
+        json!({
+            "rank": rank(price.rank), "unit_price": price.unit_price, "base_price": price.base_price,
+            "factor": price.factor, "capacity_gb": price.capacity_gb,
+        })
+    };
+    let change =
+        |change: &v1::PriceChange| json!({ "rank": rank(change.rank), "before": change.before, "after": change.after });
+    let notice = |notice: &v1::PriceNotice| {
+        json!({
+            "effective": time(notice.effective.unwrap_or_default().seconds),
+            "reason": notice.reason,
+            "prices": notice.prices.iter().map(change).collect::<Vec<_>>(),
+        })
+    };
+    json!({
+        "enabled": list.enabled, "currency": list.currency, "decimals": list.decimals, "automatic": list.automatic,
+        "interval_seconds": list.interval_seconds, "lent_rate": list.lent_rate, "used_rate": list.used_rate,
+        "prices": list.ranks.iter().map(price).collect::<Vec<_>>(),
+        "notices": list.notices.iter().map(notice).collect::<Vec<_>>(),
+    })
+}
