@@ -39,6 +39,8 @@ mod lossy_disk;
 #[cfg(test)]
 mod membership;
 #[cfg(test)]
+mod monitoring;
+#[cfg(test)]
 mod mount;
 #[cfg(test)]
 mod nfs;
@@ -64,3 +66,5 @@ mod sessions;
 mod sites;
 #[cfg(test)]
 mod tiering;
+#[cfg(test)]
+mod upgrades;

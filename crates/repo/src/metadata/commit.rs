@@ -8,7 +8,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{RepositoryId, Timestamp};
+use types::{RepositoryId, Timestamp, encoding};
 
 use crate::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
@@ -16,7 +16,7 @@ use crate::names::{Name, Writer};
 use crate::{ManifestReference, RepoError, WriterKeys};
 
 /// Commit format version.
-pub const COMMIT_VERSION: u8 = 3;
+pub const COMMIT_VERSION: u8 = 4;
 
 pub(crate) const KIND: Kind =
     Kind { magic: b"HFcommt", version: COMMIT_VERSION, purpose: "holdfast repository commit v1" };
@@ -121,7 +121,7 @@ impl Commit {
     /// # Errors
     /// [`RepoError::Limit`] if it exceeds 64 MiB.
     pub fn seal(&self, keys: &WriterKeys, seed: &Seed) -> Result<Bytes, RepoError> {
-        let plain = postcard::to_stdvec(self).expect("commits are always serializable");
+        let plain = encoding::encode(self);
         KIND.seal(&self.name().to_string(), self.repository, keys, seed, &plain)
     }
 
@@ -132,8 +132,28 @@ impl Commit {
     /// [`RepoError::Foreign`].
     pub fn open(name: &str, repository: RepositoryId, keys: &WriterKeys, bytes: &[u8]) -> Result<Self, RepoError> {
         let plain = KIND.open(name, repository, keys, bytes)?;
-        let commit: Self = postcard::from_bytes(&plain).map_err(|_| RepoError::damaged(name, "malformed commit"))?;
+        let commit: Self =
+            encoding::decode(&plain).map_err(|error| RepoError::undecodable(name, &error, "malformed commit"))?;
         let matches_name = commit.name().to_string() == name && commit.repository == repository;
         if matches_name { Ok(commit) } else { Err(RepoError::damaged(name, "contents do not match the object name")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reader that took it for damage would fall back to an older commit, and a sweep would trust that.
+    #[test]
+    fn commit_of_a_newer_release_is_not_damage() {
+        let (keys, seed) = (WriterKeys::from_bytes(&[5; 96]).unwrap(), Seed::fixed(1));
+        let repository = RepositoryId(seed.uuid());
+        let open = |field_mask: u64| {
+            let sealed = KIND.seal("name", repository, &keys, &seed, &encoding::encode(&field_mask)).unwrap();
+            Commit::open("name", repository, &keys, &sealed).unwrap_err()
+        };
+        assert!(open(1).is_damage());
+        let error = open(1 << 63);
+        assert!(matches!(error, RepoError::Newer { .. }) && !error.is_damage(), "{error}");
     }
 }
