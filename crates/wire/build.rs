@@ -11,6 +11,7 @@ const PUBLIC: &[&str] = &[
     "error",
     "audit",
     "backups",
+    "billing",
     "blocks",
     "catalog",
     "cluster",

@@ -11,7 +11,9 @@ use crate::verify::Verification;
 const VERSION: u32 = 4;
 /// The kinds of replicated records that are meaningful in another cluster. Users are not: their certificates come from
 /// this cluster's authority.
-const RECORD_KINDS: [&str; 3] = [Export::KIND, Verification::KIND, crate::tier::Pin::KIND];
+const RECORD_KINDS: [&str; 4] = [BILLING_SETTINGS, Export::KIND, Verification::KIND, crate::tier::Pin::KIND];
+/// The kind of the settings of the `billing` crate, which is above this one.
+const BILLING_SETTINGS: &str = "billing settings";
 /// Bytes available for quotas, out of the 64 MiB limit for a configuration object.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// Maximum encoded size of a quota, excluding its path.

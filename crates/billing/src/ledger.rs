@@ -165,9 +165,11 @@ impl Ledger {
         self.account(credit.owner);
         let owner = if self.owners.contains_key(&credit.owner) { credit.owner } else { OTHER_OWNERS };
         let is_full = self.credits.len() >= CREDITS_MAX;
-        let description = excerpt(if is_full { "further credits" } else { &credit.description }, DESCRIPTION_LENGTH_MAX);
+        let description =
+            excerpt(if is_full { "further credits" } else { &credit.description }, DESCRIPTION_LENGTH_MAX);
         let new = Credit { owner, amount: Decimal::ZERO, description: description.clone() };
-        let listed = line(&mut self.credits, new, |old| is_full && old.owner == owner && old.description == description);
+        let listed =
+            line(&mut self.credits, new, |old| is_full && old.owner == owner && old.description == description);
         listed.amount = listed.amount.saturating_add(credit.amount);
     }
 

@@ -66,7 +66,10 @@ impl Billing {
             let resource = if attempt > 1 { format!("{resource} (attempt {attempt})") } else { resource };
             take_sample(&mut books, &view, usage, &statuses)?;
             books.review_prices(reasons);
-            Ok((books.update().audited(Action::ConfigureBilling, resource), price_list(&books.settings, &books.pricing)))
+            Ok((
+                books.update().audited(Action::ConfigureBilling, resource),
+                price_list(&books.settings, &books.pricing),
+            ))
         };
         let (update, prices) = self.state.read(change).await?;
         self.state.propose_for(principal, update.into()).await?;

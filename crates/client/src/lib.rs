@@ -20,6 +20,7 @@ mod error;
 mod file;
 mod namespace;
 mod session;
+mod sheet;
 
 pub use admin::quotas::NamedQuota;
 pub use admin::verification::LostBlocks;
@@ -39,3 +40,4 @@ pub use namespace::locks::NamedLock;
 pub use namespace::path::{FilePath, LastLink, printable};
 pub use placement::PlacementKey;
 pub use session::{CHANGES_MAX, ChangeResult, Session};
+pub use sheet::Sheet;

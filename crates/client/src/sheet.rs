@@ -19,7 +19,8 @@ impl Sheet {
     /// Returns a row for each line and credit of each invoice, and one for its totals.
     #[must_use]
     pub fn invoices(list: &v1::InvoiceList) -> Self {
-        let mut sheet = Self::new("month currency owner name item gb unit_price monthly gb_months amount projected due");
+        let mut sheet =
+            Self::new("month currency owner name item gb unit_price monthly gb_months amount projected due");
         let v1::BillingPeriod { month, currency, .. } = &list.period.clone().unwrap_or_default();
         for invoice in &list.invoices {
             let owner = invoice.owner.to_string();

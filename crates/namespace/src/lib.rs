@@ -71,7 +71,7 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, MisplacedBlock, NamedLock,
-    PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage, View,
+    PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage, UsageWalk, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

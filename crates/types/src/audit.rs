@@ -190,6 +190,8 @@ actions! {
     BookSlot = "slot.book",
     /// A booking was cancelled.
     CancelBooking = "slot.cancel",
+    /// Billing was enabled or disabled, or its settings were changed.
+    ConfigureBilling = "billing.configure",
 }
 
 /// An action and the resource that it targets.

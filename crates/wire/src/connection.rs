@@ -80,6 +80,8 @@ clients! {
     diagnosis: v1::diagnosis_client::DiagnosisClient,
     /// Returns a client of the service Probes.
     probes: peer::probes_client::ProbesClient,
+    /// Returns a client of the service Billing.
+    billing: v1::billing_client::BillingClient,
     /// Returns a client of the service Tiering.
     tiering: v1::tiering_client::TieringClient,
     /// Returns a client of the service Raft.

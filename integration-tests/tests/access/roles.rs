@@ -15,7 +15,8 @@ const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/*
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
-    Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List Catalog/ListRetained \
+    Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
+    Backups/Watch Backups/List Restores/List Audit/List Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify \
     Catalog/Browse Shares/BookSlot Shares/CancelBooking";

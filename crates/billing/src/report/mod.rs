@@ -37,9 +37,8 @@ impl<'a> Statement<'a> {
             Some(ledger) => Some(Cow::Borrowed(ledger)),
             None => view.record::<Ledger>(&month.to_string())?.map(|stored| Cow::Owned(stored.value)),
         };
-        let ledger = ledger.ok_or_else(|| {
-            not_found(format!("nothing was metered in {month}; the records cover {first} to {last}"))
-        })?;
+        let ledger = ledger
+            .ok_or_else(|| not_found(format!("nothing was metered in {month}; the records cover {first} to {last}")))?;
         Ok(Self::new(books, month, ledger))
     }
 

@@ -6,6 +6,7 @@
 mod apply;
 mod audit;
 mod backup;
+mod billing;
 mod cluster;
 mod completions;
 mod context;
@@ -147,6 +148,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
     Quota(quota::Command),
+    /// Charge owners for the capacity that they use, and pay the lenders of nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast billing enable", "holdfast billing invoice"]))]
+    Billing(billing::Command),
     /// Run and monitor backup jobs
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast backup run nightly"]))]
@@ -223,6 +228,7 @@ impl Command {
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
             Self::Placement(command) => Box::pin(placement::run(command, invocation)).await,
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
+            Self::Billing(command) => Box::pin(billing::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
             Self::Fsck => Box::pin(fsck::run(invocation)).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+mod billing;
 mod nodes;
 mod placement;
 mod pools;

@@ -20,7 +20,7 @@ use crate::storage::tree;
 /// Bounds the search for a rule: twice the depth at which a directory can be created.
 const ANCESTORS_MAX: usize = 8192;
 /// The links of one inode that the search follows.
-const LINKS_MAX: usize = 64;
+pub const LINKS_MAX: usize = 64;
 
 /// A rule and the directory that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,6 +16,7 @@ mod rules;
 mod scan;
 mod schedules;
 mod tree;
+mod usage;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
 pub use locations::TieredPage;
@@ -26,6 +27,7 @@ pub use replicas::{Backlog, Repair};
 pub use rules::{MisplacedBlock, PlacementWalk};
 pub use scan::Scan;
 pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
+pub use usage::UsageWalk;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

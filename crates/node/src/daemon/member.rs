@@ -88,6 +88,11 @@ impl Member {
         self.identity.node
     }
 
+    /// Returns a handle to the billing records.
+    pub fn billing(&self) -> billing::Billing {
+        billing::Billing { state: self.state.clone(), survey: self.survey.clone() }
+    }
+
     /// Returns a handle for tiering and recalling files.
     pub fn tiering(&self) -> tiering::Tiering {
         tiering::Tiering { state: self.state.clone(), cloud: Arc::clone(&self.cloud), mover: self.mover() }

@@ -10,8 +10,8 @@ use cluster::ClusterError;
 use cluster::membership::NodeStates;
 use cluster::net::Traffic;
 use namespace::View;
-use types::{ErrorKind, Labels, NodeId};
-use wire::{Failure, peer, v1};
+use types::{ErrorKind, Labels, NodeId, Rank};
+use wire::{Failure, Numbered as _, peer, v1};
 
 use self::grades::Reliability;
 use crate::daemon::Member;
@@ -55,7 +55,11 @@ pub async fn diagnose(
     let read =
         move |view: View| Ok::<_, ClusterError>(Reliability::of(NodeStates::read(&view)?.of(id), view.state_time()));
     let reliability = member.state.read_local(read).await?;
-    Ok(v1::DiagnosisReport { probers: names, ..grades::report(&measurements, reliability, labels) })
+    let report = grades::report(&measurements, reliability, labels);
+    let rank = Rank::from_number("rank", report.rank)?;
+    let capacity = measurements.iter().map(|measured| measured.capacity_bytes).min().unwrap_or(0);
+    let quote = member.state.read_local(move |view| billing::quote(&view, rank, capacity)).await?;
+    Ok(v1::DiagnosisReport { probers: names, quote, ..report })
 }
 
 /// Returns the nearest online nodes other than the target. The only node of a cluster measures itself.

@@ -42,6 +42,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
         "tiering",
         tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics),
     );
+    runner.spawn("billing", billing::MeterTask::new(member.billing()));
     spawn_backups(member, scratch_dir, work);
 }
 

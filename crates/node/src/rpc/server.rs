@@ -200,6 +200,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::placement_server::PlacementServer(super::admin::PlacementService::new(daemon())),
         v1::diagnosis_server::DiagnosisServer(super::admin::DiagnosisService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
+        v1::billing_server::BillingServer(super::admin::BillingService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
         v1::tiering_server::TieringServer(TieringService::new(daemon())),

@@ -84,7 +84,7 @@ pub struct LayoutOption {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Layout {
+pub enum Layout {
     Table,
     Json,
     Csv,

@@ -12,7 +12,8 @@ use crate::ui::text;
 
 /// The notices shown below the prices.
 const RECENT_NOTICES: usize = 5;
-const LEGEND: &str = "MONTHLY: a full month at the current capacity. AMOUNT: month to date. PROJECTED: at the month's end.";
+const LEGEND: &str =
+    "MONTHLY: a full month at the current capacity. AMOUNT: month to date. PROJECTED: at the month's end.";
 
 pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<(), CliError> {
     let invoices = list.invoices.iter().map(invoice_value).collect();

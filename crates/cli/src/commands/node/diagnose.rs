@@ -63,6 +63,7 @@ fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     let (name, rank, labels) =
         (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
     let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.probers.join(", "));
+    let found = found + &report.quote.as_ref().map(quote).unwrap_or_default();
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
     if is_candidate {
         format!("{found}\nto accept, run: holdfast cluster join TOKEN {options}")
@@ -71,6 +72,29 @@ fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     } else {
         format!("{found}\nits rank is {}; to change that, run: holdfast node set {name} {options}", labels.rank)
     }
+}
+
+fn quote(quote: &v1::LendingQuote) -> String {
+    let v1::LendingQuote { currency, factor, lent_rate, used_rate, lent_gb, monthly_empty, monthly_full, unit_price } =
+        quote;
+    format!(
+        "\nat that rank its lender is paid {lent_rate} {currency} a month per GB lent and {used_rate} per GB used \
+         (factor {factor}); owners pay {unit_price} per GB\nits {lent_gb} GB earn from {monthly_empty} a month when \
+         empty to {monthly_full} when full"
+    )
+}
+
+fn quote_value(quote: &v1::LendingQuote) -> Value {
+    json!({
+        "currency": quote.currency,
+        "factor": quote.factor,
+        "lent_rate": quote.lent_rate,
+        "used_rate": quote.used_rate,
+        "lent_gb": quote.lent_gb,
+        "monthly_empty": quote.monthly_empty,
+        "monthly_full": quote.monthly_full,
+        "unit_price": quote.unit_price,
+    })
 }
 
 fn value(report: &v1::DiagnosisReport) -> Value {
@@ -82,6 +106,7 @@ fn value(report: &v1::DiagnosisReport) -> Value {
         "rank": rank(report.rank),
         "labels": labels::value(&labels::of(report.labels.as_ref())),
         "probers": report.probers,
+        "quote": report.quote.as_ref().map(quote_value),
         "criteria": report.criteria.iter().map(criterion).collect::<serde_json::Map<String, Value>>(),
     })
 }

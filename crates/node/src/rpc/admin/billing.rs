@@ -10,7 +10,10 @@ service!(BillingService);
 
 #[tonic::async_trait]
 impl Billing for BillingService {
-    async fn configure(&self, request: Request<v1::ConfigureBillingRequest>) -> Result<Response<v1::PriceList>, Status> {
+    async fn configure(
+        &self,
+        request: Request<v1::ConfigureBillingRequest>,
+    ) -> Result<Response<v1::PriceList>, Status> {
         let (billing, principal) = (self.daemon.member()?.billing(), principal(&request)?);
         Ok(Response::new(billing.configure(principal, request.into_inner()).await?))
     }

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backups;
+mod billing;
 mod cluster;
 mod diagnosis;
 mod exports;
@@ -22,6 +23,7 @@ mod verification;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
+pub use self::billing::BillingService;
 pub use self::cluster::ClusterService;
 pub use self::diagnosis::DiagnosisService;
 pub use self::exports::ExportsService;
