@@ -15,6 +15,7 @@ const PUBLIC: &[&str] = &[
     "blocks",
     "catalog",
     "cluster",
+    "console",
     "diagnosis",
     "exports",
     "files",
