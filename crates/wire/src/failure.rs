@@ -14,6 +14,8 @@ use crate::{InvalidMessage, REQUEST_HEADER, RequestId, v1};
 ///
 /// A state machine error's code is its variant name in snake case, or the name of the exceeded limit.
 pub mod code {
+    /// Billing has never been enabled.
+    pub const BILLING_DISABLED: &str = "billing_disabled";
     /// The message is malformed.
     pub const INVALID_MESSAGE: &str = "invalid_message";
     /// The peer is unreachable, or the connection was lost.

@@ -10,7 +10,7 @@ use cluster::ClusterError;
 use namespace::View;
 use rust_decimal::Decimal;
 use types::ErrorKind;
-use wire::{Failure, v1};
+use wire::{Failure, code, v1};
 
 pub use self::prices::{price_list, quote};
 use crate::books::Books;
@@ -86,7 +86,11 @@ impl<'a> Statement<'a> {
 
 /// Returns the error for a query before billing was ever enabled.
 pub fn disabled() -> Failure {
-    Failure::new(ErrorKind::Conflict, "billing_disabled", "billing is off: run `holdfast billing enable` to start it")
+    Failure::new(
+        ErrorKind::Conflict,
+        code::BILLING_DISABLED,
+        "billing is off: run `holdfast billing enable` to start it",
+    )
 }
 
 fn not_found(message: String) -> Failure {

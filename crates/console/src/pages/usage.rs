@@ -1,0 +1,170 @@
+//! Usage by owner and rank, with the invoices, payouts and prices of a month.
+
+use axum::Router;
+use axum::extract::Path;
+use axum::http::{HeaderValue, header};
+use axum::response::IntoResponse as _;
+use axum::routing::{get, post};
+use client::Sheet;
+use maud::{Markup, html};
+use web::format;
+use wire::{Connection, Failure, code, v1};
+
+use crate::chart::{Chart, Series, Unit};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+/// The columns that hold text rather than numbers.
+const TEXT_COLUMNS: [&str; 10] =
+    ["owner", "name", "item", "lender", "node", "rank", "currency", "effective", "prices", "reason"];
+const NOTICES_SHOWN: usize = 20;
+
+/// Selects the bytes of one rank.
+type RankBytes = fn(&v1::UsagePoint) -> u64;
+const RANKS: [(&str, RankBytes); 3] = [
+    ("Rank A", |point| point.rank_a_bytes),
+    ("Rank B", |point| point.rank_b_bytes),
+    ("Rank C", |point| point.rank_c_bytes),
+];
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/usage", get(show)).route("/usage/enable", post(enable)).route("/usage/csv/{what}", get(csv))
+}
+
+async fn show(page: Page) -> PageResult {
+    let (mut api, month) = (Connection::in_process(page.handler()).billing(), month(&page));
+    let prices = match api.prices(v1::PricesRequest {}).await.map_err(Failure::from) {
+        Ok(prices) => prices.into_inner(),
+        Err(failure) if failure.code == code::BILLING_DISABLED => return Ok(page.render("Usage", disabled(&page))),
+        Err(failure) => return Err(failure.into()),
+    };
+    let invoices = api.invoices(v1::InvoicesRequest { month, owner: String::new() }).await?.into_inner();
+    let period = invoices.period.clone().unwrap_or_default();
+    let payouts = api.payouts(v1::PayoutsRequest { month: period.month.clone(), lender: String::new() }).await?;
+    let mut notices = Sheet::notices(&prices, format::time);
+    notices.rows.truncate(NOTICES_SHOWN);
+    let section = |title: &str, what: &str, sheet: &Sheet, hint: &str| {
+        let body = html! {
+            @if sheet.rows.is_empty() {
+                (ui::empty("Nothing has been metered in this month", ""))
+            } @else {
+                (table(sheet))
+                p.muted { (hint) " " a href={ "/usage/csv/" (what) "?month=" (period.month) } { "Download CSV" } }
+            }
+        };
+        ui::card(title, body)
+    };
+    let (charged, paid) = (Sheet::invoices(&invoices), Sheet::payouts(payouts.get_ref()));
+    let (charged, paid) = (charged.condensed(Sheet::PERIOD_COLUMNS), paid.condensed(Sheet::PERIOD_COLUMNS));
+    let legend = if period.closed {
+        format!("In {}. The month is closed, so these figures are final.", period.currency)
+    } else {
+        format!("In {}. Monthly is a full month at the current capacity; amount is the month to date.", period.currency)
+    };
+    let body = html! {
+        @if !period.enabled {
+            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing enable` resumes it.")))
+        }
+        (months(&period))
+        (history(&invoices.history))
+        (section("Invoices", "invoices", &charged, &legend))
+        (section("Payouts", "payouts", &paid, &legend))
+        (section("Prices", "prices", &Sheet::prices(&prices), "Per GB and month, as they are now."))
+        (section("Price notices", "notices", &notices, "A price applies only from the time of its notice."))
+    };
+    Ok(page.render("Usage", body))
+}
+
+fn disabled(page: &Page) -> Markup {
+    let hint = html! {
+        p { (ui::message("Run `holdfast billing enable` to meter usage by owner and rank, and to get invoices.")) }
+        @if page.may("Billing/Configure") { (page.button("/usage/enable", "Enable billing", None)) }
+    };
+    ui::empty("Billing is off", hint)
+}
+
+async fn enable(page: Page) -> PageResult {
+    let request = v1::ConfigureBillingRequest { enabled: Some(true), ..Default::default() };
+    Connection::in_process(page.handler()).billing().configure(request).await?;
+    Ok(page.redirect("/usage", "Enabled billing."))
+}
+
+async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
+    let (mut api, month) = (Connection::in_process(page.handler()).billing(), month(&page));
+    let (sheet, period) = match what.as_str() {
+        "invoices" => {
+            let list = api.invoices(v1::InvoicesRequest { month, owner: String::new() }).await?.into_inner();
+            (Sheet::invoices(&list), list.period)
+        }
+        "payouts" => {
+            let list = api.payouts(v1::PayoutsRequest { month, lender: String::new() }).await?.into_inner();
+            (Sheet::payouts(&list), list.period)
+        }
+        "prices" => (Sheet::prices(api.prices(v1::PricesRequest {}).await?.get_ref()), None),
+        "notices" => (Sheet::notices(api.prices(v1::PricesRequest {}).await?.get_ref(), format::time), None),
+        _ => return Err(PageError::not_found("there is no such table")),
+    };
+    let name = period.map_or_else(|| format!("{what}.csv"), |period| format!("{what}-{}.csv", period.month));
+    let headers = [
+        (header::CONTENT_TYPE, HeaderValue::from_static("text/csv; charset=utf-8")),
+        (header::CONTENT_DISPOSITION, web::name::attachment(name.as_bytes())),
+    ];
+    Ok((headers, sheet.csv()).into_response())
+}
+
+/// Returns the selected month; empty for the latest.
+fn month(page: &Page) -> String {
+    String::from_utf8_lossy(&page.query("month").unwrap_or_default()).into_owned()
+}
+
+fn months(period: &v1::BillingPeriod) -> Markup {
+    html! {
+        nav.tabs aria-label="Months" {
+            @for month in period.months.iter().rev() {
+                a href={ "/usage?month=" (month) } aria-current=[(*month == period.month).then_some("page")] { (month) }
+            }
+        }
+    }
+}
+
+/// Shows the latest usage of each rank, and a chart of the month.
+fn history(points: &[v1::UsagePoint]) -> Markup {
+    let series = RANKS.map(|(name, bytes)| Series {
+        name: name.to_owned(),
+        points: points.iter().map(|point| (point.time.unwrap_or_default().seconds, bytes(point) as f64)).collect(),
+    });
+    html! {
+        @if let Some(last) = points.last() {
+            div.stats {
+                @for (name, bytes) in RANKS { (ui::stat(name, format::bytes(bytes(last)), "of all owners")) }
+            }
+        }
+        (Chart { title: "Usage by rank", unit: Unit::Bytes, series: &series }.render())
+    }
+}
+
+fn table(sheet: &Sheet) -> Markup {
+    let is_number = |column: &str| !TEXT_COLUMNS.contains(&column);
+    let heading = |column: &str| {
+        let mut words = column.replace("gb_months", "gb-months").replace("gb", "GB").replace('_', " ");
+        if let Some(first) = words.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        if is_number(column) { format!("#{words}") } else { words }
+    };
+    let headings: Vec<String> = sheet.columns.iter().copied().map(heading).collect();
+    let item = sheet.columns.iter().position(|column| *column == "item");
+    let rows = html! {
+        @for row in &sheet.rows {
+            @let is_total = item.and_then(|index| row.get(index)).is_some_and(|item| item == "total");
+            tr.total[is_total] {
+                @for (column, cell) in sheet.columns.iter().zip(row) {
+                    td.num[is_number(column)].nowrap[*column != "reason" && *column != "item"] {
+                        (web::name::display(cell.as_bytes()))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&headings.iter().map(String::as_str).collect::<Vec<_>>(), rows)
+}

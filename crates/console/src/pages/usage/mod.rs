@@ -1,9 +1,0 @@
-//! Usage and invoices.
-
-use axum::Router;
-
-use crate::App;
-
-pub fn routes() -> Router<App> {
-    Router::new()
-}
