@@ -4,11 +4,13 @@
 //! neither inline scripts nor inline styles, and nothing from another origin.
 
 mod document;
+mod download;
 pub mod format;
 pub mod name;
 mod server;
 mod tls;
 
 pub use document::{STYLESHEET_PATH, asset, document, html, stylesheet};
+pub use download::Download;
 pub use server::{Peer, Server};
 pub use tls::{Tls, TlsError};
