@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use testkit::cluster::{Cli, Cluster, Output};
+use testkit::cluster::{Cli, Cluster, Daemon, Output, free_ports};
 
 /// Commands whose output is raw text or bytes even with `--json`.
 const RAW: [&str; 4] = ["completions", "fs cat", "repo cat", "repo keys duckdb"];
@@ -45,6 +45,15 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "export update home --read-only", &["name", "read_only"]),
     (1, "export list", &["current_path", "name"]),
     (1, "export show home", &["mount_command", "name", "nfs_mount_commands"]),
+    (1, "share create /a/tree --expires 7d", &["expires", "id", "path", "url"]),
+    (1, "share list", &["bytes", "downloads", "id", "state", "views"]),
+    (1, "share show KEY_ID", &["contents", "id", "regions"]),
+    (1, "share slot offer KEY_ID --price 500", &["id", "offered", "price", "title"]),
+    (1, "share slot book KEY_ID --days 7 --text Bread --url https://bakery.example", &["amount", "booking", "end"]),
+    (1, "share slot list", &["bookings", "id", "regions", "views"]),
+    (1, "share slot cancel KEY_ID BOOKING", &["amount", "booking", "cancelled"]),
+    (1, "share slot withdraw KEY_ID", &["id", "offered"]),
+    (1, "share revoke KEY_ID", &["id", "state"]),
     (1, "user create laptop --role client --export home", &["config", "context", "expires", "name", "role"]),
     (1, "user renew laptop", &["config", "expires", "name"]),
     (1, "user show laptop", &["exports", "name", "run_as"]),
@@ -177,7 +186,9 @@ fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::V
 
 #[test]
 fn every_command_succeeds_and_prints_json() {
-    let cluster = Cluster::start(2).unwrap();
+    let share = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+    let configure = |node: &mut Daemon| node.configure(if node.number() == 1 { &share } else { "" }).unwrap();
+    let cluster = Cluster::start_prepared(2, configure).unwrap();
     let dir = cluster.dir().display().to_string();
     let all = commands(cluster.cli_without_cluster(), &[]);
     fs::create_dir(cluster.path("tree")).unwrap();
@@ -191,10 +202,10 @@ fn every_command_succeeds_and_prints_json() {
     fs::write(cluster.path("tree/big"), big).unwrap();
 
     let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
-    let (mut key, mut backup) = (String::new(), String::new());
+    let (mut key, mut backup, mut booking) = (String::new(), String::new(), String::new());
     for &(node, line, fields) in STEPS {
         let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
-        let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup);
+        let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup).replace("BOOKING", &booking);
         let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments).unwrap();
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");
@@ -204,6 +215,7 @@ fn every_command_succeeds_and_prints_json() {
         } else if let Some(first) = objects(line, &output, fields) {
             token = first["tokens"][0].as_str().map_or(token, str::to_owned);
             key = first["id"].as_str().map_or(key, str::to_owned);
+            booking = first["booking"].as_str().map_or(booking, str::to_owned);
             backup = first["backup"].as_u64().map_or(backup, |number| number.to_string());
             job = first["job"].as_u64().map_or(job, |number| number.to_string());
         }

@@ -71,7 +71,7 @@ pub const NAVIGATION: [(&str, &[Entry]); 4] = [
     (
         "Administration",
         &[
-            entry("Share links", "/shares", "Cluster/Status", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
+            entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
             entry("Usage", "/usage", "Billing/Invoices", "M6 3h12v18l-3-2-3 2-3-2-3 2zM10 8h4M10 12h4"),
             entry("Audit log", "/audit", "Audit/List", "M9 6h11M9 12h11M9 18h11M4 6h.1M4 12h.1M4 18h.1"),
         ],

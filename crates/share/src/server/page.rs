@@ -80,7 +80,7 @@ fn row(directory: &str, name: &Name, attributes: &Attributes) -> Markup {
     html! {
         tr {
             td {
-                a href={ (directory) "/" (encode(name.as_bytes())) } {
+                a.name href={ (directory) "/" (encode(name.as_bytes())) } {
                     (display(name.as_bytes())) @if is_directory { "/" }
                 }
             }

@@ -1,9 +1,182 @@
-//! Share links.
+//! Share links with their figures, and sponsor slots.
+
+mod link;
+mod slots;
 
 use axum::Router;
+use axum::extract::Form;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use serde::Deserialize;
+use web::{format, name};
+use wire::v1;
+use wire::v1::shares_client::SharesClient;
 
-use crate::App;
+use crate::ui::{self, Tone};
+use crate::{App, Channel, Page, PageError, PageResult};
+
+const TITLE: &str = "Share links";
 
 pub fn routes() -> Router<App> {
     Router::new()
+        .route("/shares", get(list).post(create))
+        .route("/shares/links/{id}", get(link::show))
+        .route("/shares/links/{id}/revoke", post(link::revoke))
+        .route("/shares/links/{id}/offer", post(link::offer))
+        .route("/shares/links/{id}/withdraw", post(link::withdraw))
+        .route("/shares/slots", get(slots::list))
+        .route("/shares/slots/{id}", get(slots::show).post(slots::book))
+        .route("/shares/slots/{id}/cancel/{booking}", post(slots::cancel))
+}
+
+fn client(page: &Page) -> SharesClient<Channel> {
+    SharesClient::new(page.api()).max_decoding_message_size(wire::MESSAGE_LENGTH_MAX)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NewLink {
+    path: String,
+    /// Replaces `path` if the file browser chose it. It is percent-encoded, because it need not be UTF-8.
+    chosen: Option<String>,
+    expires: String,
+}
+
+async fn list(page: Page) -> PageResult {
+    if !page.may("Shares/List") {
+        return Ok(Redirect::to("/shares/slots").into_response());
+    }
+    let chosen = page.query("path").map(|path| name::encode(&path));
+    overview(&page, &NewLink { chosen, expires: "7d".to_owned(), ..NewLink::default() }, None).await
+}
+
+/// Shows the link in the response itself, so that it is stored nowhere.
+async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
+    let v1::CreateShareResponse { share, url } = match submit(&page, &form).await {
+        Ok(created) => created,
+        Err(error) => return overview(&page, &form, Some(error)).await,
+    };
+    let share = share.unwrap_or_default();
+    let body = html! {
+        p { a.mono.name #link href=(url) target="_blank" rel="noreferrer" { (url) } }
+        p.muted { "Copy this link now: it cannot be shown again. Anyone who has it can read " (ui::name(&share.path)) "." }
+        div.actions {
+            a.button.primary href="/shares" { "Done" }
+            a.button href={ "/shares/links/" (share.id) } { "Figures and sponsor slot" }
+        }
+    };
+    Ok(page.render(TITLE, ui::card("Link created", body)))
+}
+
+async fn submit(page: &Page, form: &NewLink) -> Result<v1::CreateShareResponse, PageError> {
+    let path = form.chosen.as_deref().map_or_else(|| form.path.clone().into_bytes(), name::decode);
+    let expires = Some(form.expires.trim()).filter(|text| !text.is_empty());
+    let lifetime = expires.map(settings::parse_duration).transpose().map_err(PageError::invalid)?;
+    let request = v1::CreateShareRequest { path: path.into(), lifetime_seconds: lifetime.map(|time| time.as_secs()) };
+    Ok(client(page).create(request).await?.into_inner())
+}
+
+async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> PageResult {
+    let shares = client(page).list(v1::ListSharesRequest {}).await?.into_inner().shares;
+    let rows = html! { @for share in &shares { (row(page, share)) } };
+    let links = match shares.is_empty() {
+        true => ui::empty("No share links", "A link publishes a file or directory on a read-only page."),
+        false => ui::table(&["Path", "State", "Expires", "#Views", "#Downloads", "#Sent", ""], rows),
+    };
+    let body = html! {
+        (tabs(page, "/shares"))
+        (ui::card("New link", page.form("/shares", fields(form))))
+        (ui::live("links", links))
+    };
+    Ok(render(page, TITLE, error, body))
+}
+
+fn fields(form: &NewLink) -> Markup {
+    let path = match &form.chosen {
+        Some(chosen) => html! {
+            input type="hidden" name="chosen" value=(chosen);
+            input value=(name::display(&name::decode(chosen))) readonly;
+        },
+        None => html! { input name="path" value=(form.path) placeholder="/photos/2026" required; },
+    };
+    let expires = html! { input name="expires" value=(form.expires) placeholder="never"; };
+    html! {
+        div.fields {
+            (ui::field("Path", "Everything beneath it that you can read is published.", path))
+            (ui::field("Expires after", "Such as `12h` or `7d`. Leave it empty for never.", expires))
+        }
+        button.primary { "Create link" }
+    }
+}
+
+fn row(page: &Page, share: &v1::Share) -> Markup {
+    html! {
+        tr {
+            td { a href={ "/shares/links/" (share.id) } { (ui::name(&share.path)) } }
+            td { (state(share)) }
+            td { (expiry(page, share.expires)) }
+            (count_cells(share.total.unwrap_or_default()))
+            td { div.actions { (revoke_button(page, share)) } }
+        }
+    }
+}
+
+fn revoke_button(page: &Page, share: &v1::Share) -> Markup {
+    let question = "Revoke this link for good, and cancel its bookings?";
+    html! {
+        @if !matches!(share.state.as_str(), "revoked" | "expired") {
+            (page.button(&format!("/shares/links/{}/revoke", share.id), "Revoke", Some(question)))
+        }
+    }
+}
+
+fn state(share: &v1::Share) -> Markup {
+    let tone = match share.state.as_str() {
+        "active" => Tone::Good,
+        "revoked" | "expired" => Tone::Neutral,
+        _ => Tone::Warn,
+    };
+    ui::badge(tone, &share.state)
+}
+
+fn expiry(page: &Page, expires: Option<v1::Timestamp>) -> Markup {
+    expires.map_or_else(|| html! { span.muted { "never" } }, |time| ui::ago(page.now(), time.seconds))
+}
+
+fn count_cells(counts: v1::AccessCounts) -> Markup {
+    html! {
+        td.num { (format::count(counts.views)) }
+        td.num { (format::count(counts.downloads)) }
+        td.num { (format::bytes(counts.bytes)) }
+    }
+}
+
+/// A table of figures, the most accessed first.
+fn figures(heading: &str, table: &std::collections::BTreeMap<String, v1::AccessCounts>) -> Markup {
+    let mut rows: Vec<_> = table.iter().collect();
+    rows.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.views.saturating_add(counts.downloads)));
+    let rows = html! { @for (key, counts) in rows { tr { td { (ui::name(key.as_bytes())) } (count_cells(*counts)) } } };
+    let body = match table.is_empty() {
+        true => ui::empty("No accesses yet", ""),
+        false => ui::table(&[heading, "#Views", "#Downloads", "#Sent"], rows),
+    };
+    ui::card(format!("By {}", heading.to_lowercase()), body)
+}
+
+fn tabs(page: &Page, current: &str) -> Markup {
+    html! {
+        nav.tabs {
+            @for (label, path, method) in [("Links", "/shares", "Shares/List"), ("Sponsor slots", "/shares/slots", "Shares/ListSlots")] {
+                @if page.may(method) { a href=(path) aria-current=[(path == current).then_some("page")] { (label) } }
+            }
+        }
+    }
+}
+
+/// Renders a page, below the error of its form if there is one.
+fn render(page: &Page, title: &str, error: Option<PageError>, body: Markup) -> Response {
+    let Some(error) = error else { return page.render(title, body) };
+    let body = html! { (ui::alert(Tone::Bad, ui::message(&error.message))) (body) };
+    (error.status, page.render(title, body)).into_response()
 }

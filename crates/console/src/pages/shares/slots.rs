@@ -1,0 +1,138 @@
+//! The list of sponsor slots, and their bookings.
+
+use axum::extract::{Form, Path};
+use maud::{Markup, html};
+use serde::Deserialize;
+use wire::v1;
+
+use super::{TITLE, client, count_cells, expiry, figures, render, tabs};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+#[derive(Default, Deserialize)]
+pub struct NewBooking {
+    text: String,
+    url: String,
+    /// A date and time in UTC, or empty for now.
+    start: String,
+    days: u32,
+}
+
+pub async fn list(page: Page) -> PageResult {
+    let v1::ListSlotsResponse { slots, currency } = client(&page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let rows = html! {
+        @for slot in &slots {
+            tr {
+                td { a href={ "/shares/slots/" (slot.id) } { (ui::name(slot.title.as_bytes())) } }
+                td { (availability(&page, slot)) }
+                td.num { (slot.price) " " (currency) }
+                (count_cells(slot.total.unwrap_or_default()))
+            }
+        }
+    };
+    let table = match slots.is_empty() {
+        true => ui::empty("No sponsor slots", "The owner of a link can offer one on the link's page."),
+        false => ui::table(&["Title", "Now", "#Price of a day", "#Views", "#Downloads", "#Sent"], rows),
+    };
+    Ok(page.render(TITLE, html! { (tabs(&page, "/shares/slots")) (ui::live("slots", table)) }))
+}
+
+pub async fn show(page: Page, Path(id): Path<String>) -> PageResult {
+    details(&page, &id, &NewBooking { days: 1, ..NewBooking::default() }, None).await
+}
+
+pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<NewBooking>) -> PageResult {
+    match submit(&page, &id, &form).await {
+        Ok(booking) => {
+            let notice = format!("Booked the slot. Its owner is credited {}.", booking.amount);
+            Ok(page.redirect(&format!("/shares/slots/{}", web::name::encode(id.as_bytes())), notice))
+        }
+        Err(error) => details(&page, &id, &form, Some(error)).await,
+    }
+}
+
+pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -> PageResult {
+    let booking = client(&page).cancel_booking(v1::CancelBookingRequest { link, booking }).await?.into_inner();
+    Ok(page.redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
+}
+
+async fn submit(page: &Page, id: &str, form: &NewBooking) -> Result<v1::Booking, PageError> {
+    let start = Some(&form.start).filter(|text| !text.is_empty()).map(|text| format!("{text}Z").parse());
+    let start: Option<jiff::Timestamp> = start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
+    let request = v1::BookSlotRequest {
+        link: id.to_owned(),
+        text: form.text.clone(),
+        url: form.url.clone(),
+        start: start.map(|time| types::Timestamp { seconds: time.as_second(), nanoseconds: 0 }.into()),
+        days: form.days,
+    };
+    Ok(client(page).book_slot(request).await?.into_inner())
+}
+
+async fn details(page: &Page, id: &str, form: &NewBooking, error: Option<PageError>) -> PageResult {
+    let v1::ListSlotsResponse { slots, currency } = client(page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let slot = slots.iter().find(|slot| slot.id == id).ok_or_else(|| PageError::not_found("This slot is not on offer."))?;
+    let facts = ui::facts(&[
+        ("Title", ui::name(slot.title.as_bytes())),
+        ("Now", availability(page, slot)),
+        ("Price of a day", html! { (slot.price) " " (currency) }),
+        ("Link expires", expiry(page, slot.expires)),
+    ]);
+    let body = html! {
+        nav.crumbs { a href="/shares/slots" { "All slots" } }
+        div.columns { (ui::card("Slot", facts)) (figures("Region", &slot.regions)) }
+        (ui::card("Bookings", bookings(page, slot)))
+        @if slot.offered && page.may("Shares/BookSlot") {
+            (ui::card("New booking", page.form(&format!("/shares/slots/{id}"), fields(form))))
+        }
+    };
+    Ok(render(page, &format!("Sponsor slot {id}"), error, body))
+}
+
+fn availability(page: &Page, slot: &v1::Slot) -> Markup {
+    match slot.bookings.first().and_then(|booking| booking.start) {
+        Some(start) if start.seconds <= page.now() => ui::badge(Tone::Info, "booked"),
+        _ if slot.offered => ui::badge(Tone::Good, "available"),
+        _ => ui::badge(Tone::Neutral, "withdrawn"),
+    }
+}
+
+fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
+    if slot.bookings.is_empty() {
+        return ui::empty("No bookings", "");
+    }
+    let time = |time: Option<v1::Timestamp>| ui::time(time.map_or(0, |time| time.seconds));
+    let question = "Cancel this booking, and reverse the credit for the days that have not begun?";
+    let rows = html! {
+        @for booking in &slot.bookings {
+            tr {
+                td { (ui::name(booking.text.as_bytes())) div.muted.name { (booking.url) } }
+                td { (time(booking.start)) }
+                td { (time(booking.end)) }
+                td.num { (booking.amount) }
+                td { div.actions {
+                    @if page.may("Shares/CancelBooking") {
+                        (page.button(&format!("/shares/slots/{}/cancel/{}", slot.id, booking.id), "Cancel", Some(question)))
+                    }
+                } }
+            }
+        }
+    };
+    ui::table(&["Sponsor", "From", "Until", "#Credit", ""], rows)
+}
+
+fn fields(form: &NewBooking) -> Markup {
+    let text = html! { input name="text" value=(form.text) maxlength="200" required; };
+    let url = html! { input type="url" name="url" value=(form.url) placeholder="https://" required; };
+    let start = html! { input type="datetime-local" name="start" value=(form.start); };
+    let days = html! { input type="number" name="days" value=(form.days) min="1" required; };
+    html! {
+        div.fields {
+            (ui::field("Text", "One line of plain text.", text))
+            (ui::field("Link", "", url))
+            (ui::field("From (UTC)", "Leave it empty to start now.", start))
+            (ui::field("Days", "", days))
+        }
+        button.primary { "Book" }
+    }
+}
