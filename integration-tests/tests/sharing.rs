@@ -55,7 +55,7 @@ impl Link {
     fn open(&self, method: &str, suffix: &str, headers: &[&str]) -> (Reply, BufReader<TcpStream>) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let headers = [&["Host: holdfast", "Connection: close"], headers].concat().join("\r\n");
+        let headers = [["Host: holdfast", "Connection: close"].as_slice(), headers].concat().join("\r\n");
         stream.write_all(format!("{method} {}{suffix} HTTP/1.1\r\n{headers}\r\n\r\n", self.path).as_bytes()).unwrap();
         let (mut stream, mut head) = (BufReader::new(stream), String::new());
         while stream.read_line(&mut head).unwrap() > 2 {}
@@ -248,12 +248,12 @@ fn check_sponsor(cli: &Cli, link: &Link) {
     run(cli, &format!("--context ann share slot offer {} --price 0.10 --title Photos", link.id));
     fails(cli, &format!("--context ann {book} https://bakery.example --days 3"), "may not call");
     fails(cli, &format!("{book} javascript:alert(1) --days 3"), "http or https");
-    assert_eq!(json(cli, &format!("{book} https://bakery.example/?a=1&b=2 --days 3"))["amount"], "0.30");
+    assert_eq!(json(cli, &format!("{book} https://bakery.example/?a=1&b=2 --days 3"))["amount"], "0.3");
     fails(cli, &format!("{book} https://other.example --days 1"), "already booked");
     let sponsor = r#"href="https://bakery.example/?a=1&amp;b=2" rel="sponsored noopener noreferrer">&lt;b&gt;Bread"#;
     assert!(link.get("/sub").text().contains(sponsor));
     let slot = json(cli, "share slot list");
-    assert_eq!((&slot["title"], &slot["bookings"][0]["amount"]), (&json!("Photos"), &json!("0.30")));
+    assert_eq!((&slot["title"], &slot["bookings"][0]["amount"]), (&json!("Photos"), &json!("0.3")));
     assert!(!slot.to_string().contains(&link.path[3..]));
 
     let credited = || {

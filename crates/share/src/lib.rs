@@ -9,6 +9,8 @@ mod api;
 mod config;
 mod counter;
 mod figures;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod link;
 mod reader;
 mod server;

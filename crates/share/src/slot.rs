@@ -54,7 +54,7 @@ impl Booking {
     }
 
     pub fn amount(&self) -> Decimal {
-        self.price * Decimal::from(self.days)
+        self.price.saturating_mul(self.days.into()).normalize()
     }
 
     /// Adds the owner's credit for the booking to an update.
@@ -74,7 +74,7 @@ impl Booking {
     }
 
     fn account(&self, update: RecordUpdate, link: &str, owner: u32, event: &str, days: i64) -> RecordUpdate {
-        let amount = self.price * Decimal::from(days);
+        let amount = self.price.saturating_mul(days.into()).normalize();
         if amount.is_zero() {
             return update;
         }

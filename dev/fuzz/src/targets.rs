@@ -47,6 +47,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "wire-change", run: wire_change, examples: wire_changes },
     Target { name: "wire-record", run: wire_record, examples: wire_records },
     Target { name: "nfs-call", run: nfs::fuzzing::call, examples: nfs::fuzzing::call_examples },
+    Target { name: "share-request", run: share::fuzzing::request, examples: share::fuzzing::request_examples },
     Target { name: "block", run: stored_block, examples: blocks },
     Target { name: "volume-record", run: blockstore::fuzzing::record, examples: blockstore::fuzzing::record_examples },
     Target {

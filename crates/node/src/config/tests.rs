@@ -42,7 +42,8 @@ fn advertised_address_defaults_to_the_listener() {
 
 #[test]
 fn share_url_is_an_origin_that_visitors_can_reach() {
-    let share = |keys| read(&format!("{MINIMAL}[share]\nlisten = \"0.0.0.0:7403\"\n{keys}")).map(|config| config.share_url());
+    let share =
+        |keys| read(&format!("{MINIMAL}[share]\nlisten = \"0.0.0.0:7403\"\n{keys}")).map(|config| config.share_url());
     assert_eq!(read(MINIMAL).unwrap().share_url(), None);
     assert_eq!(share("").unwrap().unwrap(), "http://n1.example:7403");
     assert_eq!(share("certificate = 'a'\nkey = 'b'").unwrap().unwrap(), "https://n1.example:7403");

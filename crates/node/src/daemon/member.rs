@@ -101,7 +101,13 @@ impl Member {
     /// Returns a handle for managing share links.
     pub fn shares(&self) -> share::Shares {
         let Platform { clock, seed, .. } = self.platform.clone();
-        share::Shares { state: self.state.clone(), survey: self.survey.clone(), url: self.config.share_url(), clock, seed }
+        share::Shares {
+            state: self.state.clone(),
+            survey: self.survey.clone(),
+            url: self.config.share_url(),
+            clock,
+            seed,
+        }
     }
 
     /// Returns a handle for moving blocks.

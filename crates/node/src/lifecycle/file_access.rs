@@ -45,13 +45,18 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     };
     let (tasks, daemon) = (&daemon.platform.tasks, Arc::clone(daemon));
     let shutdown = tasks.shutdown();
-    let supervising = async move { shutdown.unless_cancelled(supervise(&daemon, listener, links)).await.unwrap_or(Ok(())) };
+    let supervising =
+        async move { shutdown.unless_cancelled(supervise(&daemon, listener, links)).await.unwrap_or(Ok(())) };
     tasks.spawn("gateway", OnError::Exit, supervising);
     Ok(())
 }
 
 /// Starts the servers, and reports a panic in the gateway's tasks.
-async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>, links: Option<share::Listener>) -> Result<(), NodeError> {
+async fn supervise(
+    daemon: &Daemon,
+    listener: Option<(TcpListener, u16)>,
+    links: Option<share::Listener>,
+) -> Result<(), NodeError> {
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };

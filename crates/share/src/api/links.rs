@@ -6,7 +6,8 @@ use std::time::Duration;
 use cluster::ClusterError;
 use namespace::View;
 use types::{
-    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, Stored, Subject, Timestamp,
+    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, Stored, Subject,
+    Timestamp,
 };
 use web::name::display;
 use wire::v1;

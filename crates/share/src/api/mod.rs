@@ -45,7 +45,9 @@ impl Actor {
     #[must_use]
     pub fn new(principal: Principal, caller: Option<&Caller>) -> Self {
         let account = match caller {
-            Some(Caller::User { name, generation, .. }) => Some(Account { name: name.clone(), generation: *generation }),
+            Some(Caller::User { name, generation, .. }) => {
+                Some(Account { name: name.clone(), generation: *generation })
+            }
             _ => None,
         };
         Self { principal, account }

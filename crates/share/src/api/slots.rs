@@ -91,7 +91,8 @@ impl Shares {
             let booking = Booking { id: booking_id, text, url, start, days, price, cancelled: false };
             check_period(&booking, link.expires, now)?;
             check_vacancy(slot, &booking, now)?;
-            let resource = format!("{id}: booking {} of {days} d for {}, {}", booking.id, booking.amount(), booking.url);
+            let resource =
+                format!("{id}: booking {} of {days} d for {}, {}", booking.id, booking.amount(), booking.url);
             let update = booking.credit(RecordUpdate::default().audited(Action::BookSlot, resource), id, link.owner);
             let response = v1::Booking::from(&booking);
             slot.bookings = slot.upcoming(now).cloned().chain([booking]).collect();

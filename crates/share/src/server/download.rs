@@ -62,7 +62,8 @@ impl Transfer {
         }
         let chunk = range.start..range.end.min(range.start.saturating_add(CHUNK_BYTES));
         let data = self.read_checked(&chunk).await;
-        let data = data.inspect_err(|error| tracing::debug!(link = self.visit.token.id(), %error, "download aborted"))?;
+        let data =
+            data.inspect_err(|error| tracing::debug!(link = self.visit.token.id(), %error, "download aborted"))?;
         self.count(&chunk);
         Ok(Some((data, (self, chunk.end..range.end))))
     }

@@ -5,7 +5,7 @@
 
 mod download;
 mod page;
-mod visit;
+pub mod visit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ impl Listener {
         let (counter, connections, shutdown) = (Counter::default(), tasks.child("share"), tasks.shutdown());
         let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
         let server = Arc::new(Server { config: self.config, state, gateway, clock: clock.clone(), counter });
-        let router = Router::new().merge(web::stylesheet()).fallback(get(handle)).with_state(server);
+        let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
         let (socket, http) = (self.socket, web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls });
         let group = connections.clone();
         connections.spawn("listener", OnError::Exit, async move { http.serve(socket, router, group).await });

@@ -19,7 +19,8 @@ pub struct NewBooking {
 }
 
 pub async fn list(page: Page) -> PageResult {
-    let v1::ListSlotsResponse { slots, currency } = client(&page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let v1::ListSlotsResponse { slots, currency } =
+        client(&page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
     let rows = html! {
         @for slot in &slots {
             tr {
@@ -53,12 +54,14 @@ pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<NewBookin
 
 pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -> PageResult {
     let booking = client(&page).cancel_booking(v1::CancelBookingRequest { link, booking }).await?.into_inner();
-    Ok(page.redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
+    Ok(page
+        .redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
 }
 
 async fn submit(page: &Page, id: &str, form: &NewBooking) -> Result<v1::Booking, PageError> {
     let start = Some(&form.start).filter(|text| !text.is_empty()).map(|text| format!("{text}Z").parse());
-    let start: Option<jiff::Timestamp> = start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
+    let start: Option<jiff::Timestamp> =
+        start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
     let request = v1::BookSlotRequest {
         link: id.to_owned(),
         text: form.text.clone(),
@@ -70,8 +73,10 @@ async fn submit(page: &Page, id: &str, form: &NewBooking) -> Result<v1::Booking,
 }
 
 async fn details(page: &Page, id: &str, form: &NewBooking, error: Option<PageError>) -> PageResult {
-    let v1::ListSlotsResponse { slots, currency } = client(page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
-    let slot = slots.iter().find(|slot| slot.id == id).ok_or_else(|| PageError::not_found("This slot is not on offer."))?;
+    let v1::ListSlotsResponse { slots, currency } =
+        client(page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let slot =
+        slots.iter().find(|slot| slot.id == id).ok_or_else(|| PageError::not_found("This slot is not on offer."))?;
     let facts = ui::facts(&[
         ("Title", ui::name(slot.title.as_bytes())),
         ("Now", availability(page, slot)),
