@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use client::ClientError;
 use thiserror::Error;
 use types::ErrorKind;
 use wire::{Failure, InvalidMessage, code};
@@ -71,6 +72,12 @@ impl From<Failure> for PageError {
 impl From<tonic::Status> for PageError {
     fn from(status: tonic::Status) -> Self {
         Failure::from(status).into()
+    }
+}
+
+impl From<ClientError> for PageError {
+    fn from(error: ClientError) -> Self {
+        Failure::new(error.kind(), error.code(), error.to_string()).into()
     }
 }
 

@@ -1,15 +1,18 @@
 //! What a handler knows about its request: the user, the API and the means to respond.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::Caller;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use client::Client;
 use maud::{Markup, Render, html};
 use runtime::Clock;
 use types::UserRole;
+use wire::{Connection, Endpoint};
 
 use crate::sessions::Session;
 use crate::{App, Channel, PageError, layout};
@@ -18,6 +21,8 @@ use crate::{App, Channel, PageError, layout};
 pub const CSRF_FIELD: &str = "csrf";
 /// Marks the requests that `console.js` makes in the background.
 const REFRESH_HEADER: &str = "x-holdfast-refresh";
+/// Outlasts a leader election, but not the deadline of a page.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request of a signed-in user. Handlers receive it as an extractor.
 #[derive(Clone)]
@@ -37,6 +42,14 @@ impl Page {
     #[must_use]
     pub fn api(&self) -> Channel {
         Channel::InProcess(self.handler())
+    }
+
+    /// Returns a client of this node that acts as the user.
+    pub(crate) async fn client(&self) -> Result<Client, PageError> {
+        let endpoints = vec![Endpoint::InProcess(Connection::in_process(self.handler()))];
+        let defaults = client::Options::new(endpoints, self.app.tasks.clone());
+        Ok(Client::connect(client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults })
+            .await?)
     }
 
     /// Returns the node's services, called as the user.

@@ -127,7 +127,7 @@ async fn from_namespace(
     limit: u32,
 ) -> Result<Listing, PageError> {
     let mut found = Entry::new(existing(client, location, snapshot).await?);
-    let (mut entries, mut next) = (Vec::new(), None);
+    let (mut entries, mut next) = (Vec::<(Name, Entry)>::new(), None);
     if found.attributes.kind == FileKind::Directory && limit > 0 {
         let after = predecessor(from);
         let mut listed = client.read_entries(found.attributes.lin, after.as_ref(), limit + 1, snapshot).await?.0;

@@ -144,7 +144,9 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
 async fn key_fields(page: &Page, id: SiteId) -> Result<Markup, PageError> {
     let sites = page.client().await?.tiering_status().await?.sites;
     if sites.iter().any(|site| site.site == id.0 && site.has_read_key) {
-        return Ok(html! { p.muted { "The cluster holds this site's key for tiering, so no recovery kit is needed." } });
+        return Ok(
+            html! { p.muted { "The cluster holds this site's key for tiering, so no recovery kit is needed." } },
+        );
     }
     let hint = "The cluster cannot decrypt its backups without the file that `holdfast repo kit` wrote. The kit is never \
                 stored or logged, and the nodes keep its key only until the restore ends.";

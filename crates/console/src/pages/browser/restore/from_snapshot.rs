@@ -57,7 +57,8 @@ impl SnapshotRestores {
         let work = async move {
             let result = match client.open_session("console").await {
                 Ok(session) => {
-                    let (shutdown, run) = (owner.app.tasks.shutdown(), restores.run(id, &session, snapshot, &from, &to));
+                    let (shutdown, run) =
+                        (owner.app.tasks.shutdown(), restores.run(id, &session, snapshot, &from, &to));
                     let result = shutdown.unless_cancelled(Box::pin(run)).await;
                     let _ = owner.clock().timeout(CLOSE_TIMEOUT, session.close()).await;
                     result.unwrap_or(Err(ClientError::Interrupted))

@@ -100,7 +100,9 @@ fn badge(job: &RestoreJob) -> Markup {
 fn verdict(job: &RestoreJob) -> Markup {
     let (problem, failed) = (ui::message(&job.problem), format::plural(job.failed, "path", "paths"));
     match job.phase() {
-        RestorePhase::Finished if job.failed == 0 => ui::alert(Tone::Good, html! { "Restored " (destination(job)) "." }),
+        RestorePhase::Finished if job.failed == 0 => {
+            ui::alert(Tone::Good, html! { "Restored " (destination(job)) "." })
+        }
         RestorePhase::Finished => ui::alert(Tone::Bad, html! { (failed) " could not be restored." }),
         RestorePhase::Failed => ui::alert(Tone::Bad, html! { "The restore failed: " (problem) }),
         RestorePhase::Cancelled => ui::alert(Tone::Warn, "The restore was cancelled. What it had restored remains."),
