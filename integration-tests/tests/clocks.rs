@@ -12,7 +12,7 @@ use crate::schedules::{eventually, snapshots};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A node's wall clock, faked with libfaketime.
-struct WallClock {
+pub struct WallClock {
     setting: PathBuf,
 }
 
@@ -30,7 +30,7 @@ impl WallClock {
     }
 
     /// Offsets the clock from real time.
-    fn set_offset(&self, hours: i32) {
+    pub fn set_offset(&self, hours: i32) {
         let new = self.setting.with_extension("new");
         fs::write(&new, format!("{hours:+}h\n")).unwrap();
         fs::rename(new, &self.setting).unwrap();
@@ -38,7 +38,7 @@ impl WallClock {
 }
 
 /// Starts three nodes with fake clocks, or returns `None` if libfaketime is missing.
-fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
+pub fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
     let dirs = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let Some(library) = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists()) else {
         testkit::skip("libfaketime is not installed");

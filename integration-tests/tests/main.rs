@@ -11,6 +11,8 @@ mod backup_sets;
 #[cfg(test)]
 mod backups;
 #[cfg(test)]
+mod billing;
+#[cfg(test)]
 mod clocks;
 #[cfg(test)]
 mod command_line;

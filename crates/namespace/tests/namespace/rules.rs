@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use namespace::PlacementWalk;
+use namespace::{PlacementWalk, UsageWalk};
 use types::{
     Change, CloneRange, Condition, Constraint, Content, Lin, Operation, OperationError, PlacementCheck, PlacementRule,
     PoolId, PoolOperation, Rank, RecordUpdate, RenameMode,
 };
 
-use crate::fixture::{Fixture, extent, name};
+use crate::fixture::{Fixture, extent, name, resize};
 
 /// Assigns a directory to a second pool. All blocks of the fixture are in the default one.
 fn set_rule(fixture: &mut Fixture, directory: Lin) -> PoolId {
@@ -98,4 +98,39 @@ fn operations_that_may_change_the_pool_request_a_check() {
     assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], pool));
     fixture.remove(ruled, "a").unwrap();
     assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], PoolId::DEFAULT));
+}
+
+#[test]
+fn usage_walk_counts_each_file_once_under_the_rule_that_governs_it() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let outer = fixture.directory(Lin::ROOT, "outer");
+    let (plain, inner) = (fixture.directory(outer, "plain"), fixture.directory(outer, "inner"));
+    let store = |fixture: &mut Fixture, parent, file: &str, size| {
+        let lin = fixture.file(parent, file);
+        resize(fixture, lin, size);
+        lin
+    };
+    // More entries than one page has.
+    for number in 0..600 {
+        store(&mut fixture, plain, &number.to_string(), 1);
+    }
+    let linked = store(&mut fixture, Lin::ROOT, "linked", 1000);
+    let nested = store(&mut fixture, inner, "nested", 20_000);
+    store(&mut fixture, Lin::ROOT, "outside", 300_000);
+    for (lin, parent, link) in [(linked, plain, "first"), (linked, outer, "second"), (nested, plain, "farther")] {
+        fixture.change(Change::Link { lin, parent, name: name(link) }).unwrap();
+    }
+    set_rule(&mut fixture, outer);
+    set_rule(&mut fixture, inner);
+
+    let view = fixture.view();
+    let governed = |root| {
+        let mut walk = UsageWalk::new(root);
+        while !walk.is_finished() {
+            view.advance_usage_walk(&mut walk, 1).unwrap();
+        }
+        walk.bytes.values().sum::<u64>()
+    };
+    assert_eq!((governed(outer), governed(inner)), (1600, 20_000));
+    assert_eq!(view.bytes_by_owner().unwrap().values().sum::<u64>(), 321_600);
 }

@@ -1,0 +1,158 @@
+//! Chargeback on three nodes, through a change of the leader, of ranks, of capacity and of the month (rule P44).
+
+use std::fs;
+
+use serde_json::{Value, json};
+use testkit::cluster::{Cli, Cluster};
+
+use crate::clocks::{WallClock, cluster_with_clocks};
+use crate::schedules::{eventually, list};
+
+const GB: u64 = 1_000_000_000;
+
+#[track_caller]
+fn run(cli: &Cli, line: &str) -> String {
+    String::from_utf8(cli.ok(&line.split(' ').collect::<Vec<_>>()).unwrap()).unwrap()
+}
+
+#[track_caller]
+fn query(cli: &Cli, line: &str) -> Value {
+    serde_json::from_str(&run(cli, &format!("--json {line}"))).unwrap()
+}
+
+/// Returns one field of each object in an array.
+fn column<'a>(objects: &'a Value, field: &str) -> Vec<&'a str> {
+    objects.as_array().unwrap().iter().map(|object| object[field].as_str().unwrap_or("-")).collect()
+}
+
+fn seconds(time: &Value) -> i64 {
+    time.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second()
+}
+
+fn node_name(cli: &Cli, node: usize) -> String {
+    let nodes = list(cli, &["node", "list"]);
+    nodes.iter().find(|found| found["id"] == node).unwrap()["name"].as_str().unwrap().to_owned()
+}
+
+/// Stores sparse files of 4, 6 and 10 GB at ranks A, B and C.
+fn store_files(cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    (1..=3).for_each(|node| drop(run(&cli, &format!("node set {node} --rank A --organization acme"))));
+    run(&cli, "fs mkdir -p /a/exempt /b");
+    for (directory, rank) in [("/a", "A"), ("/a/exempt", "C"), ("/b", "B")] {
+        run(&cli, &format!("placement set {directory} --rank {rank}"));
+    }
+    let source = cluster.path("sparse");
+    for (path, gb) in [("/a/file", 4), ("/b/file", 6), ("/a/exempt/file", 3), ("/file", 7)] {
+        fs::File::create(&source).unwrap().set_len(gb * GB).unwrap();
+        run(&cli, &format!("fs put {} {path}", source.display()));
+    }
+    run(&cli, "fs ln /a/file /a/link");
+    run(&cli, "fs ln /b/file /link");
+}
+
+/// Checks that the 10 GB at rank C have been billed exactly once for every second since `enabled`.
+#[track_caller]
+fn assert_billed_once(statement: &Value, enabled: i64) {
+    let first: jiff::civil::Date = format!("{}-01", statement["month"].as_str().unwrap()).parse().unwrap();
+    let start = first.in_tz("UTC").unwrap().timestamp().as_second();
+    let elapsed = seconds(&statement["until"]) - enabled.max(start);
+    let expected = 10.0 * elapsed as f64 / (f64::from(first.days_in_month()) * 86_400.0);
+    let lines = statement["invoices"][0]["lines"].as_array().unwrap().iter().filter(|line| line["rank"] == "C");
+    let billed: f64 = lines.map(|line| line["gb_months"].as_str().unwrap().parse::<f64>().unwrap()).sum();
+    // One second is 0.000004.
+    assert!((billed - expected).abs() < 1e-8, "expected {expected} GB-months: {statement}");
+}
+
+fn check_first_statements(cli: &Cli) {
+    let invoice = &query(cli, "billing invoice")["invoices"][0];
+    assert_eq!(column(&invoice["lines"], "gb"), ["4", "6", "10"], "{invoice}");
+    assert_eq!(column(&invoice["lines"], "monthly"), ["2000", "1800", "2000"]);
+    assert_eq!(invoice["monthly"], "5800");
+    run(cli, &format!("billing set --name {}=@ada", invoice["owner"]));
+    let table = run(cli, "billing invoice --owner @ada");
+    assert!(table.lines().any(|line| line.contains("@ada") && line.contains("total") && line.contains(" 5800 ")), "{table}");
+    let csv = run(cli, "billing invoice --format csv");
+    assert!(csv.contains(",'@ada,rank A,4,500,2000,") && csv.contains(",'@ada,total,,,5800,"), "{csv}");
+
+    let payouts = &query(cli, "billing payout")["payouts"];
+    assert_eq!((column(payouts, "lender"), column(&payouts[0]["lines"], "factor")), (vec!["acme"], vec!["1"; 3]));
+    assert!(column(&payouts[0]["lines"], "lent_gb").iter().all(|lent| *lent != "0"), "{payouts}");
+    for (line, code) in [("invoice --month 1999-01", 3), ("invoice --owner nobody", 3), ("set --price A=1e99", 2)] {
+        let output = cli.run(&format!("billing {line}").split(' ').collect::<Vec<_>>()).unwrap();
+        assert_eq!(output.code, Some(code), "{line}: {output:?}");
+    }
+}
+
+/// Waits until there are `count` notices, and returns the price list.
+fn wait_for_notices(cli: &Cli, count: usize) -> Value {
+    eventually("a notice", || query(cli, "billing prices")["notices"].as_array().unwrap().len() >= count);
+    let prices = query(cli, "billing prices");
+    assert_eq!(prices["notices"].as_array().unwrap().len(), count, "{prices}");
+    prices
+}
+
+/// Waits until the meter has stored a sample that it began after this call.
+fn wait_for_sample(cli: &Cli) {
+    let until = || seconds(&query(cli, "billing invoice")["until"]);
+    let start = until();
+    eventually("a sample", || until() > start + 2);
+}
+
+/// Moves the clocks into a later month, and checks that the first one is final.
+fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
+    let month = query(cli, "billing invoice")["month"].as_str().unwrap().to_owned();
+    let statement = format!("billing invoice --month {month}");
+    let first: jiff::civil::Date = format!("{month}-01").parse().unwrap();
+    let end = first.in_tz("UTC").unwrap().timestamp().as_second() + i64::from(first.days_in_month()) * 86_400;
+    let hours = i32::try_from((end - enabled) / 3600 + 1).unwrap();
+    clocks.iter().for_each(|clock| clock.set_offset(hours));
+    eventually("the jump", || {
+        let status = cli.run(&["--json", "cluster", "status"]).unwrap().stdout;
+        let status: Value = serde_json::from_slice(&status).unwrap_or_default();
+        if let Some(time) = status["time_jump"]["leader_clock"].as_str() {
+            run(cli, &format!("cluster accept-time {time}"));
+        }
+        query(cli, &statement)["closed"] == true
+    });
+    let closed = query(cli, &statement);
+    assert_billed_once(&closed, enabled);
+    run(cli, "billing set --price C=1 --currency EUR");
+    run(cli, "fs rm /file");
+    let later = query(cli, &statement);
+    assert_eq!((&later["invoices"], &later["currency"]), (&closed["invoices"], &json!("points")));
+    let lines = &query(cli, "billing invoice")["invoices"][0]["lines"];
+    assert_eq!(column(lines, "monthly").last(), Some(&"3"), "{lines}");
+}
+
+#[test]
+fn usage_is_billed_once_at_the_prices_in_force() {
+    let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
+    let off = cluster.cli(1).run(&["billing", "invoice"]).unwrap();
+    assert!(off.code == Some(4) && off.stderr.contains("holdfast billing enable"), "{off:?}");
+    store_files(&cluster);
+    let enabled = seconds(&query(&cluster.cli(2), "billing enable --interval 1s")["notices"][0]["effective"]);
+    check_first_statements(&cluster.cli(3));
+
+    let leader = usize::try_from(query(&cluster.cli(1), "cluster status")["leader"].as_u64().unwrap()).unwrap();
+    let (cli, name) = (cluster.cli(leader % 3 + 1), node_name(&cluster.cli(1), leader));
+    cluster.node(leader).kill().unwrap();
+    wait_for_sample(&cli);
+    assert_billed_once(&query(&cli, "billing invoice"), enabled);
+    wait_for_notices(&cli, 1);
+    cluster.node(leader).start().unwrap();
+
+    run(&cli, &format!("node set {name} --rank B"));
+    let prices = wait_for_notices(&cli, 2);
+    assert_eq!(column(&prices["prices"], "unit_price"), ["800", "300", "200"]);
+    assert!(run(&cli, "billing prices").contains(&format!("node {name} changed from rank A to B")));
+    let quote = &query(&cli, &format!("node diagnose {name}"))["quote"];
+    assert_eq!((&quote["lent_rate"], &quote["used_rate"]), (&json!("140"), &json!("210")), "its building is class C");
+
+    cluster.node(leader).kill().unwrap();
+    run(&cli, "pool set default --down-timeout 5s");
+    let prices = wait_for_notices(&cli, 3);
+    assert!(prices["notices"][0]["reason"].as_str().unwrap().starts_with("capacity fell by 33.3 %"), "{prices}");
+    assert_eq!(column(&prices["prices"], "unit_price"), ["800", "500", "300"]);
+    close_month(&cli, &clocks, enabled);
+}
