@@ -31,7 +31,7 @@ fn seconds(time: &Value) -> i64 {
 
 fn node_name(cli: &Cli, node: usize) -> String {
     let nodes = list(cli, &["node", "list"]);
-    nodes.iter().find(|found| found["id"] == node).unwrap()["name"].as_str().unwrap().to_owned()
+    nodes.iter().find(|found| found["node"] == node).unwrap()["name"].as_str().unwrap().to_owned()
 }
 
 /// Stores sparse files of 4, 6 and 10 GB at ranks A, B and C.
@@ -71,7 +71,10 @@ fn check_first_statements(cli: &Cli) {
     assert_eq!(invoice["monthly"], "5800");
     run(cli, &format!("billing set --name {}=@ada", invoice["owner"]));
     let table = run(cli, "billing invoice --owner @ada");
-    assert!(table.lines().any(|line| line.contains("@ada") && line.contains("total") && line.contains(" 5800 ")), "{table}");
+    assert!(
+        table.lines().any(|line| line.contains("@ada") && line.contains("total") && line.contains(" 5800 ")),
+        "{table}"
+    );
     let csv = run(cli, "billing invoice --format csv");
     assert!(csv.contains(",'@ada,rank A,4,500,2000,") && csv.contains(",'@ada,total,,,5800,"), "{csv}");
 
@@ -141,6 +144,7 @@ fn usage_is_billed_once_at_the_prices_in_force() {
     assert_billed_once(&query(&cli, "billing invoice"), enabled);
     wait_for_notices(&cli, 1);
     cluster.node(leader).start().unwrap();
+    eventually("the return", || list(&cli, &["node", "list"]).iter().all(|node| node["health"] == "up"));
 
     run(&cli, &format!("node set {name} --rank B"));
     let prices = wait_for_notices(&cli, 2);

@@ -64,14 +64,14 @@ pub const NAVIGATION: [(&str, &[Entry]); 4] = [
         &[
             entry("Files", "/files", "Files/List", "M3 5h6l2 3h10v11H3z"),
             entry("Snapshots", "/snapshots", "Snapshots/List", "M8 8h12v12H8zM4 16V4h12"),
-            entry("Backups", "/backups", "Backups/List", "M3 4h18v5H3zM5 9v11h14V9M10 13h4"),
+            entry("Backups", "/backups", "Catalog/ListRetained", "M3 4h18v5H3zM5 9v11h14V9M10 13h4"),
             entry("Restores", "/restores", "Restores/List", "M8 4L4 8l4 4M4 8h10a6 6 0 0 1 0 12H8"),
         ],
     ),
     (
         "Administration",
         &[
-            entry("Share links", "/shares", "Cluster/Status", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
+            entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
             entry("Usage", "/usage", "Billing/Invoices", "M6 3h12v18l-3-2-3 2-3-2-3 2zM10 8h4M10 12h4"),
             entry("Audit log", "/audit", "Audit/List", "M9 6h11M9 12h11M9 18h11M4 6h.1M4 12h.1M4 18h.1"),
         ],
