@@ -11,7 +11,7 @@ use crate::report::{Statement, disabled, price_list};
 use crate::sample::{Usage, UsageScan, lent_nodes, with_sizes};
 
 /// The steps of a usage scan that a request waits for. A larger scan is left to the meter.
-const SCAN_STEPS_MAX: usize = 16;
+const SCAN_STEPS_MAX: usize = 64;
 /// How often a change of the settings is tried while the meter stores samples.
 const ATTEMPTS_MAX: u32 = 8;
 
