@@ -85,11 +85,13 @@ impl Transfer {
     async fn read(&self, chunk: &Range<u64>) -> Result<(Stat, Vec<u8>), Abort> {
         let (gateway, node) = (Arc::clone(&self.server.gateway), Node::head(self.file.attributes.lin));
         let (offset, length) = (chunk.start, (chunk.end - chunk.start) as u32);
+        let permit = Arc::clone(&self.server.reads).acquire_owned().await.map_err(|_| Abort::Stopping)?;
         let (sender, receiver) = oneshot::channel();
         let read = async move { gateway.unrestricted_access().await?.read(node, offset, length).await };
         self.server.gateway.tasks().spawn("share", OnError::Log, async move {
             // The visitor may have gone.
             let _ = sender.send(Box::pin(read).await);
+            drop(permit);
         });
         receiver.await.map_err(|_| Abort::Stopping)?.map_err(Abort::Read)
     }

@@ -22,6 +22,7 @@ use runtime::net::NetError;
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 
 use self::visit::{Content, Found, Visit};
 use crate::Config;
@@ -82,7 +83,8 @@ impl Listener {
         let Context { state, gateway, clock, seed } = context;
         let (counter, connections, shutdown) = (Counter::default(), tasks.child("share"), tasks.shutdown());
         let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
-        let server = Arc::new(Server { config: self.config, state, gateway, clock: clock.clone(), counter });
+        let reads = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let server = Arc::new(Server { config: self.config, state, gateway, reads, clock: clock.clone(), counter });
         let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
         let (socket, http) = (self.socket, web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls });
         let group = connections.clone();
@@ -103,6 +105,8 @@ struct Server {
     config: Config,
     state: ReplicatedState,
     gateway: Arc<Gateway>,
+    /// Bounds the reads in progress, which can outlive their connections.
+    reads: Arc<Semaphore>,
     clock: Clock,
     counter: Counter,
 }

@@ -104,7 +104,7 @@ fn sponsor(slot: &Slot, now: Timestamp) -> Markup {
         @if let Some(booking) = slot.current(now) {
             aside.card.sponsor {
                 small.muted { "Sponsor" }
-                a href=(booking.url) rel="sponsored noopener noreferrer" { (booking.text) }
+                a href=(booking.url) rel="sponsored noopener noreferrer" { (display(booking.text.as_bytes())) }
             }
         } @else if slot.offered {
             aside.card.sponsor.muted { "This space is available to a sponsor." }
