@@ -15,6 +15,8 @@ mod clocks;
 #[cfg(test)]
 mod command_line;
 #[cfg(test)]
+mod console;
+#[cfg(test)]
 mod continuous;
 #[cfg(test)]
 mod copies;

@@ -1,0 +1,38 @@
+"""The overview follows the cluster without a reload; nodes; the pages of the audit log; a small screen."""
+
+HOSTILE = "<img src=x onerror=alert(1)>"
+
+
+def run(b):
+    b.cli("fs", "mkdir", "/watched")
+    b.cli("policy", "create", "watched", "--site", "vault", "/watched")
+    b.goto("/")
+    b.expect("watched", "main table")
+    assert not b.text("#verdict.good"), "a policy has no backup"
+    b.cli("backup", "run", "watched")
+    b.cli("fs", "append", "/watched/new", input=b"x" * 2048)
+    b.expect("1 file, 2.00 KiB")
+    b.shot("overview")
+
+    b.press("Nodes")
+    b.expect("online")
+    b.expect("leader")
+    b.shot("nodes")
+
+    b.run("snapshot", "create", HOSTILE)
+    for number in range(50):
+        b.cli("quota", "set", "--user", str(70000 + number), "--inodes", "1")
+    b.press("Audit log")
+    assert b.eval("document.querySelectorAll('tbody tr').length") == 50
+    b.expect("70049")
+    b.press("Older")
+    b.expect(HOSTILE, "tbody tr")
+    assert "70000" not in b.text() and not b.eval("document.querySelectorAll('main img').length")
+    b.shot("audit")
+
+    b.emulate(width=390, height=800, scheme="dark")
+    for path in ["/nodes", "/"]:
+        b.goto(path)
+        assert b.eval("document.documentElement.scrollWidth") <= 390, f"{path} is wider than the screen"
+    b.shot("overview-small-dark")
+    b.emulate()

@@ -1,0 +1,201 @@
+//! Links, sessions, forged requests, roles, TLS and outages, with curl as the client.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use testkit::cluster::{Cli, Cluster, Programs, wait_for};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+struct Reply {
+    status: u16,
+    /// The headers and the body.
+    text: String,
+}
+
+impl Reply {
+    fn between(&self, start: &str, end: char) -> String {
+        let (_, rest) = self.text.split_once(start).unwrap_or_else(|| panic!("no {start} in {}", self.text));
+        rest.split(end).next().unwrap().to_owned()
+    }
+}
+
+fn curl(url: &str, options: &[&str]) -> Reply {
+    let output =
+        Command::new("curl").args(["-qsSi", "--noproxy", "*", "-m", "60", url]).args(options).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    Reply { status: text.split(' ').nth(1).unwrap().parse().unwrap(), text }
+}
+
+#[track_caller]
+fn run(cli: &Cli, line: &str) -> String {
+    String::from_utf8(cli.ok(&line.split(' ').collect::<Vec<_>>()).unwrap()).unwrap().trim().to_owned()
+}
+
+struct Session {
+    origin: String,
+    cookie: String,
+    /// The form field with the CSRF token.
+    csrf: String,
+}
+
+impl Session {
+    fn open(link: &str) -> Self {
+        let (origin, _) = link.split_once("/login").unwrap();
+        let cookie = curl(link, &[]).between("set-cookie: ", ';');
+        let page = curl(&format!("{origin}/nowhere"), &["-b", &cookie]);
+        Self {
+            origin: origin.to_owned(),
+            csrf: format!("csrf={}", page.between("name=\"csrf\" value=\"", '"')),
+            cookie,
+        }
+    }
+
+    fn request(&self, path: &str, options: &[&str]) -> Reply {
+        curl(&format!("{}{path}", self.origin), &[&["-b", self.cookie.as_str()][..], options].concat())
+    }
+
+    /// Waits until a page contains all of `texts`.
+    #[track_caller]
+    fn expect(&self, path: &str, texts: &[&str]) {
+        let check = || {
+            let page = self.request(path, &[]).text;
+            if texts.iter().all(|text| page.contains(text)) { Ok(()) } else { Err(page) }
+        };
+        wait_for("the page to change", DEADLINE, check).unwrap();
+    }
+}
+
+#[test]
+fn console_admits_only_its_users_and_survives_outages() {
+    let mut cluster = Cluster::start(3).unwrap();
+    let link = run(&cluster.cli(1), "console");
+    assert_eq!(curl(&link, &["-I"]).status, 200, "HEAD does not use the link up");
+    let admin = Session::open(&link);
+    assert_eq!(curl(&link, &[]).status, 401, "a link works once");
+    admin.expect("/", &["No cluster yet", "holdfast cluster init"]);
+    cluster.form().unwrap();
+
+    check_sessions(&cluster, &admin);
+    check_forgery(&cluster);
+    check_roles(&cluster);
+    check_verdicts(&mut cluster, &admin);
+}
+
+fn check_sessions(cluster: &Cluster, admin: &Session) {
+    let page = admin.request("/", &[]);
+    for header in ["frame-ancestors 'none'", "script-src 'self';", "nosniff", "cache-control: no-store"] {
+        assert!(page.text.contains(header), "{header}: {}", page.text);
+    }
+    let login = curl(&run(&cluster.cli(2), "console"), &[]);
+    assert!(login.text.contains("; HttpOnly; SameSite=Lax"), "{}", login.text);
+    let (name, _) = admin.cookie.split_once('=').unwrap();
+    assert_ne!(login.between("set-cookie: ", '='), name, "nodes on one host keep their cookies apart");
+    for cookie in [format!("{name}="), format!("{name}={}", "0".repeat(64)), login.between("set-cookie: ", ';')] {
+        assert_eq!(curl(&format!("{}/audit", admin.origin), &["-b", &cookie]).status, 401, "{cookie}");
+    }
+    assert_eq!(admin.request("/", &["-H", "Host: rebound.example:7480"]).status, 421);
+}
+
+fn check_forgery(cluster: &Cluster) {
+    let [session, other] = [(); 2].map(|()| Session::open(&run(&cluster.cli(1), "console")));
+    let (csrf, own_origin) = (session.csrf.as_str(), format!("Origin: {}", session.origin));
+    let forgeries: [&[&str]; 5] = [
+        &["-d", ""],
+        &["-d", &other.csrf],
+        &["-F", &other.csrf],
+        &["-d", csrf, "-H", "Origin: http://127.0.0.1:1"],
+        &["-d", csrf, "-H", "Origin: null"],
+    ];
+    for options in forgeries {
+        assert_eq!(session.request("/logout", options).status, 403, "{options:?}");
+    }
+    assert_eq!(session.request("/logout", &[]).status, 405);
+    assert_eq!(session.request("/logout", &["-d", csrf, "-H", &own_origin]).status, 303);
+    assert_eq!(session.request("/", &[]).status, 401, "the cookie is void after signing out");
+    assert_eq!(other.request("/logout", &["-F", &other.csrf]).status, 303);
+}
+
+fn check_roles(cluster: &Cluster) {
+    let cli = cluster.cli_without_cluster();
+    run(cli, "export create all /");
+    let as_user = |name: &str, options: &str| {
+        let dir = cluster.path(name);
+        run(cli, &format!("user create {name} {options} --output {}", dir.display()));
+        format!("--config {}/config.toml console", dir.display())
+    };
+    let (client, viewer) = (as_user("laptop", "--role client --export all"), as_user("vera", "--role viewer"));
+    for line in [client, format!("{viewer} --role operator"), format!("{viewer} --role admin")] {
+        assert_eq!(cli.run(&line.split(' ').collect::<Vec<_>>()).unwrap().code, Some(5), "{line}");
+    }
+
+    let (session, unused_link) = (Session::open(&run(cli, &viewer)), run(cli, &viewer));
+    let restricted = [cli.clone(), cluster.cli(1)].map(|cli| Session::open(&run(&cli, "console --role viewer")));
+    for session in restricted.iter().chain([&session]) {
+        assert_eq!(session.request("/audit", &[]).status, 200);
+        assert_eq!(session.request("/files", &[]).status, 403);
+    }
+    run(cli, "user revoke vera");
+    session.expect("/audit", &["401 Unauthorized", "has been revoked"]);
+    let (origin, _) = unused_link.split_once("/login").unwrap();
+    let cookie = curl(&unused_link, &[]).between("set-cookie: ", ';');
+    Session { origin: origin.to_owned(), cookie, csrf: String::new() }.expect("/", &["has been revoked"]);
+}
+
+/// The overview is green only while `holdfast status` succeeds, and it works without a quorum.
+fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
+    let (cli, dir) = (cluster.cli(1), cluster.dir().display().to_string());
+    fs::write(cluster.path("passphrase"), "correct horse battery staple").unwrap();
+    fs::write(cluster.path("file"), vec![7; 100_000]).unwrap();
+    fs::create_dir(cluster.path("vault")).unwrap();
+    run(&cli, &format!("fs put {dir}/file /file"));
+    run(&cli, &format!("site add vault file://{dir}/vault --passphrase-file {dir}/passphrase"));
+    run(&cli, &format!("repo kit vault --passphrase-file {dir}/passphrase --output {dir}/kit"));
+    run(&cli, "policy create daily --site vault /");
+    admin.expect("/", &["verdict warn", "Waiting for the first backup"]);
+    run(&cli, "backup run daily");
+    admin.expect("/", &["verdict good"]);
+
+    cluster.node(3).kill().unwrap();
+    admin.expect("/", &["verdict bad", "cluster (degraded)", "2 of 3"]);
+    assert_eq!(cli.run(&["status"]).unwrap().code, Some(1));
+    admin.expect("/nodes", &["offline", "<h2>Recovery</h2>"]);
+    cluster.node(2).kill().unwrap();
+    let late = Session::open(&run(&cli, "console"));
+    late.expect("/", &["200 OK", "The cluster is unavailable", "1 of 3"]);
+}
+
+/// Runs in its own network namespace, where a wildcard address exposes nothing.
+const WILDCARD_SCRIPT: &str = r#"
+    ip link set lo up
+    "$1" --config holdfastd.toml 2>log &
+    trap "kill -9 $!" EXIT
+    until "$2" --socket admin.sock console >link 2>notes; do kill -0 $!; sleep 0.1; done
+    cat link notes
+    curl -qsSi --noproxy '*' --cacert data/console.pem "$(cat link)"
+    if curl -qs --noproxy '*' http://localhost:7480/ >/dev/null; then echo "plain HTTP works"; fi
+    sed -n '/BEGIN CERT/,/END CERT/{/-----/!p}' data/console.pem | base64 -d | sha256sum | sed 's/^/digest /'
+"#;
+
+#[test]
+fn console_uses_https_off_loopback() {
+    if !Command::new("unshare").args(["-rn", "true"]).status().is_ok_and(|status| status.success()) {
+        return testkit::skip("network namespaces are not available");
+    }
+    let (dir, programs) = (tempfile::tempdir().unwrap(), Programs::find().unwrap());
+    let config = "data_dir = 'data'\nvolumes = ['volume']\nadmin.socket = 'admin.sock'\n\
+                  network = { listen = '0.0.0.0:7400', advertise = 'localhost:7400' }\nconsole.listen = '0.0.0.0:7480'\n";
+    fs::write(dir.path().join("holdfastd.toml"), config).unwrap();
+    let mut shell = Command::new("unshare");
+    shell.args(["-rn", "sh", "-ec", WILDCARD_SCRIPT, "sh"]).arg(&programs.holdfastd).arg(&programs.holdfast);
+    let output = shell.current_dir(dir.path()).env("HOME", dir.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let reply = Reply { status: 0, text: String::from_utf8(output.stdout).unwrap() };
+    let fingerprint = format!("fingerprint is {}.", reply.between("digest ", ' '));
+    for expected in ["https://localhost:7480/login?token=", "303 See Other", "; Secure", fingerprint.as_str()] {
+        assert!(reply.text.contains(expected), "{expected}: {}", reply.text);
+    }
+    assert!(!reply.text.contains("plain HTTP works"), "{}", reply.text);
+}
