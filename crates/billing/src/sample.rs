@@ -16,8 +16,8 @@ use wire::v1;
 use crate::ledger::{OTHER_OWNERS, OWNERS_MAX};
 use crate::ranks::ByRank;
 
-/// The directory entries that one step reads: some tens of milliseconds.
-const STEP_ENTRIES: usize = 4096;
+/// The directory entries that one step reads: some milliseconds.
+const STEP_ENTRIES: usize = 1024;
 
 /// Bytes by UID and rank. Owners without bytes are omitted.
 pub type Usage = BTreeMap<u32, ByRank<u64>>;
