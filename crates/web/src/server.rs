@@ -1,7 +1,7 @@
 //! An HTTP/1.1 listener that slow or idle clients cannot exhaust.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,12 +61,24 @@ pub struct Server {
 impl Server {
     /// Serves `router` until `tasks` shuts down, which also closes the open connections.
     pub async fn serve(self, listener: TcpListener, router: Router, tasks: Tasks) {
+        self.serve_only(|_| true, listener, router, tasks).await;
+    }
+
+    /// Like [`Self::serve`], but at once closes connections from addresses that `admits` rejects.
+    pub async fn serve_only(
+        self,
+        admits: impl Fn(IpAddr) -> bool,
+        listener: TcpListener,
+        router: Router,
+        tasks: Tasks,
+    ) {
         // Prepares the routes once instead of for each request.
         let router: Router = router.with_state(());
         let (permits, shutdown) = (Arc::new(Semaphore::new(self.connections_max)), tasks.shutdown());
         let accept = || async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
         while let Some((permit, accepted)) = shutdown.unless_cancelled(accept()).await {
             match accepted {
+                Ok((_, address)) if !admits(address.ip()) => {}
                 Ok((stream, address)) => {
                     let connection = serve_connection(stream, Peer(address), self.tls.clone(), router.clone()).boxed();
                     let shutdown = shutdown.clone();

@@ -2,13 +2,14 @@
 
 mod collector;
 
+use std::net::IpAddr;
+
 use axum::Router;
 use axum::routing::get;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use runtime::{Metrics, Tasks};
-use std::net::IpAddr;
-use std::sync::Arc;
 use tokio::net::TcpListener;
+use types::Network;
 
 pub use self::collector::Collector;
 
@@ -16,11 +17,22 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Idle connections must not be able to exhaust the node's file descriptors.
 const CONNECTIONS_MAX: usize = 16;
 
-/// Serves `GET /metrics` until `tasks` shuts down.
-pub async fn serve(listener: TcpListener, metrics: Metrics, tasks: Tasks) {
+/// Exports the node's name and version as labels, which queries can join to other series.
+pub fn describe_node(metrics: &Metrics, name: &str) {
+    let labels = vec![("name", name.to_owned()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
+    metrics.gauges("node_info", "Always 1; the labels describe this node").get_or_create(&labels).set(1);
+}
+
+/// Serves `GET /metrics` to loopback and to `clients` until `tasks` shuts down.
+pub async fn serve(listener: TcpListener, clients: Vec<Network>, metrics: Metrics, tasks: Tasks) {
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
     let server = web::Server { connections_max: CONNECTIONS_MAX, tls: None };
-    server.serve(listener, Router::new().route("/metrics", get(scrape)), tasks).await;
+    let router = Router::new().route("/metrics", get(scrape));
+    server.serve_only(move |peer| is_admitted(&clients, peer), listener, router, tasks).await;
+}
+
+fn is_admitted(clients: &[Network], peer: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || clients.iter().any(|network| network.contains(peer))
 }
 
 #[cfg(test)]
