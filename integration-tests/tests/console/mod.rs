@@ -6,10 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use testkit::cluster::Cluster;
-
-/// Added to the configuration of the node that the browser visits.
-const NODE_CONFIG: &str = "";
+use testkit::cluster::{Cluster, free_ports};
 
 /// The steps are in `browser/steps`.
 #[test]
@@ -17,7 +14,9 @@ fn browser_works_through_every_page() {
     if !Command::new("chromium").arg("--version").output().is_ok_and(|output| output.status.success()) {
         return testkit::skip("chromium is not installed");
     }
-    let cluster = Cluster::start_prepared(1, |node| node.configure(NODE_CONFIG).unwrap()).unwrap();
+    let port = free_ports(1).unwrap()[0];
+    let config = format!("[share]\nlisten = \"127.0.0.1:{port}\"\nregions.office = [\"127.0.0.0/8\"]\n");
+    let cluster = Cluster::start_prepared(1, |node| node.configure(&config).unwrap()).unwrap();
     cluster.form().unwrap();
     let scratch = cluster.path("browser");
     fs::create_dir(&scratch).unwrap();
