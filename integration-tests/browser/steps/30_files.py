@@ -162,7 +162,7 @@ def failing_site(b, backup):
     vault = b.tmp / "vault"
     vault.rename(b.tmp / "unmounted")
     b.goto("/backups")
-    assert str(vault) in b.text(".alert.bad")
+    assert str(vault) in b.text("main .alert.bad")
     b.shot("backups-unreachable")
     (b.tmp / "unmounted").rename(vault)
 
