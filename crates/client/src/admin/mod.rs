@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+mod billing;
 mod nodes;
 mod placement;
 mod pools;
@@ -9,6 +10,7 @@ pub(crate) mod quotas;
 mod repositories;
 mod restores;
 pub(crate) mod schedules;
+mod shares;
 mod tiering;
 pub(crate) mod verification;
 

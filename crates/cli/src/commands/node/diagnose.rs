@@ -16,7 +16,7 @@ use crate::ui::output::Format;
 pub struct Arguments {
     /// Name or ID of a member [default: the connected node]
     node: Option<String>,
-    /// Diagnose the node at --socket as a candidate for the cluster of this join token, which stays valid
+    /// Diagnose the local node as a candidate for the cluster of this join token, which stays valid
     #[arg(long, conflicts_with = "node")]
     token: Option<String>,
     #[command(flatten)]
@@ -25,10 +25,8 @@ pub struct Arguments {
 
 pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let is_candidate = token.is_some();
-    if is_candidate && invocation.cluster.socket.is_none() {
-        return Err(CliError::Usage {
-            message: "run this command on the candidate itself: pass its --socket".to_owned(),
-        });
+    if is_candidate {
+        invocation.cluster.select_local_node()?;
     }
     let client = invocation.connect().await?;
     let node = match node {
@@ -65,14 +63,38 @@ fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     let (name, rank, labels) =
         (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
     let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.probers.join(", "));
+    let found = found + &report.quote.as_ref().map(quote).unwrap_or_default();
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
     if is_candidate {
-        format!("{found}\nto accept, run: holdfast --socket SOCKET cluster join TOKEN {options}")
+        format!("{found}\nto accept, run: holdfast cluster join TOKEN {options}")
     } else if labels.rank == rank {
         found
     } else {
         format!("{found}\nits rank is {}; to change that, run: holdfast node set {name} {options}", labels.rank)
     }
+}
+
+fn quote(quote: &v1::LendingQuote) -> String {
+    let v1::LendingQuote { currency, factor, lent_rate, used_rate, lent_gb, monthly_empty, monthly_full, unit_price } =
+        quote;
+    format!(
+        "\nat that rank its lender is paid {lent_rate} {currency} a month per GB lent and {used_rate} per GB used \
+         (factor {factor}); owners pay {unit_price} per GB\nits {lent_gb} GB earn from {monthly_empty} a month when \
+         empty to {monthly_full} when full"
+    )
+}
+
+fn quote_value(quote: &v1::LendingQuote) -> Value {
+    json!({
+        "currency": quote.currency,
+        "factor": quote.factor,
+        "lent_rate": quote.lent_rate,
+        "used_rate": quote.used_rate,
+        "lent_gb": quote.lent_gb,
+        "monthly_empty": quote.monthly_empty,
+        "monthly_full": quote.monthly_full,
+        "unit_price": quote.unit_price,
+    })
 }
 
 fn value(report: &v1::DiagnosisReport) -> Value {
@@ -84,6 +106,7 @@ fn value(report: &v1::DiagnosisReport) -> Value {
         "rank": rank(report.rank),
         "labels": labels::value(&labels::of(report.labels.as_ref())),
         "probers": report.probers,
+        "quote": report.quote.as_ref().map(quote_value),
         "criteria": report.criteria.iter().map(criterion).collect::<serde_json::Map<String, Value>>(),
     })
 }
