@@ -15,7 +15,7 @@ use testkit::compare::{CompareOptions, compare};
 fn fixtures() -> Vec<(PathBuf, Value)> {
     let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")).unwrap();
     let listings = files.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
-    let read = |path: PathBuf| (path.with_extension("tgz"), serde_json::from_slice(&fs::read(path).unwrap()).unwrap());
+    let read = |path: PathBuf| (path.with_extension("txz"), serde_json::from_slice(&fs::read(path).unwrap()).unwrap());
     let fixtures: Vec<_> = listings.map(read).collect();
     assert!(!fixtures.is_empty());
     fixtures
