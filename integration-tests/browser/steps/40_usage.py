@@ -1,0 +1,27 @@
+"""The usage page: off, enabled in the browser, with an invoice, as CSV, and with errors."""
+
+
+def run(b):
+    b.goto("/usage")
+    b.expect("Billing is off")
+    b.shot("usage-off")
+    b.press("Enable billing")
+    b.expect("billing was enabled")
+
+    source = b.tmp / "sparse"
+    with open(source, "wb") as file:
+        file.truncate(10 * 10**9)
+    b.cli("fs", "put", str(source), "/billed")
+    owner = b.json("billing", "invoice")["invoices"][0]["owner"]
+    b.cli("billing", "set", "--name", f"{owner}=<b>ada</b>", "--price", "A=550")
+    b.goto("/usage")
+    b.expect("<b>ada</b>", "tr.total")
+    b.expect("A 500 to 550, B 300, C 200")
+    assert "2000" in b.text("tr.total")
+    b.shot("usage")
+
+    status, _, body = b.fetch("/usage/csv/invoices")
+    assert status == 200 and body.startswith(b"month,currency,owner,") and b",<b>ada</b>,rank C,10" in body, body
+    b.goto("/usage?month=1999-01", status=404)
+    b.expect("nothing was metered in 1999-01")
+    b.cli("fs", "rm", "/billed")
