@@ -63,7 +63,7 @@ fn no_operation_fails_and_no_write_is_lost() {
     let Some(mut fixture) = Fixture::new(3, &["a", "b"]) else { return };
     fixture.shell(
         "holdfast cluster status
-        echo 'correct horse battery' > passphrase
+        echo 'correct horse battery' > passphrase && mkdir bucket
         holdfast site add cloud file://$PWD/bucket --passphrase-file passphrase
         holdfast repo kit cloud --passphrase-file passphrase --output kit
         holdfast policy create all --site cloud / --bandwidth-limit 512KiB
