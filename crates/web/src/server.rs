@@ -132,3 +132,26 @@ async fn respond(mut request: Request<Incoming>, peer: Peer, router: Router) -> 
     }
     Ok(response)
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// Paused time skips to the timeout whenever all tasks wait.
+    #[tokio::test(start_paused = true)]
+    async fn stalled_client_loses_its_connection() {
+        for sent in [&b""[..], b"GET / HT", b"GET / HTTP/1.1\r\n\r\n"] {
+            let (mut client, server) = tokio::io::duplex(4096);
+            client.write_all(sent).await.unwrap();
+            let (router, peer) = (Router::new().route("/", get("hello")), Peer(([127, 0, 0, 1], 1).into()));
+            let closed = Clock::real().timeout(HEADER_TIMEOUT * 2, serve_requests(server, peer, router)).await;
+            assert!(closed.is_ok(), "still open after {sent:?}");
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            assert_eq!(response.ends_with("hello"), sent.ends_with(b"\n"), "{response}");
+        }
+    }
+}
