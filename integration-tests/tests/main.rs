@@ -11,9 +11,13 @@ mod backup_sets;
 #[cfg(test)]
 mod backups;
 #[cfg(test)]
+mod billing;
+#[cfg(test)]
 mod clocks;
 #[cfg(test)]
 mod command_line;
+#[cfg(test)]
+mod console;
 #[cfg(test)]
 mod continuous;
 #[cfg(test)]
@@ -62,6 +66,8 @@ mod repository;
 mod schedules;
 #[cfg(test)]
 mod sessions;
+#[cfg(test)]
+mod sharing;
 #[cfg(test)]
 mod sites;
 #[cfg(test)]

@@ -40,6 +40,8 @@ clients! {
     enrolment: peer::enrolment_client::EnrolmentClient,
     /// Returns a client of the service Cluster.
     cluster: v1::cluster_client::ClusterClient,
+    /// Returns a client of the service Console.
+    console: v1::console_client::ConsoleClient,
     /// Returns a client of the service Nodes.
     nodes: v1::nodes_client::NodesClient,
     /// Returns a client of the service Namespace.
@@ -80,6 +82,8 @@ clients! {
     diagnosis: v1::diagnosis_client::DiagnosisClient,
     /// Returns a client of the service Probes.
     probes: peer::probes_client::ProbesClient,
+    /// Returns a client of the service Billing.
+    billing: v1::billing_client::BillingClient,
     /// Returns a client of the service Tiering.
     tiering: v1::tiering_client::TieringClient,
     /// Returns a client of the service Raft.

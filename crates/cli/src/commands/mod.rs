@@ -6,8 +6,10 @@
 mod apply;
 mod audit;
 mod backup;
+mod billing;
 mod cluster;
 mod completions;
+mod console;
 mod context;
 mod disk;
 mod drain;
@@ -29,6 +31,7 @@ mod restore;
 mod restore_job;
 mod retention;
 mod settings;
+mod share;
 mod site;
 mod snapshot;
 mod status;
@@ -88,6 +91,11 @@ pub enum Command {
         /// File or directory in the cluster
         path: Option<std::ffi::OsString>,
     },
+    /// Print a link that signs a browser in to the web console
+    ///
+    /// The link works once. The browser then acts as you, until it signs out or for 12 hours.
+    #[command(after_help = examples(&["holdfast console", "holdfast console --role viewer"]))]
+    Console(console::Arguments),
     /// Create or update the sites, policies and snapshot schedules declared in a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
@@ -123,6 +131,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast export create home /home --clients 192.0.2.0/24"]))]
     Export(export::Command),
+    /// Publish files and directories by link, and manage their sponsor slots
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
+    Share(share::Command),
     /// Manage users, their roles and their certificates
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast user create backup-bot --role operator"]))]
@@ -147,6 +159,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
     Quota(quota::Command),
+    /// Charge owners for the capacity that they use, and pay the lenders of nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast billing enable", "holdfast billing invoice"]))]
+    Billing(billing::Command),
     /// Run and monitor backup jobs
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast backup run nightly"]))]
@@ -206,6 +222,7 @@ impl Command {
             Self::Status { path: Some(path) } => {
                 Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await
             }
+            Self::Console(arguments) => Box::pin(console::run(arguments, invocation)).await,
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
@@ -217,12 +234,14 @@ impl Command {
             }
             Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
+            Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
             Self::Placement(command) => Box::pin(placement::run(command, invocation)).await,
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
+            Self::Billing(command) => Box::pin(billing::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
             Self::Fsck => Box::pin(fsck::run(invocation)).await,

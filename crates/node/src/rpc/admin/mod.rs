@@ -2,6 +2,7 @@
 
 mod audit;
 mod backups;
+mod billing;
 mod cluster;
 mod diagnosis;
 mod exports;
@@ -14,6 +15,7 @@ mod quotas;
 mod repositories;
 mod restores;
 mod schedules;
+mod shares;
 mod sites;
 mod snapshots;
 mod tiering;
@@ -22,6 +24,7 @@ mod verification;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
+pub use self::billing::BillingService;
 pub use self::cluster::ClusterService;
 pub use self::diagnosis::DiagnosisService;
 pub use self::exports::ExportsService;
@@ -33,6 +36,7 @@ pub use self::quotas::QuotasService;
 pub use self::repositories::RepositoriesService;
 pub use self::restores::RestoresService;
 pub use self::schedules::SchedulesService;
+pub use self::shares::SharesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
 pub use self::tiering::TieringService;
