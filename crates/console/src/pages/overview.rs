@@ -54,7 +54,7 @@ async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
     Ok(SystemStatus { cluster, schedules, sites, restores, tiering })
 }
 
-/// Green requires more than the absence of alerts: every policy must have a recovery point at each of its sites.
+/// Green requires more than the absence of alerts: every policy must be active and have a recovery point at each site.
 fn verdict(status: &SystemStatus) -> Markup {
     let (alerts, exposures) = (status.alerts(), &status.schedules.exposures);
     let (tone, title, detail) = if status.cluster.pools.is_empty() && status.cluster.leader.is_some() {
@@ -67,12 +67,10 @@ fn verdict(status: &SystemStatus) -> Markup {
         (Tone::Warn, "Nothing is backed up", "The cluster is healthy, but no policy copies its files to a site.")
     } else if exposures.iter().any(|exposure| exposure.recovery_point.is_none()) {
         (Tone::Warn, "Waiting for the first backup", "The cluster is healthy, but a policy has no backup yet.")
+    } else if status.schedules.policies.iter().any(|policy| policy.states().contains(&"paused")) {
+        (Tone::Warn, "A policy is paused", "The cluster is healthy, but not all scheduled backups run.")
     } else {
-        (
-            Tone::Good,
-            "Your data is protected",
-            "The cluster is healthy, every policy has a backup, and none is overdue.",
-        )
+        (Tone::Good, "Healthy and backed up", "Every policy has a backup of its paths, and none is overdue.")
     };
     html! {
         section #verdict class={ "alert verdict " (tone.class()) } {
@@ -114,7 +112,7 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
             (ui::stat("Nodes online", format!("{online} of {}", nodes.len()), html! {
                 a href="/nodes" { "Cluster " (status.cluster.health_name()) }
             }))
-            (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("{count} by default"))))
+            (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("in blocks, with {count}"))))
             (ui::stat("Free disk space", format::bytes(free), html! {
                 "of " (format::bytes(capacity)) (nodes::fill(capacity, free))
             }))
@@ -139,7 +137,7 @@ fn protection(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Markup {
                 td { (exposure.site) @if exposure.continuous { " " (ui::badge(Tone::Info, "continuous")) } }
                 td { @if let Some(status) = status { (ui::states(status)) } }
                 td { (relative(page.now(), exposure.recovery_point, "none")) }
-                td { (unprotected(exposure)) }
+                td.nowrap { (unprotected(exposure)) }
                 td { (relative(page.now(), status.and_then(|status| status.next_run), "not scheduled")) }
             }
         }
