@@ -14,7 +14,7 @@ use types::Timestamp;
 use crate::ui::{self, Tone};
 
 /// Width and height in pixels, before scaling.
-const SIZE: (u32, u32) = (440, 220);
+const SIZE: (u32, u32) = (420, 220);
 const COLORS: [RGBColor; 6] = [
     RGBColor(0x3b, 0x82, 0xf6),
     RGBColor(0xd9, 0x77, 0x06),
@@ -26,8 +26,9 @@ const COLORS: [RGBColor; 6] = [
 const GRAY: RGBColor = RGBColor(0x80, 0x88, 0x90);
 /// Longer series are drawn without a marker at each point.
 const MARKERS_MAX: usize = 60;
-/// The most intervals between the ticks of an axis.
-const INTERVALS_MAX: i64 = 4;
+/// The most intervals between the ticks of each axis, so that their labels do not overlap.
+const TIME_INTERVALS_MAX: i64 = 3;
+const VALUE_INTERVALS_MAX: f64 = 4.0;
 /// The value axis is measured in fractions of an interval, because only integer axes accept custom ticks.
 const RESOLUTION: i64 = 1000;
 const DAY: i64 = 86_400;
@@ -99,20 +100,20 @@ impl Chart<'_> {
             let x = (time.start..time.end).with_key_points(time.ticks());
             let y = (0..value.intervals * RESOLUTION).with_key_points(value.ticks());
             let mut builder = ChartBuilder::on(&area);
-            builder.margin_top(12).margin_right(36).x_label_area_size(26).y_label_area_size(78);
+            builder.margin_top(12).margin_right(30).x_label_area_size(30).y_label_area_size(88);
             let mut chart = builder.build_cartesian_2d(x, y)?;
             chart
                 .configure_mesh()
                 .disable_x_mesh()
                 .bold_line_style(GRAY.mix(0.25))
                 .axis_style(GRAY.mix(0.6))
-                .label_style(("sans-serif", 16).into_font().color(&GRAY))
+                .label_style(("sans-serif", 19).into_font().color(&GRAY))
                 .x_label_formatter(&time_label)
                 .y_label_formatter(&value_label)
                 .draw()?;
             for (series, color) in self.series.iter().zip(COLORS) {
                 let points = series.points.iter().map(|&(time, amount)| (time, value.position(amount)));
-                let radius = if series.points.len() <= MARKERS_MAX { 2 } else { 0 };
+                let radius = if series.points.len() <= MARKERS_MAX { 3 } else { 0 };
                 chart.draw_series(LineSeries::new(points, color.filled().stroke_width(2)).point_size(radius))?;
             }
             area.present()?;
@@ -137,7 +138,7 @@ impl TimeAxis {
     fn covering(first: i64, last: i64) -> Self {
         let margin = ((last - first) / 40).max(1);
         let (start, end) = (first - margin, last + margin);
-        let least = (end - start) / INTERVALS_MAX + 1;
+        let least = (end - start) / TIME_INTERVALS_MAX + 1;
         let step = TIME_STEPS.into_iter().find(|step| *step >= least).unwrap_or((least / DAY + 1) * DAY);
         Self { start, end, step }
     }
@@ -177,7 +178,7 @@ impl ValueAxis {
         let largest = if largest.is_normal() { largest } else { 1.0 };
         let fitting = scales.iter().rev().find(|(scale, _)| *scale <= largest).or(scales.first());
         let (scale, symbol) = fitting.cloned().unwrap_or_default();
-        let least = largest / scale / INTERVALS_MAX as f64;
+        let least = largest / scale / VALUE_INTERVALS_MAX;
         let power = 10_f64.powf(least.log10().floor());
         let step = power * [1.0_f64, 2.0, 5.0].into_iter().find(|factor| factor * power >= least).unwrap_or(10.0);
         Self { intervals: (largest / scale / step).ceil() as i64, step, scale, symbol }

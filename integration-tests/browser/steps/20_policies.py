@@ -47,7 +47,7 @@ def create(b):
     fill(b, name="nightly", paths="/projects\n/typo", bandwidth_limit="fast", tier_after="90d")
     b.press("Create policy")
     assert b.status == 400
-    for problem in ["/typo", "expected a whole number of bytes", "read key"]:
+    for problem in ['"/typo" does not exist', "expected a whole number of bytes", "read key"]:
         assert problem in b.text(".editor form"), problem
     assert [value(b, name) for name in ["name", "paths", "bandwidth_limit"]] == ["nightly", "/projects\n/typo", "fast"]
     b.expect("Next runs", "#preview")
@@ -82,6 +82,11 @@ def run_jobs(b, policy):
 def edit(b, policy):
     b.goto(f"{policy}/edit")
     b.expect("None of 3 backups would expire", "#preview")
+    (b.tmp / "vault").rename(b.tmp / "unmounted")
+    fill(b, keep_last="1")
+    b.expect("Cannot read the backups", "#preview")
+    b.shot("policy-site-down")
+    (b.tmp / "unmounted").rename(b.tmp / "vault")
     fill(b, keep_last="2", keep_daily="", keep_yearly="")
     b.expect("1 of 3 backups would expire", "#preview")
     b.shot("policy-editor")
@@ -144,6 +149,7 @@ def second_site(b, policy):
     b.cli("site", "add", "spare", f"file://{b.tmp / 'spare'}", "--passphrase-file", b.tmp / "passphrase")
     b.goto("/sites")
     b.expect("holdfast repo kit spare")
+    assert "failed" in b.text("tbody tr")
     b.shot("sites")
     b.goto(f"{policy}/edit")
     b.fill("select + select", b.eval("document.querySelector('select').options[1].value"))

@@ -27,7 +27,7 @@ pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
         (totals(&job, seconds))
         @if !job.is_finished() { (ui::card("Progress", progress(&page, &job))) }
         (ui::card("Workers", workers(&job, &cluster.nodes, seconds)))
-        (ui::card("Details", details(&inventory, &job)))
+        (ui::card("Details", details(&page, &inventory, &job)))
     };
     Ok(page.render(
         &format!("Job {id}"),
@@ -81,7 +81,7 @@ fn progress(page: &Page, job: &Job) -> Markup {
     let question = "Cancel this job? It will make no backup.";
     html! {
         (ui::progress(done, planned))
-        p { (format::count(done)) " of " (format::plural(planned, "work unit", "work units")) " planned so far" }
+        p { (format::count(done)) " of " (format::plural(planned, "work unit", "work units")) " done" }
         @if page.may("Backups/Cancel") && !is_committing {
             (page.button(&format!("/jobs/{}/cancel", job.id), "Cancel job", Some(question)))
         }
@@ -114,13 +114,17 @@ fn workers(job: &Job, nodes: &[v1::NodeStatus], seconds: f64) -> Markup {
     ui::table(&["Node", "Share of the data", "#Read", "#Average rate"], rows)
 }
 
-fn details(inventory: &Inventory, job: &Job) -> Markup {
+fn details(page: &Page, inventory: &Inventory, job: &Job) -> Markup {
     let kind = job.base.map_or_else(|| "full".to_owned(), |base| format!("incremental to backup {base}"));
     let backup = html! {
         @if matches!(job.phase, JobPhase::Succeeded(_)) {
-            a href=(format!("/files?site={}&backup={}", job.site, job.epoch)) { "Backup " (job.epoch.0) } ", "
+            "number " (job.epoch.0) ", " (kind)
+            @if page.may("Catalog/Browse") {
+                " (" a href={ "/files?site=" (job.site.0) "&backup=" (job.epoch.0) } { "browse" } ")"
+            }
+        } @else {
+            (kind)
         }
-        (kind)
     };
     let mut facts = vec![
         ("Policy", inventory.policy_link(job.policy)),

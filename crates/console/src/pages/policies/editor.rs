@@ -113,6 +113,9 @@ impl Editor {
             let found = FilesClient::new(self.page.api()).stat(v1::StatFileRequest { path: path.clone() }).await;
             match found.map_err(PageError::from) {
                 Err(failure) if failure.status.is_server_error() => return Err(failure),
+                Err(failure) if failure.status == StatusCode::NOT_FOUND => {
+                    errors.insert("paths", format!("{path:?} does not exist in the cluster"));
+                }
                 Err(failure) => errors.extend([("paths", failure.message)]),
                 Ok(_) => {}
             }
@@ -214,7 +217,7 @@ impl Editor {
         html! {
             div {
                 @if field.control == Control::Checkbox {
-                    label.check { (control) (field.label) }
+                    label.check { (control) (field.label) small.muted { (field.hint) } }
                 } @else {
                     (ui::field(field.label, field.hint, control))
                 }

@@ -62,12 +62,12 @@ macro_rules! retention_rule {
 }
 
 macro_rules! checkbox {
-    ($key:literal, $section:ident, $label:literal, $($path:ident).+) => {
+    ($key:literal, $section:ident, $label:literal, $hint:literal, $($path:ident).+) => {
         Field {
             key: $key,
             section: Section::$section,
             label: $label,
-            hint: "",
+            hint: $hint,
             control: Control::Checkbox,
             get: |spec| if spec.$($path).+ { CHECKED.to_owned() } else { String::new() },
             set: |spec, text| {
@@ -96,7 +96,7 @@ pub static FIELDS: &[Field] = &[
         key: "site",
         section: Section::Data,
         label: "Site",
-        hint: "Where the backups are stored.",
+        hint: "Where the backups are stored, in order of preference.",
         control: Control::Sites,
         get: |spec| spec.sites().iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
         set: |spec, text| {
@@ -149,7 +149,13 @@ pub static FIELDS: &[Field] = &[
         get: |spec| spec.definition.exclude_larger_than.map(exact_bytes).unwrap_or_default(),
         set: |spec, text| optional::<Size>(text).map(|new| spec.definition.exclude_larger_than = new.map(|new| new.0)),
     },
-    checkbox!("exclude_caches", Exclusions, "Exclude directories with a CACHEDIR.TAG", definition.exclude_caches),
+    checkbox!(
+        "exclude_caches",
+        Exclusions,
+        "Exclude caches",
+        "directories with a CACHEDIR.TAG",
+        definition.exclude_caches
+    ),
     Field {
         key: "copies",
         section: Section::Copies,
@@ -159,8 +165,20 @@ pub static FIELDS: &[Field] = &[
         get: |spec| spec.copies.count.map(|count| count.to_string()).unwrap_or_default(),
         set: |spec, text| count::<u8>(text).map(|new| spec.copies.count = new),
     },
-    checkbox!("distinct_organization", Copies, "Each copy with another organization", copies.distinct.organization),
-    checkbox!("distinct_location", Copies, "Each copy in another location", copies.distinct.location),
+    checkbox!(
+        "distinct_organization",
+        Copies,
+        "Distinct organizations",
+        "for the cluster and each copy",
+        copies.distinct.organization
+    ),
+    checkbox!(
+        "distinct_location",
+        Copies,
+        "Distinct locations",
+        "for the cluster and each copy",
+        copies.distinct.location
+    ),
     Field {
         key: "bandwidth_limit",
         section: Section::Transfer,

@@ -211,9 +211,9 @@ async fn run(page: Page, Path(id): Path<u64>, Form(options): Form<RunOptions>) -
     let RunOptions { full, accept_shrunk } = options;
     let request = v1::RunBackupRequest { policy: policy.id.0, full, accept_shrunk, ..Default::default() };
     let job = BackupsClient::new(page.api()).run(request).await?.into_inner();
-    // With several sites there is a job for each.
+    // With several sites there is a job for each. No notice: it would still look like success after a failure.
     let target = if policy.spec.copies.sites.is_empty() { format!("/jobs/{}", job.id) } else { url(&policy, "") };
-    Ok(page.redirect(&target, &format!("Started a backup of policy {}.", name(&policy))))
+    Ok(page.redirect(&target, ""))
 }
 
 async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {

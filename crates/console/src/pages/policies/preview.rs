@@ -147,7 +147,7 @@ fn decisions(oldest_first: &[v1::RetentionDecision], zone: &TimeZone) -> Markup 
     html! {
         p {
             @if expired == 0 { "None of " (all) " would expire." } @else {
-                strong { (format::count(expired)) " of " (all) " would expire" } " with the next backup or prune."
+                strong { (format::count(expired)) " of " (all) " would expire" } " now. Each backup or prune applies the rules."
             }
         }
         div.scroll { (ui::table(&["#Backup", "Time", "Kept by"], rows)) }

@@ -3,11 +3,12 @@
 use axum::Router;
 use axum::routing::get;
 use maud::{Markup, html};
-use types::Site;
+use types::{Job, Site};
 use wire::v1;
 use wire::v1::verification_client::VerificationClient;
 
 use super::inventory::{Inventory, relative_time};
+use super::jobs;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
 
@@ -19,10 +20,11 @@ pub fn routes() -> Router<App> {
 
 async fn list(page: Page) -> PageResult {
     let inventory = Inventory::fetch(&page).await?;
+    let jobs = jobs::fetch(&page, None).await?;
     let statuses = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner();
     let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
     let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
-    let headings = ["Site", "State", "URL", "Policies", "Last verified", "Last drill"];
+    let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill"];
     let body = html! {
         @for (site, status) in &sites {
             @for problem in obstacle(site).map(|(_, advice)| advice).iter().chain(&status.problems) {
@@ -32,13 +34,14 @@ async fn list(page: Page) -> PageResult {
         @if sites.is_empty() {
             (ui::empty("No sites yet", "A site is a bucket or directory that stores backups."))
         } @else {
-            (ui::table(&headings, html! { @for (site, status) in &sites { (row(&page, &inventory, site, status)) } }))
+            (ui::table(&headings, html! { @for (site, status) in &sites { (row(&page, &inventory, site, status, &jobs)) } }))
         }
     };
     Ok(page.render("Sites", html! { (ui::live("sites", body)) @if page.may("Sites/Add") { (instructions()) } }))
 }
 
-fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerification) -> Markup {
+fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerification, jobs: &[Job]) -> Markup {
+    let latest = jobs.iter().find(|job| job.site == site.id);
     let policies: Vec<_> = inventory.policies.iter().filter(|policy| policy.spec.site == site.id).collect();
     let labels = [site.organization.as_str(), site.location.as_str()];
     html! {
@@ -52,6 +55,9 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
             td {
                 @for policy in &policies { div { (inventory.policy_link(policy.id)) } }
                 @if policies.is_empty() { span.muted { "none" } }
+            }
+            td.nowrap {
+                @if let Some(job) = latest { a href={ "/jobs/" (job.id.0) } { (ui::state(job.phase_name())) } }
             }
             td.nowrap { (relative_time(page, status.verified, "never")) }
             td.nowrap {
@@ -85,7 +91,7 @@ pub fn instructions() -> Markup {
              sees it. Run these with the bucket's credentials in the environment, and keep the recovery kit outside \
              the cluster:"
         }
-        pre { code { (COMMANDS) } }
+        pre { (COMMANDS) }
         p.muted {
             "The URL can also be " code { "az://CONTAINER/PREFIX" } ", " code { "gs://BUCKET/PREFIX" } " or "
             code { "file:///PATH" } "."
