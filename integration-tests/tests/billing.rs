@@ -106,10 +106,7 @@ fn wait_for_sample(cli: &Cli) {
 fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
     let month = query(cli, "billing invoice")["month"].as_str().unwrap().to_owned();
     let statement = format!("billing invoice --month {month}");
-    let first: jiff::civil::Date = format!("{month}-01").parse().unwrap();
-    let end = first.in_tz("UTC").unwrap().timestamp().as_second() + i64::from(first.days_in_month()) * 86_400;
-    let hours = i32::try_from((end - enabled) / 3600 + 1).unwrap();
-    clocks.iter().for_each(|clock| clock.set_offset(hours));
+    clocks.iter().for_each(|clock| clock.set_offset(32 * 24));
     eventually("the jump", || {
         let status = cli.run(&["--json", "cluster", "status"]).unwrap().stdout;
         let status: Value = serde_json::from_slice(&status).unwrap_or_default();

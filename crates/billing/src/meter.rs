@@ -15,21 +15,24 @@ use crate::settings::Settings;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The next scan waits at least this many times as long as the last one took.
 const PAUSE_FACTOR: u32 = 10;
+/// The extra samples after a change of the nodes. A node that joins is registered before it can report its size.
+const EXTRA_SAMPLES: u32 = 15;
 
 /// Samples the usage at the configured interval, and the nodes also whenever their ranks or volumes change.
 pub struct MeterTask {
     billing: Billing,
     /// When the last scan ended, and how long it took.
     last_scan: Option<(Instant, Duration)>,
-    /// The nodes at the last sample, without sizes.
+    /// The nodes as last seen, without sizes.
     nodes: Vec<LentNode>,
+    extra_samples: u32,
 }
 
 impl MeterTask {
     /// Creates the task.
     #[must_use]
     pub const fn new(billing: Billing) -> Self {
-        Self { billing, last_scan: None, nodes: Vec::new() }
+        Self { billing, last_scan: None, nodes: Vec::new(), extra_samples: 0 }
     }
 
     /// Measures the usage, and pauses after each step for as long as it took.
@@ -56,16 +59,19 @@ impl Task for MeterTask {
             self.last_scan = None;
             return Ok(POLL_INTERVAL);
         };
-        let started = clock.now();
+        if nodes != self.nodes {
+            (self.nodes, self.extra_samples) = (nodes, EXTRA_SAMPLES);
+        }
+        let (started, mut usage) = (clock.now(), None);
         if self.last_scan.is_none_or(|(ended, took)| started - ended >= interval.max(took * PAUSE_FACTOR)) {
-            let usage = self.scan(clock).await?;
+            usage = Some(self.scan(clock).await?);
             // Also if the sample cannot be stored, so that failures do not cause continuous scans.
             self.last_scan = Some((clock.now(), clock.now() - started));
-            Box::pin(self.billing.store_sample(Some(usage))).await?;
-        } else if nodes != self.nodes {
-            Box::pin(self.billing.store_sample(None)).await?;
         }
-        self.nodes = nodes;
+        if usage.is_some() || self.extra_samples > 0 {
+            let is_complete = Box::pin(self.billing.store_sample(usage)).await?;
+            self.extra_samples = if is_complete { 0 } else { self.extra_samples.saturating_sub(1) };
+        }
         Ok(POLL_INTERVAL.min(interval))
     }
 

@@ -122,20 +122,22 @@ impl Billing {
     }
 
     /// Bills the time since the last sample, stores a new one, and revises the prices. Without `usage`, that part of the
-    /// sample is kept.
-    pub(crate) async fn store_sample(&self, usage: Option<Usage>) -> Result<(), ClusterError> {
+    /// sample is kept. Returns whether the sizes of all volumes are known.
+    pub(crate) async fn store_sample(&self, usage: Option<Usage>) -> Result<bool, ClusterError> {
         let statuses = self.survey.nodes().await?;
         self.update_time().await?;
         let change = move |view: View| -> Result<_, ClusterError> {
             let mut books = Books::read(&view)?;
             take_sample(&mut books, &view, usage, &statuses)?;
             books.review_prices(Vec::new());
-            Ok(books.settings.enabled.then(|| books.update()))
+            let is_complete = books.meter.nodes.iter().flat_map(|node| node.volumes.values()).all(|size| size.lent > 0);
+            Ok((books.settings.enabled.then(|| books.update()), is_complete))
         };
-        if let Some(update) = self.state.read(change).await? {
+        let (update, is_complete) = self.state.read(change).await?;
+        if let Some(update) = update {
             self.state.propose(update.into()).await?;
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Cluster time is that of the last log entry. Without a new one, a change would take effect up to a minute ago.

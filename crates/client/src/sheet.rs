@@ -13,9 +13,6 @@ pub struct Sheet {
 }
 
 impl Sheet {
-    /// The leading columns that are the same in all rows of invoices and payouts.
-    pub const PERIOD_COLUMNS: usize = 2;
-
     /// Returns a row for each line and credit of each invoice, and one for its totals.
     #[must_use]
     pub fn invoices(list: &v1::InvoiceList) -> Self {
@@ -89,11 +86,21 @@ impl Sheet {
         sheet
     }
 
-    /// Returns the sheet for display: without the first `skipped` columns, and without those that have no value.
+    /// Returns the columns of invoices or payouts that a table shows: neither the period, nor those without a value, nor a
+    /// node's GB-months beside its current capacity.
     #[must_use]
-    pub fn condensed(&self, skipped: usize) -> Self {
-        let has_value = |index: usize| self.rows.iter().any(|row| row.get(index).is_some_and(|cell| !cell.is_empty()));
-        let kept: Vec<usize> = (skipped..self.columns.len()).filter(|&index| has_value(index)).collect();
+    pub fn condensed(&self) -> Self {
+        let has_value = |name: &str| {
+            let index = self.columns.iter().position(|column| *column == name);
+            self.rows.iter().any(|row| index.and_then(|index| row.get(index)).is_some_and(|cell| !cell.is_empty()))
+        };
+        let is_shown = |name: &str| match name {
+            "month" | "currency" => false,
+            "lent_gb_months" | "used_gb_months" => !has_value("lent_gb"),
+            _ => has_value(name),
+        };
+        let kept = self.columns.iter().enumerate().filter(|(_, name)| is_shown(name));
+        let kept: Vec<usize> = kept.map(|(index, _)| index).collect();
         let select = |row: &Vec<String>| kept.iter().filter_map(|&index| row.get(index).cloned()).collect();
         Self {
             columns: kept.iter().filter_map(|&index| self.columns.get(index).copied()).collect(),

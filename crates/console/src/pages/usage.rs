@@ -54,8 +54,7 @@ async fn show(page: Page) -> PageResult {
         };
         ui::card(title, body)
     };
-    let (charged, paid) = (Sheet::invoices(&invoices), Sheet::payouts(payouts.get_ref()));
-    let (charged, paid) = (charged.condensed(Sheet::PERIOD_COLUMNS), paid.condensed(Sheet::PERIOD_COLUMNS));
+    let (charged, paid) = (Sheet::invoices(&invoices).condensed(), Sheet::payouts(payouts.get_ref()).condensed());
     let legend = if period.closed {
         format!("In {}. The month is closed, so these figures are final.", period.currency)
     } else {
@@ -133,13 +132,19 @@ fn history(points: &[v1::UsagePoint]) -> Markup {
         name: name.to_owned(),
         points: points.iter().map(|point| (point.time.unwrap_or_default().seconds, bytes(point) as f64)).collect(),
     });
+    let last = points.last().copied().unwrap_or_default();
+    let sizes = RANKS.map(|(name, bytes)| {
+        let bytes = bytes(&last);
+        (name, html! { (format!("{:.2} GB ", bytes as f64 / 1e9)) span.muted { "(" (format::bytes(bytes)) ")" } })
+    });
     html! {
-        @if let Some(last) = points.last() {
-            div.stats {
-                @for (name, bytes) in RANKS { (ui::stat(name, format::bytes(bytes(last)), "of all owners")) }
-            }
+        div.columns {
+            (Chart { title: "Usage by rank", unit: Unit::Bytes, series: &series }.render())
+            (ui::card("All owners", html! {
+                (ui::facts(&sizes))
+                p.muted { "A file is billed at the rank of its placement rule, or else at rank C. A GB is 10⁹ bytes." }
+            }))
         }
-        (Chart { title: "Usage by rank", unit: Unit::Bytes, series: &series }.render())
     }
 }
 
@@ -159,7 +164,7 @@ fn table(sheet: &Sheet) -> Markup {
             @let is_total = item.and_then(|index| row.get(index)).is_some_and(|item| item == "total");
             tr.total[is_total] {
                 @for (column, cell) in sheet.columns.iter().zip(row) {
-                    td.num[is_number(column)].nowrap[*column != "reason" && *column != "item"] {
+                    td.num[is_number(column)].nowrap[*column != "reason" && !cell.starts_with("credit")] {
                         (web::name::display(cell.as_bytes()))
                     }
                 }

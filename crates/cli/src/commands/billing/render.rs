@@ -47,7 +47,7 @@ fn statement(
         Layout::Table => {
             let state = if closed { "closed".to_owned() } else { format!("open, as of {until}") };
             line(output, &format!("{what} for {month} ({state}), in {currency}\n"))?;
-            table(output, &sheet.condensed(Sheet::PERIOD_COLUMNS))?;
+            table(output, &sheet.condensed())?;
             if closed || !enabled { Ok(()) } else { output.summary(format!("\n{LEGEND}"), &Value::Null) }
         }
     }
