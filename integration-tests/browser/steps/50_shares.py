@@ -1,5 +1,7 @@
 """Share links: created from the file browser, visited, counted, sponsored and revoked."""
 
+import time
+
 HOSTILE = '<img src=x onerror=alert(1)> "&?#.html'
 
 
@@ -38,6 +40,10 @@ def run(b):
         b.press("Book")
         b.expect(outcome)
     b.shot("shares-slot")
+    b.fill("[name=start]", time.strftime("%Y-%m-%dT%H:%M", time.gmtime(time.time() + 3 * 86_400)))
+    b.press("Book")
+    b.click("tr:nth-child(2) button")
+    b.expect("keeps a credit of 0.")
 
     b.goto(link)
     b.expect(HOSTILE)

@@ -15,12 +15,12 @@ pub fn shared(visit: &Visit, Found { link, content, now }: &Found) -> Markup {
     let body = html! {
         @if !visit.path.is_empty() { (breadcrumbs(visit, link.name())) }
         h1 { (title) }
+        @if let Some(slot) = &link.slot { (sponsor(slot, *now)) }
         @match content {
             Content::Directory(listing) => { (directory(visit, listing)) }
             Content::File(attributes) => { (file(visit, link.name(), attributes)) }
             Content::Download(_) => {}
         }
-        @if let Some(slot) = &link.slot { (sponsor(slot, *now)) }
         footer.muted {
             "Shared with Holdfast, read-only."
             @if let Some(expires) = link.expires { " This link expires at " (time(expires.seconds)) "." }

@@ -129,7 +129,7 @@ fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
 fn fields(form: &NewBooking) -> Markup {
     let text = html! { input name="text" value=(form.text) maxlength="200" required; };
     let url = html! { input type="url" name="url" value=(form.url) placeholder="https://" required; };
-    let start = html! { input type="datetime-local" name="start" value=(form.start); };
+    let start = html! { input type="datetime-local" step="1" name="start" value=(form.start); };
     let days = html! { input type="number" name="days" value=(form.days) min="1" required; };
     html! {
         div.fields {
