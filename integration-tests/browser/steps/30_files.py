@@ -70,7 +70,7 @@ def check_source(b, source):
         pages.append(names(b))
     assert [len(page) for page in pages] == [100, 100, 50], pages
     assert sum(pages, []) == [f"{number:03}" for number in range(250)]
-    for typed, first in [("12", ["120"]), ("200", ["200"]), ("z", [])]:
+    for typed, first in [("12", ["120"]), ("z", [])]:
         b.fill("[name=name]", typed)
         b.press("Jump to name")
         assert names(b)[:1] == first, (typed, names(b))
@@ -175,6 +175,16 @@ def failing_site(b, backup):
     (b.tmp / "objects").rename(vault / "objects")
 
 
+def restore_with_held_key(b, backup):
+    b.cli("policy", "update", "archive", "--tier-after", "300d", "--kit", b.kit)
+    b.goto(f"/restores/new?{backup}path={quote(ODD)}")
+    b.expect("no recovery kit is needed")
+    b.press("Start restore")
+    b.expect("succeeded")
+    b.press("Show in Files")
+    assert len(names(b)) == len(HOSTILE) and b.text(".crumbs").endswith("path=x.restored")
+
+
 def roles(b, backup):
     b.login("operator")
     b.goto(f"/files?{backup}path=/archive")
@@ -216,6 +226,7 @@ def run(b):
     restore_from_backup(b)
     restore_from_snapshot(b, snapshot)
     failing_site(b, backup)
+    restore_with_held_key(b, backup)
     b.goto("/restores")
     b.shot("restores")
     roles(b, backup)

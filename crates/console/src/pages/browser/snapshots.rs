@@ -33,7 +33,7 @@ pub async fn list(page: Page) -> PageResult {
         @if snapshots.is_empty() {
             (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
         } @else {
-            (ui::table(&["Name", "Created", "Age", "State", ""], rows))
+            (ui::table(&["Name", "Created", "State", ""], rows))
         }
         nav.pager aria-label="Pages" {
             @if before.is_some() { a.button href="/snapshots" { "Newest" } }
@@ -53,8 +53,7 @@ fn row(page: &Page, snapshot: &Snapshot) -> Markup {
     html! {
         tr {
             td { (ui::name(snapshot.name.as_bytes())) }
-            td { (ui::time(snapshot.created.seconds)) }
-            td { (ui::ago(page.now(), snapshot.created.seconds)) }
+            td { (ui::time(snapshot.created.seconds)) " " span.muted { (ui::ago(page.now(), snapshot.created.seconds)) } }
             td {
                 @if !is_live {
                     (ui::badge(Tone::Warn, "deleting"))

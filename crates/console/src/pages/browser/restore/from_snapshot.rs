@@ -16,7 +16,7 @@ use crate::{Page, PageError};
 
 const RUNNING_MAX: usize = 4;
 const LISTED_MAX: usize = 20;
-/// Short, because the node may be shutting down. A session that is not closed expires.
+/// How long a shutdown waits to release the snapshot. A session that is not closed expires.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Running and recent restores, by ID. The `url` of each describes its snapshot.
@@ -60,7 +60,8 @@ impl SnapshotRestores {
                     let (shutdown, run) =
                         (owner.app.tasks.shutdown(), restores.run(id, &session, snapshot, &from, &to));
                     let result = shutdown.unless_cancelled(Box::pin(run)).await;
-                    let _ = owner.clock().timeout(CLOSE_TIMEOUT, session.close()).await;
+                    let limit = if result.is_some() { Duration::MAX } else { CLOSE_TIMEOUT };
+                    let _ = owner.clock().timeout(limit, session.close()).await;
                     result.unwrap_or(Err(ClientError::Interrupted))
                 }
                 Err(error) => Err(error),
