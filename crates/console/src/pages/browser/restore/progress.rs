@@ -92,6 +92,7 @@ fn badge(job: &RestoreJob) -> Markup {
         RestorePhase::Finished if job.failed > 0 => ui::badge(Tone::Warn, "partial"),
         RestorePhase::Finished => ui::badge(Tone::Good, "succeeded"),
         RestorePhase::Failed => ui::badge(Tone::Bad, "failed"),
+        RestorePhase::Cancelled if job.finished.is_none() => ui::badge(Tone::Info, "stopping"),
         RestorePhase::Cancelled => ui::badge(Tone::Neutral, "cancelled"),
         _ => ui::badge(Tone::Info, "running"),
     }
@@ -105,6 +106,7 @@ fn verdict(job: &RestoreJob) -> Markup {
         }
         RestorePhase::Finished => ui::alert(Tone::Bad, html! { (failed) " could not be restored." }),
         RestorePhase::Failed => ui::alert(Tone::Bad, html! { "The restore failed: " (problem) }),
+        RestorePhase::Cancelled if job.finished.is_none() => Markup::default(),
         RestorePhase::Cancelled => ui::alert(Tone::Warn, "The restore was cancelled. What it had restored remains."),
         _ if job.problem.is_empty() => Markup::default(),
         _ => ui::alert(Tone::Warn, html! { "Retrying: " (problem) }),
