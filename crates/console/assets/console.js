@@ -19,7 +19,8 @@ async function parse(response) {
 // such as an error.
 async function refresh(regions) {
   const response = await request(location.href);
-  if (response.status === 401) return location.reload();
+  const hasRecovered = response.ok && document.getElementById("error");
+  if (response.status === 401 || hasRecovered) return location.reload();
   const page = await parse(response);
   if (!regions.every((region) => page.getElementById(region.id))) {
     return document.querySelector("main").replaceChildren(...page.querySelector("main").childNodes);

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use testkit::cluster::{Cli, Cluster, Programs, wait_for};
+use testkit::cluster::{Cli, Cluster, Daemon, Programs, free_ports, wait_for};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -136,7 +136,14 @@ fn check_roles(cluster: &Cluster) {
     for session in restricted.iter().chain([&session]) {
         assert_eq!(session.request("/audit", &[]).status, 200);
         assert_eq!(session.request("/files", &[]).status, 403);
+        assert_eq!(session.request("/snapshots", &["-d", &session.csrf, "-d", "name=denied"]).status, 403);
     }
+    let operator = Session::open(&run(cli, &as_user("otto", "--role operator")));
+    assert_eq!(operator.request("/snapshots", &["-d", &operator.csrf, "-d", "name=allowed"]).status, 303);
+    let log = run(cli, "audit");
+    let snapshots: Vec<_> = log.lines().filter(|line| line.contains("snapshot.create")).collect();
+    assert!(matches!(snapshots[..], [line] if line.contains("operator otto") && line.contains("allowed")), "{log}");
+
     run(cli, "user revoke vera");
     session.expect("/audit", &["401 Unauthorized", "has been revoked"]);
     let (origin, _) = unused_link.split_once("/login").unwrap();
@@ -198,4 +205,22 @@ fn console_uses_https_off_loopback() {
         assert!(reply.text.contains(expected), "{expected}: {}", reply.text);
     }
     assert!(!reply.text.contains("plain HTTP works"), "{}", reply.text);
+    check_configuration(&dir.path().join("data/console.pem").display().to_string());
+}
+
+/// `pem` holds a certificate for `localhost` and its key.
+fn check_configuration(pem: &str) {
+    let port = free_ports(1).unwrap()[0];
+    let addresses = format!("listen = '127.0.0.1:{port}'\nadvertise = 'localhost:{port}'");
+    let tables = [format!("{addresses}\ncertificate = '{pem}'\nkey = '{pem}'"), "enabled = false".to_owned()];
+    let configure = |node: &mut Daemon| {
+        let table = &tables[node.number() - 1];
+        node.configure(&format!("[console]\n{table}\n")).unwrap();
+    };
+    let cluster = Cluster::start_prepared(2, configure).unwrap();
+    let link = run(&cluster.cli(1), "console");
+    assert!(link.starts_with(&format!("https://localhost:{port}/")), "{link}");
+    assert_eq!(curl(&link, &["--cacert", pem]).status, 303);
+    let refusal = cluster.cli(2).run(&["console"]).unwrap();
+    assert!(refusal.code != Some(0) && refusal.stderr.contains("the console is disabled"), "{refusal:?}");
 }

@@ -21,8 +21,10 @@ async fn nodes(page: Page) -> PageResult {
     let nodes = html! { @for node in &cluster.nodes { (node_row(node, cluster.leader)) } };
     let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {
-        @for reason in &cluster.reasons { (ui::alert(Tone::Bad, ui::message(reason))) }
-        (recovery(&cluster))
+        @if !cluster.reasons.is_empty() {
+            (ui::alert(Tone::Bad, html! { @for reason in &cluster.reasons { div { (ui::message(reason)) } } }))
+        }
+        (recovery(&cluster, &pools))
         (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space"], nodes)))
         (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
@@ -31,7 +33,7 @@ async fn nodes(page: Page) -> PageResult {
 }
 
 /// Shows the progress of recovery, or nothing if all replicas are in place.
-pub fn recovery(cluster: &v1::ClusterStatus) -> Markup {
+pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup {
     let recovery = cluster.recovery.unwrap_or_default();
     if recovery.under_replicated_bytes == 0 && recovery.misplaced_bytes == 0 {
         return html! {};
@@ -40,11 +42,17 @@ pub fn recovery(cluster: &v1::ClusterStatus) -> Markup {
         Some(left) => format!("{}/s, about {} left", format::bytes(recovery.bytes_per_second), format::duration(left)),
         None => "Nothing is being copied".to_owned(),
     };
+    let total: u64 = pools.iter().map(|pool| pool.data_bytes.saturating_mul(pool.replicas.into())).sum();
+    let placed = total.saturating_sub(recovery.under_replicated_bytes + recovery.misplaced_bytes);
     let facts = [
+        (
+            "Replicas in place",
+            html! { (format::bytes(placed)) " of " (format::bytes(total)) (ui::progress(placed, total)) },
+        ),
         ("Under-replicated", html! { (format::bytes(recovery.under_replicated_bytes)) }),
         ("To move", html! { (format::bytes(recovery.misplaced_bytes)) }),
         ("Placement groups", html! { (format::count(recovery.moving_groups.into())) " moving" }),
-        ("Progress", html! { (pace) }),
+        ("Rate", html! { (pace) }),
     ];
     ui::card("Recovery", ui::facts(&facts))
 }

@@ -30,7 +30,7 @@ async fn overview(page: Page) -> PageResult {
         (verdict(&status))
         @for warning in warnings(&status) { (ui::alert(Tone::Warn, ui::message(&warning))) }
         (figures(&status, &pools, page.now()))
-        (nodes::recovery(&status.cluster))
+        (nodes::recovery(&status.cluster, &pools))
         @if status.cluster.ready {
             (ui::card("Protection", protection(&page, &status.schedules)))
             div.columns {
