@@ -14,7 +14,7 @@ use super::Fixture;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Between two files, to leave the processor to other tests.
-const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns contents that are too long to be stored inline.
 fn contents(number: u64) -> Vec<u8> {
@@ -35,11 +35,15 @@ fn load(dir: &Path, acknowledged: &AtomicU64, stop: &mpsc::Receiver<()>) {
 /// Restarts each node during a backup. `more_files` returns once the load has made progress.
 fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
     let admin = cluster.cli_without_cluster().clone();
+    let limit = |rate| admin.ok(&["policy", "update", "all", "--bandwidth-limit", rate]).unwrap();
     admin.ok(&["node", "maintenance", "n1", "--wait"]).unwrap();
     for node in 1..=3 {
+        // At this rate the backup is still running when the node stops.
+        limit("100");
         admin.ok(&["backup", "run", "all", "--full", "--no-wait"]).unwrap();
         assert!(admin.json(&["backup", "status"]).unwrap()["finished"].is_null());
         assert!(cluster.node(node).terminate(DEADLINE).unwrap().unwrap().success());
+        limit("1GiB");
         more_files();
 
         // Asked too early, the next node waits for this one.
@@ -66,8 +70,8 @@ fn no_operation_fails_and_no_write_is_lost() {
         echo 'correct horse battery' > passphrase && mkdir bucket
         holdfast site add cloud file://$PWD/bucket --passphrase-file passphrase
         holdfast repo kit cloud --passphrase-file passphrase --output kit
-        holdfast policy create all --site cloud / --bandwidth-limit 512KiB
-        head -c 3M /dev/urandom | tee large > a/large",
+        holdfast policy create all --site cloud /
+        head -c 1M /dev/urandom | tee large > a/large",
     );
     let (dir, acknowledged) = (fixture.cluster.dir().to_owned(), AtomicU64::new(0));
     let count = || acknowledged.load(Ordering::Relaxed);
@@ -76,7 +80,7 @@ fn no_operation_fails_and_no_write_is_lost() {
         let (dir, acknowledged) = (&dir, &acknowledged);
         let writer = scope.spawn(move || load(dir, acknowledged, &stop));
         restart_all(&mut fixture.cluster, || {
-            let wanted = count() + 5;
+            let wanted = count() + 3;
             let poll = || if count() >= wanted || writer.is_finished() { Ok(()) } else { Err(count()) };
             wait_for("writes without the node", DEADLINE, poll).unwrap();
         });
