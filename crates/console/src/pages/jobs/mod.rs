@@ -80,9 +80,8 @@ pub fn table(page: &Page, inventory: &Inventory, jobs: &[Job]) -> Markup {
                 td { (inventory.site_name(job.site)) }
                 td {
                     (ui::state(job.phase_name()))
-                    @if !job.totals.warnings.is_empty() {
-                        " " span.muted.nowrap { (format::plural(job.totals.warnings.len() as u64, "warning", "warnings")) }
-                    }
+                    @let warnings = job.totals.warnings.len() as u64;
+                    @if warnings > 0 { " " span.muted.nowrap { (format::plural(warnings, "warning", "warnings")) } }
                     @if !job.is_finished() { " " (ui::progress(job.totals.units_done, job.totals.units)) }
                 }
                 td.nowrap { (ui::ago(page.now(), job.started.seconds)) }

@@ -161,7 +161,9 @@ impl Editor {
         let is_used = |field: &Field| !draft.text(field.key).is_empty() || errors.contains_key(field.key);
         let body = html! {
             @if let Some(failure) = failure {
-                (ui::alert(Tone::Bad, html! { strong { "The policy was not saved. " } (ui::message(&failure.message)) }))
+                (ui::alert(Tone::Bad, html! {
+                    strong { "The policy was not saved. " } (ui::message(&failure.message))
+                }))
             }
             div.editor {
                 form method="post" action=(action) data-preview=(preview) data-target="preview" autocomplete="off" {

@@ -72,12 +72,14 @@ fn warnings(editor: &Editor, spec: &PolicySpec, errors: &Errors) -> Markup {
     let former = editor.spec().map(|spec| spec.definition.paths.as_slice()).unwrap_or_default();
     html! {
         @for (key, label) in labels {
-            @if let Some(error) = errors.get(key) { (ui::alert(Tone::Bad, html! { strong { (label) } ": " (ui::message(error)) })) }
+            @if let Some(error) = errors.get(key) {
+                (ui::alert(Tone::Bad, html! { strong { (label) } ": " (ui::message(error)) }))
+            }
         }
         @for path in spec.expiring_paths(former) {
             (ui::alert(Tone::Warn, html! {
-                (ui::name(path.as_bytes())) " would no longer be backed up, and its backups would expire. Keep one with "
-                code { "holdfast backup hold" } "."
+                (ui::name(path.as_bytes())) " would no longer be backed up, and its backups would expire. "
+                "Keep one with " code { "holdfast backup hold" } "."
             }))
         }
     }
@@ -108,12 +110,12 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
             tr { td.nowrap { (local(slot.seconds, zone)) } td { (rules.join(", ")) } }
         }
     };
-    let more = if is_truncated { "at least " } else { "" };
+    let (more, earlier) = if is_truncated { ("at least ", " or earlier") } else { ("", "") };
     html! {
         p {
             "Had the policy always run on this schedule, it would now have "
             strong { (more) (format::plural(kept.len() as u64, "backup", "backups")) }
-            ", going back " (more) (format::duration(now.seconds_after(*oldest))) "."
+            ", the oldest from " span.nowrap { (local(oldest.seconds, zone)) } (earlier) "."
         }
         div.scroll { (ui::table(&["Backup of", "Kept by"], rows)) }
     }
@@ -147,7 +149,8 @@ fn decisions(oldest_first: &[v1::RetentionDecision], zone: &TimeZone) -> Markup 
     html! {
         p {
             @if expired == 0 { "None of " (all) " would expire." } @else {
-                strong { (format::count(expired)) " of " (all) " would expire" } " now. Each backup or prune applies the rules."
+                strong { (format::count(expired)) " of " (all) " would expire" }
+                " now. Each backup or prune applies the rules."
             }
         }
         div.scroll { (ui::table(&["#Backup", "Time", "Kept by"], rows)) }

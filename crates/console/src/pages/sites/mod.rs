@@ -34,7 +34,9 @@ async fn list(page: Page) -> PageResult {
         @if sites.is_empty() {
             (ui::empty("No sites yet", "A site is a bucket or directory that stores backups."))
         } @else {
-            (ui::table(&headings, html! { @for (site, status) in &sites { (row(&page, &inventory, site, status, &jobs)) } }))
+            (ui::table(&headings, html! {
+                @for (site, status) in &sites { (row(&page, &inventory, site, status, &jobs)) }
+            }))
         }
     };
     Ok(page.render("Sites", html! { (ui::live("sites", body)) @if page.may("Sites/Add") { (instructions()) } }))
