@@ -48,7 +48,7 @@ async fn show(page: Page) -> PageResult {
             @if sheet.rows.is_empty() {
                 (ui::empty("Nothing has been metered in this month", ""))
             } @else {
-                (table(sheet))
+                div.dense[sheet.columns.len() > 10] { (table(sheet)) }
                 p.muted { (hint) " " a href={ "/usage/csv/" (what) "?month=" (period.month) } { "Download CSV" } }
             }
         };
