@@ -171,6 +171,7 @@ def failing_site(b, backup):
     b.upload("input[type=file]", b.kit)
     b.press("Start restore")
     b.expect("1 path could not be restored")
+    assert b.text("main .badge") == "failed" and "Show in Files" not in b.text("main")
     b.shot("restore-damaged")
     (b.tmp / "objects").rename(vault / "objects")
 

@@ -87,8 +87,13 @@ pub async fn cancel(page: Page, Extension(restores): Restores, Path((kind, id)):
     Ok(page.redirect(&kind.url(id), ""))
 }
 
+fn has_restored(job: &RestoreJob) -> bool {
+    job.restored.unwrap_or_default() != v1::RestoreCounts::default()
+}
+
 fn badge(job: &RestoreJob) -> Markup {
     match job.phase() {
+        RestorePhase::Finished if job.failed > 0 && !has_restored(job) => ui::badge(Tone::Bad, "failed"),
         RestorePhase::Finished if job.failed > 0 => ui::badge(Tone::Warn, "partial"),
         RestorePhase::Finished => ui::badge(Tone::Good, "succeeded"),
         RestorePhase::Failed => ui::badge(Tone::Bad, "failed"),
@@ -136,7 +141,7 @@ fn buttons(page: &Page, kind: Kind, job: &RestoreJob) -> Markup {
                 @if page.may("Restores/Cancel") {
                     (page.button(&format!("{}/cancel", kind.url(job.id)), "Cancel restore", Some(question)))
                 }
-            } @else if let Some(restored) = restored.filter(|_| page.may("Namespace/Lookup")) {
+            } @else if let Some(restored) = restored.filter(|_| has_restored(job) && page.may("Namespace/Lookup")) {
                 a.button.primary href=(restored.url("/files")) { "Show in Files" }
             }
         }
