@@ -53,7 +53,7 @@ fn render(command: &Command, name: &str, page: &mut dyn Write) -> io::Result<()>
         .manual("Holdfast Manual");
     man.render_title(page)?;
     man.render_name_section(page)?;
-    man.render_synopsis_section(page)?;
+    synopsis(command).to_writer(page)?;
     man.render_description_section(page)?;
     man.render_options_section(page)?;
     if command.has_subcommands() {
@@ -63,12 +63,23 @@ fn render(command: &Command, name: &str, page: &mut dyn Write) -> io::Result<()>
     preformatted_sections(&help.map(ToString::to_string).unwrap_or_default()).to_writer(page)
 }
 
-/// Converts the text that follows the options in `--help`, which clap_mangen would reflow into one paragraph. An
-/// unindented line that ends with a colon, such as `Examples:`, starts a section.
+/// Uses the usage line of `--help`, because clap_mangen lists every option, and without its value.
+fn synopsis(command: &Command) -> Roff {
+    let usage = command.clone().render_usage().to_string();
+    let mut roff = Roff::new();
+    roff.control("SH", ["SYNOPSIS"]);
+    for line in usage.trim_start_matches("Usage:").lines() {
+        roff.text([roman(line.trim())]).control("br", []);
+    }
+    roff
+}
+
+/// Converts the text that follows the options in `--help`, which clap_mangen would reflow into one paragraph. A
+/// capitalized line that ends with a colon, such as `Examples:`, starts a section.
 fn preformatted_sections(help: &str) -> Roff {
     let mut roff = Roff::new();
     for line in help.lines() {
-        match line.strip_suffix(':').filter(|heading| !heading.starts_with(' ')) {
+        match line.strip_suffix(':').filter(|heading| heading.starts_with(char::is_uppercase)) {
             Some(heading) => roff.control("SH", [heading.to_uppercase().as_str()]).control("nf", []),
             None => roff.text([roman(line)]),
         };
