@@ -1,5 +1,7 @@
 """The usage page: off, enabled in the browser, with an invoice, as CSV, and with errors."""
 
+import re
+
 
 def run(b):
     b.goto("/usage")
@@ -17,7 +19,8 @@ def run(b):
     b.goto("/usage")
     b.expect("<b>ada</b>", "tr.total")
     b.expect("A 500 to 550, B 300, C 200")
-    assert "2000" in b.text("tr.total")
+    # 10 GB at 200, and a few megabytes of the earlier steps.
+    assert re.search(r"\s20[01]\d\b", b.text("tr.total")), b.text("tr.total")
     b.shot("usage")
 
     status, _, body = b.fetch("/usage/csv/invoices")

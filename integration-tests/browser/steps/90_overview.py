@@ -26,8 +26,8 @@ def run(b):
     assert b.eval("document.querySelectorAll('tbody tr').length") == 50
     b.expect("70049")
     b.press("Older")
-    b.expect(HOSTILE, "tbody tr")
-    assert "70000" not in b.text() and not b.eval("document.querySelectorAll('main img').length")
+    b.expect(HOSTILE, "tbody")
+    assert "70049" not in b.text() and not b.eval("document.querySelectorAll('main img').length")
     b.shot("audit")
 
     b.emulate(width=390, height=800, scheme="dark")
