@@ -70,8 +70,9 @@ pub enum SiteError {
     /// The directory of a `file://` site cannot be opened. It is never created automatically, because a missing mount
     /// would then send backups to the wrong disk.
     #[error(
-        "cannot use the directory of site {site} ({}): mount or create it first",
-        error_chain(cause.as_ref())
+        "cannot use the directory of site {site} ({}){}",
+        error_chain(cause.as_ref()),
+        access_advice(cause.as_ref()).unwrap_or(": mount or create it first")
     )]
     Dir {
         /// The site.
@@ -132,7 +133,11 @@ pub enum SiteError {
         length: u64,
     },
     /// The backend failed.
-    #[error("cannot {operation} {name} at site {site}: {}", error_chain(cause.as_ref()))]
+    #[error(
+        "cannot {operation} {name} at site {site}: {}{}",
+        error_chain(cause.as_ref()),
+        access_advice(cause.as_ref()).unwrap_or_default()
+    )]
     Store {
         /// The site.
         site: String,
@@ -207,6 +212,14 @@ impl SiteError {
     }
 }
 
+/// Returns the end of the message if the operating system denied access.
+fn access_advice(cause: &(dyn Error + 'static)) -> Option<&'static str> {
+    (kind_of_cause(cause) == ErrorKind::Denied).then_some(
+        ": check the directory's owner and permissions; the packaged service runs as the user `holdfast` and cannot \
+         write below /home, /root, /usr or /etc",
+    )
+}
+
 /// Classifies an error by the OS error among its causes. Anything unrecognized is treated as transient.
 fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
     let mut next = Some(cause);
@@ -233,4 +246,17 @@ fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
 /// `io::ErrorKind::FilesystemLoop` is not stable.
 pub(crate) fn is_symlink_loop(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::LOOP)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_for_a_directory_follows_the_cause() {
+        for (errno, advice) in [(Errno::NOENT, "create it first"), (Errno::ACCESS, "owner and permissions")] {
+            let error = SiteError::Dir { site: "file:///a".to_owned(), cause: Box::new(io::Error::from(errno)) };
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
 }
