@@ -1,6 +1,7 @@
 //! Growing and shrinking a cluster, failure detection, disks and certificate renewal (rule P36).
 
 use std::fs;
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -118,6 +119,20 @@ fn cluster_grows_from_one_node_to_five_and_back() {
     assert_eq!(ok(&cli, "audit").matches("node.remove").count(), 4);
 }
 
+/// Asks two of three voters to enter maintenance at the same time, and returns them to service.
+fn assert_only_one_may_stop(cluster: &Cluster) {
+    let ask = |node| {
+        let mut command = cluster.cli(node).command(&["node", "maintenance", &format!("n{node}")]);
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    };
+    for _ in 0..3 {
+        let admitted = [2, 3].map(ask).map(|mut child| child.wait().unwrap().success());
+        assert_ne!(admitted, [true, true]);
+        ok(&cluster.cli(1), "node resume n2");
+        ok(&cluster.cli(1), "node resume n3");
+    }
+}
+
 #[test]
 fn lost_node_is_replaced_unless_it_is_in_maintenance() {
     let mut cluster = Cluster::start(4).unwrap();
@@ -127,6 +142,7 @@ fn lost_node_is_replaced_unless_it_is_in_maintenance() {
     until(&cli, "node list", "three voters", |nodes| voters(nodes) == 3);
     join(&cluster, 4, 1);
     until_healthy(&cli);
+    assert_only_one_may_stop(&cluster);
     wait_for("maintenance", DEADLINE, || cli.ok(&words("node maintenance n3"))).unwrap();
     assert_refused(&cli, "node maintenance n2", "no quorum");
     cluster.node(3).kill().unwrap();

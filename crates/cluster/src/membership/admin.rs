@@ -1,12 +1,14 @@
 //! Administrative changes to nodes and volumes, and the checks that refuse unsafe ones.
 //!
-//! The checks only give an early answer. The controllers keep data and quorum safe whatever happens afterwards.
+//! The checks only give an early answer. The controllers keep data and quorum safe whatever happens afterwards. The
+//! exception is maintenance: the administrator stops the node on that answer, so it is atomic with the change of mode.
 
 use std::collections::BTreeSet;
 
 use namespace::View;
 use types::{
-    Action, ErrorKind, Node, NodeId, OperationError, PlacementGroup, Pool, Principal, Replica, ReplicaState, VolumeId,
+    Action, ErrorKind, Node, NodeId, OperationError, PlacementGroup, Pool, Principal, RecordUpdate, Replica,
+    ReplicaState, VolumeId,
 };
 use wire::{Failure, v1};
 
@@ -17,8 +19,8 @@ use crate::{ClusterError, ReplicatedState};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
-/// Attempts to update a record that the failure detector also writes.
-const ATTEMPTS: usize = 3;
+/// Attempts to update records that the failure detector and other administrators also write.
+const ATTEMPTS: usize = 8;
 
 /// Changes one node on behalf of an administrator.
 pub struct NodeAdmin<'a> {
@@ -39,15 +41,15 @@ impl NodeAdmin<'_> {
     /// The node does not exist, or the change would lose data or quorum.
     pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<(), ClusterError> {
         let cluster = self.inspect().await?;
+        let resource = format!("{}: {mode}", cluster.node.name);
         let mut accept_loss = BTreeSet::new();
         if mode.is_leaving() {
             cluster.check_vote_can_move()?;
             accept_loss = cluster.check_data_can_move(&cluster.node.volumes, force)?;
             check_drain(self.state, self.survey, &cluster.node.volumes).await?;
         } else if mode == Mode::Maintenance && !force {
-            cluster.check_can_stop()?;
+            return self.commit(Action::SetNodeMode, &resource, |states| cluster.enter_maintenance(states)).await;
         }
-        let resource = format!("{}: {mode}", cluster.node.name);
         self.update(Action::SetNodeMode, &resource, |state| {
             state.mode = mode;
             state.accept_loss.extend(&accept_loss);
@@ -106,14 +108,28 @@ impl NodeAdmin<'_> {
         resource: &str,
         change: impl Fn(&mut NodeState),
     ) -> Result<(), ClusterError> {
+        self.commit(action, resource, |states| {
+            let mut state = states.of(self.node).clone();
+            change(&mut state);
+            Ok(states.update(self.node, &state))
+        })
+        .await
+    }
+
+    /// Proposes the update that `prepare` derives from the current states, and starts over if they have changed.
+    async fn commit(
+        &self,
+        action: Action,
+        resource: &str,
+        prepare: impl Fn(&NodeStates) -> Result<RecordUpdate, ClusterError>,
+    ) -> Result<(), ClusterError> {
         // Audited separately, since a rejected attempt would otherwise be replayed as the result of the next.
         let mut attempt = 0;
         loop {
             let states = self.state.read(|view| NodeStates::read(&view)).await?;
-            let mut state = states.of(self.node).clone();
-            change(&mut state);
+            let update = prepare(&states)?;
             attempt += 1;
-            match self.state.propose(states.update(self.node, &state).into()).await {
+            match self.state.propose(update.into()).await {
                 Ok(_) => break,
                 Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) if attempt < ATTEMPTS => {}
                 Err(error) => return Err(error),
@@ -184,10 +200,23 @@ impl ClusterView {
         Err(refusal("last_replicas", format!("{reason}: bring it back, or use --accept-loss to lose that data")))
     }
 
+    /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
+    /// it fails if one of them has entered maintenance since `states` was read.
+    fn enter_maintenance(&self, states: &NodeStates) -> Result<RecordUpdate, ClusterError> {
+        self.check_can_stop(states)?;
+        let mut state = states.of(self.node.id).clone();
+        state.mode = Mode::Maintenance;
+        let mut update = states.update(self.node.id, &state);
+        for other in self.others().map(|(status, _)| node_id(status)) {
+            update.writes.extend(states.update(other, states.of(other)).writes);
+        }
+        Ok(update)
+    }
+
     /// Checks that Raft and every placement group keep a quorum while the node is stopped.
-    fn check_can_stop(&self) -> Result<(), ClusterError> {
-        let others = self.others().filter(|(status, state)| status.reachable && state.mode != Mode::Maintenance);
-        let available: Vec<_> = others.map(|(status, _)| status).collect();
+    fn check_can_stop(&self, states: &NodeStates) -> Result<(), ClusterError> {
+        let stays = |status: &&v1::NodeStatus| status.reachable && states.of(node_id(status)).mode != Mode::Maintenance;
+        let available: Vec<_> = self.others().map(|(status, _)| status).filter(stays).collect();
         let (name, voters) = (&self.node.name, self.voters());
         let refuse = |what: String| {
             let advice = "wait for the other nodes, or use --force to accept the interruption";

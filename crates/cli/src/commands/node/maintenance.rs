@@ -25,19 +25,25 @@ pub async fn enter(client: &Client, request: v1::SetNodeModeRequest, output: &Ou
         Clock::real().sleep(POLL_INTERVAL).await;
     };
     let can_have_quorum = client.status().await?.nodes.len() >= NODES_MIN;
-    while let Err(error) = client.set_node_mode(request).await {
-        if error.code() != "quorum" || !can_have_quorum {
-            return Err(error.into());
+    let mut entered = None;
+    // A node can fail while it catches up, so every wait is followed by another check of the quorum.
+    loop {
+        while let Err(error) = client.set_node_mode(request).await {
+            if error.code() != "quorum" || !can_have_quorum {
+                return Err(error.into());
+            }
+            pause("the other nodes have no quorum without this one; see `holdfast node list`".to_owned()).await;
         }
-        pause("the other nodes have no quorum without this one; see `holdfast node list`".to_owned()).await;
+        let mut status = client.status().await?;
+        let since = *entered.get_or_insert(status.state_time.unwrap_or_default());
+        if catching_up(&status, request.node, since).is_none() {
+            return Ok(());
+        }
+        while let Some(name) = catching_up(&status, request.node, since) {
+            pause(format!("node {name} is missing replicas")).await;
+            status = client.status().await?;
+        }
     }
-    let mut status = client.status().await?;
-    let since = status.state_time.unwrap_or_default();
-    while let Some(name) = catching_up(&status, request.node, since) {
-        pause(format!("node {name} is missing replicas")).await;
-        status = client.status().await?;
-    }
-    Ok(())
 }
 
 /// Returns the name of another online node that has been missing replicas since `time` or earlier. Under load, every
