@@ -117,7 +117,10 @@ fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
     });
     let closed = query(cli, &statement);
     assert_billed_once(&closed, enabled);
-    run(cli, "billing set --price C=1 --currency EUR");
+    let refused = cli.run(&["billing", "set", "--currency", "EUR"]).unwrap();
+    assert!(refused.code == Some(2) && refused.stderr.contains("already billed in points"), "{refused:?}");
+    assert_eq!(query(cli, "billing set --currency points")["currency"], "points");
+    run(cli, "billing set --price C=1 --currency EUR --relabel");
     run(cli, "fs rm /file");
     let later = query(cli, &statement);
     assert_eq!((&later["invoices"], &later["currency"]), (&closed["invoices"], &json!("points")));

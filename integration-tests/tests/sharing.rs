@@ -210,6 +210,11 @@ fn check_identity(cli: &Cli) {
     run(cli, "fs ln /top/secret /top/moved");
     link.assert_hidden("/note");
     assert_eq!(json(cli, &format!("share show {}", link.id))["state"], "removed");
+    assert!(run(cli, "share list").contains("deleted or replaced"));
+    for (path, advice) in [("/top/public", "mode 0600"), ("/top/secret", "if the file is replaced")] {
+        let created = cli.run(&["share", "create", path]).unwrap();
+        assert!(created.code == Some(0) && created.stderr.contains(advice), "{created:?}");
+    }
 
     let brief = Link::create(cli, "share create /top/public --expires 1s");
     wait_for("expiry", DEADLINE, || if brief.get("").status == 404 { Ok(()) } else { Err("served") }).unwrap();

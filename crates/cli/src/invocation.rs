@@ -42,6 +42,11 @@ impl Invocation {
         Ok(())
     }
 
+    /// Returns whether an export has been selected, which confines requests.
+    pub const fn has_export(&self) -> bool {
+        self.requester.is_some()
+    }
+
     /// Connects to the selected cluster.
     pub async fn connect(&self) -> Result<Client, CliError> {
         self.connect_with(Options::new(self.cluster.endpoints()?, self.tasks.clone())).await

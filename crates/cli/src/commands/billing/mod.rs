@@ -5,8 +5,9 @@ mod render;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use client::Client;
 use types::Rank;
-use wire::{Numbered as _, v1};
+use wire::{Numbered as _, code, v1};
 
 use super::examples;
 use crate::error::CliError;
@@ -93,9 +94,12 @@ pub enum Layout {
 /// Settings; those that are omitted keep their values.
 #[derive(Debug, Default, Args)]
 pub struct Settings {
-    /// Name of the currency; amounts are not converted [initially: points]
+    /// Name of the currency; prices and rates are not converted [initially: points]
     #[arg(long)]
     currency: Option<String>,
+    /// Change the currency during a month, and show that month's amounts in the new one without converting them
+    #[arg(long, requires = "currency")]
+    relabel: bool,
     /// Decimal places of an amount due [initially: 2]
     #[arg(long, value_name = "N")]
     decimals: Option<u32>,
@@ -149,7 +153,29 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return render::prices(output, layout_of(layout), &list, notices);
         }
     };
+    if let Some(currency) = settings.currency.as_deref().filter(|_| !settings.relabel) {
+        check_currency(&client, currency).await?;
+    }
     render::settings(output, &client.configure_billing(&settings.request(enabled)).await?)
+}
+
+/// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
+async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
+    let period = match client.invoices(&v1::InvoicesRequest::default()).await {
+        Err(error) if error.code() == code::BILLING_DISABLED => None,
+        list => list?.period,
+    };
+    match period {
+        Some(v1::BillingPeriod { month, currency, closed: false, .. }) if currency != new => {
+            let message = format!(
+                "{month} is already billed in {currency}, and amounts are not converted: disable billing at the end \
+                 of the month and enable it with the new currency in the next, or use --relabel to turn each amount \
+                 so far into the same number of {new}"
+            );
+            Err(CliError::Usage { message })
+        }
+        _ => Ok(()),
+    }
 }
 
 fn warn_if_disabled(format: Format, is_enabled: bool) {

@@ -7,15 +7,15 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use client::{FilePath, printable};
+use client::{FilePath, LastLink, printable};
 use serde_json::{Value, json};
-use types::Timestamp;
+use types::{FileKind, Timestamp};
 use wire::v1;
 
 use super::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, Verbosity, print_stderr};
+use crate::ui::output::{Format, Output, Verbosity, print_stderr, warn};
 use crate::ui::text;
 
 /// Share link commands.
@@ -23,8 +23,9 @@ use crate::ui::text;
 pub enum Command {
     /// Print a secret link to a read-only web page for a file or directory
     ///
-    /// Anyone who has the link can download whatever you can read beneath the path. The link is not stored, and cannot be
-    /// shown again. At least one node needs a share table in its configuration.
+    /// Anyone who has the link can download whatever you can read beneath the path: for an admin, every file,
+    /// whatever its permissions. The link is not stored, and cannot be shown again. At least one node needs a share table
+    /// in its configuration.
     #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
     Create(Create),
     /// List links with their access figures
@@ -45,7 +46,7 @@ pub enum Command {
 /// Arguments of `share create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// File or directory in the cluster; the link follows it if it is renamed
+    /// File or directory in the cluster; the link follows it if it is renamed, and ends if it is replaced
     path: OsString,
     /// Disable the link after this time, such as 12h or 7d [default: never]
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
@@ -81,17 +82,36 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Slot(command) => return Box::pin(slot::run(command, invocation)).await,
     };
     let rows: Vec<_> = shares.iter().map(|share| (cells(share), value(share))).collect();
-    invocation.output.table(&HEADINGS, &rows)
+    invocation.output.table(&HEADINGS, &rows)?;
+    if invocation.output.format() == Format::Text && shares.iter().any(|share| share.state == "removed") {
+        invocation.output.summary(format!("\n{REMOVED}"), &Value::Null)?;
+    }
+    Ok(())
 }
+
+const REMOVED: &str = "removed: the link no longer works, because its file or directory was deleted or replaced.";
+const FILE_NOTE: &str = "The link stops working if the file is replaced, as by `fs put` and many editors. To avoid that, \
+                         share its directory.";
+const UNCONFINED_WARNING: &str = "an admin's link publishes every file beneath the directory, even those that only \
+                                  their owner may read (mode 0600); with --export, an export's permissions apply";
 
 /// Prints only the link to standard output, so that scripts can capture it.
 async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
-    let path = FilePath::new(path.into_encoded_bytes())?.absolute().as_bytes().to_vec().into();
+    let path = FilePath::new(path.into_encoded_bytes())?.absolute();
     invocation.select_export(export)?;
-    let request = v1::CreateShareRequest { path, lifetime_seconds: expires.map(|lifetime| lifetime.as_secs()) };
-    let v1::CreateShareResponse { share, url } = invocation.connect().await?.create_share(request).await?;
+    let (client, is_confined) = (invocation.connect().await?, invocation.has_export());
+    let lifetime_seconds = expires.map(|lifetime| lifetime.as_secs());
+    // Only selects the advice. The server reports what is wrong with the path.
+    let kind = client.resolve(&path, LastLink::Keep, None).await.ok().map(|attributes| attributes.kind);
+    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime_seconds };
+    let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
     let (share, output) = (share.unwrap_or_default(), &mut invocation.output);
     if output.format() == Format::Text && output.verbosity() == Verbosity::Normal {
+        match kind {
+            Some(FileKind::File) => print_stderr(format_args!("{FILE_NOTE}")),
+            Some(FileKind::Directory) if !is_confined => warn(Format::Text, &UNCONFINED_WARNING),
+            _ => {}
+        }
         let until = time(share.expires).unwrap_or_else(|| "it is revoked".to_owned());
         let (path, id) = (printable(&share.path), &share.id);
         print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
@@ -103,6 +123,9 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     let field = |(heading, cell): (&&str, String)| format!("{:11}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(share)).map(field).collect();
     lines.push(format!("creator:   {}", share.creator));
+    if share.state == "removed" {
+        lines.push(format!("\n{REMOVED}"));
+    }
     if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
         lines.push(format!("slot:      {} a day, credited to user {}", slot.price, share.owner));
     }

@@ -61,6 +61,7 @@ async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
     let body = html! {
         p { a.mono.name #link href=(url) target="_blank" rel="noreferrer" { (url) } }
         p.muted { "Copy this link now: it cannot be shown again. Anyone who has it can read " (ui::name(&share.path)) "." }
+        p.muted { "The link follows a rename, but stops working if that file or directory is deleted or replaced." }
         div.actions {
             a.button.primary href="/shares" { "Done" }
             a.button href={ "/shares/links/" (share.id) } { "Figures and sponsor slot" }
@@ -103,7 +104,7 @@ fn fields(form: &NewLink) -> Markup {
     let expires = html! { input name="expires" value=(form.expires) placeholder="never"; };
     html! {
         div.fields {
-            (ui::field("Path", "Everything beneath it that you can read is published.", path))
+            (ui::field("Path", "Every file beneath it is published, whatever its permissions.", path))
             (ui::field("Expires after", "Such as `12h` or `7d`. Leave it empty for never.", expires))
         }
         button.primary { "Create link" }
