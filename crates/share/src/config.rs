@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use types::Network;
 use url::Url;
+use web::Admission;
 
 /// The region of an address that is in none of the configured networks.
 const UNKNOWN_REGION: &str = "unknown";
@@ -69,12 +70,21 @@ impl Config {
         })
     }
 
+    /// Limits the connections of each visitor. A proxy carries those of many, and must limit them itself.
+    pub(crate) fn admission(&self, peer: IpAddr) -> Admission {
+        if self.is_proxy(peer) { Admission::Unlimited } else { Admission::unless_loopback(peer) }
+    }
+
+    fn is_proxy(&self, address: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|proxy| proxy.contains(address))
+    }
+
     /// Returns the region of the longest prefix that matches the visitor's address.
     ///
     /// `forwarded` lists the addresses in `X-Forwarded-For`, last first. Each is believed only if a trusted proxy added it.
     pub(crate) fn region<'a>(&self, peer: IpAddr, mut forwarded: impl Iterator<Item = &'a str>) -> &str {
         let mut visitor = peer;
-        while self.trusted_proxies.iter().any(|proxy| proxy.contains(visitor))
+        while self.is_proxy(visitor)
             && let Some(address) = forwarded.next()
         {
             let Ok(address) = address.trim().parse() else { return UNKNOWN_REGION };

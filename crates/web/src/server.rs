@@ -18,7 +18,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 
-use crate::Tls;
+use crate::admission::Clients;
+use crate::{Admission, Tls};
 
 /// For the TLS handshake, and for the head of each request. It therefore also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,15 +60,16 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves `router` until `tasks` shuts down, which also closes the open connections.
+    /// Serves `router` until `tasks` shuts down, which also closes the open connections. Clients are admitted by
+    /// [`Admission::unless_loopback`].
     pub async fn serve(self, listener: TcpListener, router: Router, tasks: Tasks) {
-        self.serve_only(|_| true, listener, router, tasks).await;
+        self.serve_with(Admission::unless_loopback, listener, router, tasks).await;
     }
 
-    /// Like [`Self::serve`], but at once closes connections from addresses that `admits` rejects.
-    pub async fn serve_only(
+    /// Like [`Self::serve`], but `admission` decides how each address is treated.
+    pub async fn serve_with(
         self,
-        admits: impl Fn(IpAddr) -> bool,
+        admission: impl Fn(IpAddr) -> Admission,
         listener: TcpListener,
         router: Router,
         tasks: Tasks,
@@ -76,17 +78,18 @@ impl Server {
         let router: Router = router.with_state(());
         let (permits, shutdown) = (Arc::new(Semaphore::new(self.connections_max)), tasks.shutdown());
         let accept = || async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
+        let mut clients = Clients::default();
         while let Some((permit, accepted)) = shutdown.unless_cancelled(accept()).await {
             match accepted {
-                Ok((_, address)) if !admits(address.ip()) => {}
                 Ok((stream, address)) => {
+                    let Some(ticket) = clients.admit(address.ip(), admission(address.ip())) else { continue };
                     let connection = serve_connection(stream, Peer(address), self.tls.clone(), router.clone()).boxed();
                     let shutdown = shutdown.clone();
                     tasks.spawn("http connection", OnError::Log, async move {
                         if let Some(Err(error)) = shutdown.unless_cancelled(connection).await {
                             tracing::debug!(%address, %error, "HTTP connection failed");
                         }
-                        drop(permit);
+                        drop((ticket, permit));
                     });
                 }
                 Err(error) => {

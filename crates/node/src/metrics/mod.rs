@@ -10,6 +10,7 @@ use http::header::{CONNECTION, CONTENT_TYPE};
 use runtime::{Metrics, Tasks};
 use tokio::net::TcpListener;
 use types::Network;
+use web::Admission;
 
 pub use self::collector::Collector;
 
@@ -28,7 +29,8 @@ pub async fn serve(listener: TcpListener, clients: Vec<Network>, metrics: Metric
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
     let server = web::Server { connections_max: CONNECTIONS_MAX, tls: None };
     let router = Router::new().route("/metrics", get(scrape));
-    server.serve_only(move |peer| is_admitted(&clients, peer), listener, router, tasks).await;
+    let admission = move |peer| if is_admitted(&clients, peer) { Admission::Unlimited } else { Admission::Denied };
+    server.serve_with(admission, listener, router, tasks).await;
 }
 
 fn is_admitted(clients: &[Network], peer: IpAddr) -> bool {

@@ -84,11 +84,12 @@ impl Listener {
         let (counter, connections, shutdown) = (Counter::default(), tasks.child("share"), tasks.shutdown());
         let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
         let reads = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let config = self.config.clone();
         let server = Arc::new(Server { config: self.config, state, gateway, reads, clock: clock.clone(), counter });
         let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
         let (socket, http) = (self.socket, web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls });
-        let group = connections.clone();
-        connections.spawn("listener", OnError::Exit, async move { http.serve(socket, router, group).await });
+        let serving = http.serve_with(move |peer| config.admission(peer), socket, router, connections.clone());
+        connections.spawn("listener", OnError::Exit, serving);
         tasks.spawn("share figures", OnError::Exit, async move {
             shutdown.unless_cancelled(Box::pin(flusher.run())).await;
             // Downloads that take longer are aborted anyway.
