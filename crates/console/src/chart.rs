@@ -15,6 +15,8 @@ use crate::ui::{self, Tone};
 
 /// Width and height in pixels, before scaling.
 const SIZE: (u32, u32) = (420, 220);
+/// Half the width of the widest time label, which can be centered on the end of the axis.
+const MARGIN_RIGHT: u32 = 46;
 const COLORS: [RGBColor; 6] = [
     RGBColor(0x3b, 0x82, 0xf6),
     RGBColor(0xd9, 0x77, 0x06),
@@ -100,7 +102,7 @@ impl Chart<'_> {
             let x = (time.start..time.end).with_key_points(time.ticks());
             let y = (0..value.intervals * RESOLUTION).with_key_points(value.ticks());
             let mut builder = ChartBuilder::on(&area);
-            builder.margin_top(12).margin_right(30).x_label_area_size(30).y_label_area_size(88);
+            builder.margin_top(12).margin_right(MARGIN_RIGHT).x_label_area_size(30).y_label_area_size(88);
             let mut chart = builder.build_cartesian_2d(x, y)?;
             chart
                 .configure_mesh()

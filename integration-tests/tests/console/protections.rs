@@ -164,6 +164,10 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     admin.expect("/", &["verdict warn", "Waiting for the first backup"]);
     run(&cli, "backup run daily");
     admin.expect("/", &["verdict good"]);
+    run(&cli, &format!("fs put {dir}/file /later"));
+    admin.expect("/", &["verdict warn", "Changes are not backed up"]);
+    run(&cli, "policy update daily --schedule @daily");
+    admin.expect("/", &["verdict good"]);
 
     cluster.node(3).kill().unwrap();
     admin.expect("/", &["verdict bad", "cluster (degraded)", "2 of 3"]);

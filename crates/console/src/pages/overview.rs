@@ -69,8 +69,10 @@ fn verdict(status: &SystemStatus) -> Markup {
         (Tone::Warn, "Waiting for the first backup", "The cluster is healthy, but a policy has no backup yet.")
     } else if status.schedules.policies.iter().any(|policy| policy.states().contains(&"paused")) {
         (Tone::Warn, "A policy is paused", "The cluster is healthy, but not all scheduled backups run.")
+    } else if exposures.iter().any(|exposure| needs_manual_backup(exposure, &status.schedules.policies)) {
+        (Tone::Warn, "Changes are not backed up", "The cluster is healthy, but a policy with changes has no schedule.")
     } else {
-        (Tone::Good, "Healthy and backed up", "Every policy has a backup of its paths, and none is overdue.")
+        (Tone::Good, "Healthy and backed up", "Every policy has a backup, and none is overdue.")
     };
     html! {
         section #verdict class={ "alert verdict " (tone.class()) } {
@@ -82,6 +84,13 @@ fn verdict(status: &SystemStatus) -> Markup {
             }
         }
     }
+}
+
+/// A policy without a schedule is never overdue, however old its backup is.
+fn needs_manual_backup(exposure: &v1::Exposure, policies: &[v1::ScheduleStatus]) -> bool {
+    let status = policies.iter().find(|status| status.name == exposure.policy);
+    let expression = status.and_then(|status| status.schedule.as_ref()?.expression.as_ref());
+    exposure.changed && !exposure.continuous && expression.is_none()
 }
 
 fn alert_item(Alert { subject, reasons }: &Alert) -> Markup {

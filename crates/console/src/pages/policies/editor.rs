@@ -162,7 +162,9 @@ impl Editor {
         let body = html! {
             @if let Some(failure) = failure {
                 (ui::alert(Tone::Bad, html! {
-                    strong { "The policy was not saved. " } (ui::message(&failure.message))
+                    // A change that has timed out can still be committed.
+                    @let outcome = if failure.status.is_server_error() { "may not have been" } else { "was not" };
+                    strong { "The policy " (outcome) " saved. " } (ui::message(&failure.message))
                 }))
             }
             div.editor {
