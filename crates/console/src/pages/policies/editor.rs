@@ -137,12 +137,12 @@ impl Editor {
         let Some(current) = &self.current else {
             let request = v1::CreatePolicyRequest { spec: message, ..Default::default() };
             let policy = Policy::from(policies.create(request).await?.into_inner());
-            return Ok(self.page.redirect(&url(&policy, ""), &format!("Created policy {}.", name(&policy))));
+            return Ok(self.page.redirect(&url(&policy, ""), format!("Created policy {}.", name(&policy))));
         };
         policies.update(v1::UpdatePolicyRequest { spec: message }).await?;
         // The record of a site that the policy no longer uses may be gone.
         let target = if spec.sites().contains(&current.spec.site) { url(current, "") } else { "/policies".to_owned() };
-        Ok(self.page.redirect(&target, &format!("Saved policy {}.", name(current))))
+        Ok(self.page.redirect(&target, format!("Saved policy {}.", name(current))))
     }
 
     fn render(&self, draft: &Draft, errors: &Errors, failure: Option<&PageError>) -> Response {

@@ -219,5 +219,5 @@ async fn run(page: Page, Path(id): Path<u64>, Form(options): Form<RunOptions>) -
 async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {
     let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
     PoliciesClient::new(page.api()).delete(v1::DeletePolicyRequest { policy: policy.id.0 }).await?;
-    Ok(page.redirect("/policies", &format!("Deleted policy {}. Its backups are kept.", name(&policy))))
+    Ok(page.redirect("/policies", format!("Deleted policy {}. Its backups are kept.", name(&policy))))
 }
