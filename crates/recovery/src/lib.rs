@@ -19,6 +19,7 @@ mod error;
 mod grant;
 mod job;
 mod journal;
+mod parents;
 mod plan;
 mod prepare;
 mod recall;

@@ -5,10 +5,7 @@ use cluster::secrets::{ReadKey, SharedSecret, site_credentials};
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
-use types::{
-    Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportLock, Lin, Name, NewInode,
-    Operation, Outcome, Principal, RecordUpdate, Site, SiteId,
-};
+use types::{Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Name, Principal, RecordUpdate, Site, SiteId};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, v1};
 
@@ -16,7 +13,7 @@ use crate::context::optional;
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source, Stage};
 use crate::plan::components;
-use crate::{RecoveryContext, RecoveryError, prepare};
+use crate::{RecoveryContext, RecoveryError, parents, prepare};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
@@ -186,26 +183,11 @@ impl RecoveryContext {
         }
         let mut names = destination_names(&destination)?;
         let name = names.pop().ok_or_else(|| exists(&destination))?;
-        let parent = self.create_directories(names).await?;
+        let saved = repository.at(info.set, info.epoch)?;
+        let parent = Box::pin(parents::create(self, names, &saved, &path)).await?;
         let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, parent, name };
         let commit = repository.head().map(|head| head.number);
         Ok(Job { sources: vec![source], commit, ..Job::new(scope, site) })
-    }
-
-    /// Like `mkdir -p`, but does not follow symbolic links.
-    async fn create_directories(&self, names: Vec<Name>) -> Result<Lin, RecoveryError> {
-        let mut parent = Lin::ROOT;
-        for name in names {
-            let create = Create::new(parent, name.clone(), NewInode::new(FileKind::Directory, 0o755));
-            parent = match self.state.read(move |view| optional(view.lookup(parent, &name))).await? {
-                Some(entry) => entry.lin,
-                None => match self.state.propose(Operation::Change(Change::Create(create))).await? {
-                    Outcome::Inode(created) => created.lin,
-                    other => return Err(cluster::ClusterError::unexpected("Create", &other).into()),
-                },
-            };
-        }
-        Ok(parent)
     }
 }
 
@@ -227,6 +209,9 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>, RecoveryError> {
     };
     if !destination.starts_with(b"/") {
         return Err(invalid("it must be an absolute path".to_owned()));
+    }
+    if components(destination).contains(&b".snapshot".as_slice()) {
+        return Err(invalid("the name \".snapshot\" is reserved for browsing snapshots".to_owned()));
     }
     let name = |name| Name::new(Bytes::copy_from_slice(name)).map_err(|error| invalid(error.to_string()));
     components(destination).into_iter().map(name).collect()

@@ -58,6 +58,22 @@ pub enum PathError {
         /// The component.
         name: String,
     },
+    /// A path of a restore leads through a symbolic link.
+    #[error("{path}: {link} is a symbolic link, which a restore does not follow: choose another path")]
+    SymbolicLink {
+        /// The path.
+        path: String,
+        /// The path of the link.
+        link: String,
+    },
+    /// A path of a restore has a component with a special meaning.
+    #[error("{path}: the name {name:?} is reserved and cannot be used in a restore: choose another path")]
+    Reserved {
+        /// The path.
+        path: String,
+        /// The component.
+        name: String,
+    },
     /// Too many symbolic links were followed (`ELOOP`).
     #[error("{path}: too many levels of symbolic links (more than {LINKS_MAX})")]
     TooManyLinks {
@@ -72,11 +88,11 @@ impl PathError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Empty => "empty_path",
-            Self::Name { .. } => "bad_name",
+            Self::Name { .. } | Self::Reserved { .. } => "bad_name",
             Self::TooLong { .. } => "path_too_long",
             Self::Root { .. } => "root",
             Self::NotFound { .. } | Self::NoDirectory { .. } => "no_entry",
-            Self::NotDirectory { .. } => "not_directory",
+            Self::NotDirectory { .. } | Self::SymbolicLink { .. } => "not_directory",
             Self::TooManyLinks { .. } => "too_many_symlinks",
         }
     }

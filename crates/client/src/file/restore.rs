@@ -12,7 +12,8 @@ use types::{
 };
 use wire::InvalidMessage;
 
-use crate::{ChangeResult, ClientError, FilePath, Inode, LastLink, Parts, PathError, Session, StoredContent};
+use super::restore_paths::{create_parents, find_source, split_destination};
+use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent};
 
 const RESTORE: &str = "restore";
 /// Entries that are read and created together.
@@ -62,45 +63,28 @@ struct Item {
 
 impl Session {
     /// Pins a snapshot until the session ends, and restores its `source` as `destination`, whose missing parents are
-    /// created. A directory is still empty; the result fills it.
+    /// created as the snapshot has them. A directory is still empty; the result fills it.
     ///
     /// # Errors
-    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists.
+    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists;
+    /// `InvalidRequest` if either path leads through a symbolic link or `..`, or the destination contains `.snapshot`.
     pub async fn restore_from_snapshot(
         &self,
         snapshot: SnapshotId,
         source: &FilePath,
         destination: &FilePath,
     ) -> Result<SnapshotRestore, ClientError> {
-        let name = destination.last().cloned().ok_or_else(|| PathError::Root { path: destination.to_string() })?;
+        let (parents, name) = split_destination(destination)?;
         self.pin_snapshot(snapshot, "restore").await?;
-        let lin = self.client().resolve(source, LastLink::Keep, Some(snapshot)).await?.lin;
+        let lin = find_source(self.client(), source, snapshot).await?;
         let inode = self.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
-        let item = Item::new(inode, self.create_parents(destination).await?, name, destination.clone());
+        let parent = create_parents(self, destination, &parents, snapshot).await?;
+        let item = Item::new(inode, parent, name, destination.clone());
         let (pending, links, restored) = Default::default();
         let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored };
         let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
-    }
-
-    /// Like `mkdir -p` for the directory that contains `path`, which it returns.
-    async fn create_parents(&self, path: &FilePath) -> Result<Lin, ClientError> {
-        let mut ancestors = path.prefixes();
-        ancestors.pop();
-        for ancestor in ancestors {
-            match self.client().resolve(&ancestor, LastLink::Follow, None).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                found => {
-                    found?;
-                    continue;
-                }
-            }
-            let (parent, name) = self.client().resolve_parent(&ancestor).await?;
-            let create = Create::new(parent.lin, name, NewInode::new(FileKind::Directory, 0o755));
-            self.execute_one("create the directory", Change::Create(create)).await?;
-        }
-        Ok(self.client().resolve_parent(path).await?.0.lin)
     }
 }
 
@@ -256,7 +240,7 @@ impl SnapshotRestore {
     }
 }
 
-fn created(result: ChangeResult) -> Result<Lin, ClientError> {
+pub(super) fn created(result: ChangeResult) -> Result<Lin, ClientError> {
     match result.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })? {
         Outcome::Inode(attributes) => Ok(attributes.lin),
         _ => Err(ClientError::InvalidResponse { action: RESTORE, source: InvalidMessage::Missing { field: "inode" } }),

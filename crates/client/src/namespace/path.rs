@@ -88,7 +88,7 @@ impl FilePath {
         }
     }
 
-    fn has_trailing_slash(&self) -> bool {
+    pub(crate) fn has_trailing_slash(&self) -> bool {
         self.steps.last() == Some(&Step::Stay)
     }
 

@@ -27,7 +27,7 @@ use crate::{RecoveryContext, RecoveryError};
 /// Smaller files use the placement group of their directory (P16).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
 /// Extended attributes per operation: at most 1 MiB.
-const XATTRS_PER_STEP: usize = 16;
+pub const XATTRS_PER_STEP: usize = 16;
 /// Parts of a large file in flight.
 const PARTS_IN_FLIGHT: usize = 2;
 

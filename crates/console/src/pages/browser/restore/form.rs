@@ -124,7 +124,7 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
         ("From", html! { (version.label) ", taken " (ui::time(version.time)) }),
     ];
     let input = html! { input name="destination" value=(destination) required spellcheck="false"; };
-    let hint = r"Missing directories above it are created for root, with mode 0755. `\xNN` stands for one byte.";
+    let hint = r"Missing directories above it get the owner and permissions that they have in the snapshot or backup, or else belong to root. `\xNN` stands for one byte.";
     let body = html! {
         (notice)
         form.card.restore method="post" enctype="multipart/form-data" action=(location.url("/restores/new")) {
