@@ -220,6 +220,9 @@ fn check_identity(cli: &Cli) {
     wait_for("expiry", DEADLINE, || if brief.get("").status == 404 { Ok(()) } else { Err("served") }).unwrap();
     brief.assert_hidden("/data");
     fails(cli, "share create /top/public/link", "symbolic links");
+    for path in [".", "..", "top", "/."] {
+        fails(cli, &format!("share create {path}"), "absolute path");
+    }
     fails(cli, "share create /top/missing", "no such file");
     fails(cli, "share create /top --expires 0", "must expire after");
 }

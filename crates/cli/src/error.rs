@@ -63,7 +63,7 @@ pub enum CliError {
     Configuration { file: PathBuf, reason: String },
     #[error(
         "no cluster selected: use --socket or --context, or create a context with `holdfast cluster init` ({} has no \
-         current context)",
+         current context); on a node, check that holdfastd is running",
         file.display()
     )]
     NoCluster { file: PathBuf },

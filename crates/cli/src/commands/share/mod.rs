@@ -46,7 +46,7 @@ pub enum Command {
 /// Arguments of `share create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// File or directory in the cluster; the link follows it if it is renamed, and ends if it is replaced
+    /// Absolute path in the cluster; the link follows it if it is renamed, and ends if it is replaced
     path: OsString,
     /// Disable the link after this time, such as 12h or 7d [default: never]
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
@@ -97,7 +97,7 @@ const UNCONFINED_WARNING: &str = "an admin's link publishes every file beneath t
 
 /// Prints only the link to standard output, so that scripts can capture it.
 async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
-    let path = FilePath::new(path.into_encoded_bytes())?.absolute();
+    let path = absolute_path(path)?;
     invocation.select_export(export)?;
     let (client, is_confined) = (invocation.connect().await?, invocation.has_export());
     let lifetime_seconds = expires.map(|lifetime| lifetime.as_secs());
@@ -117,6 +117,18 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
         print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
     }
     output.result(&url, &with(value(&share), [("url", json!(url))]))
+}
+
+/// Other commands resolve a relative path from the root. Here, `.` typed inside a mount would then publish everything.
+fn absolute_path(path: OsString) -> Result<FilePath, CliError> {
+    let given = path.into_encoded_bytes();
+    let absolute = FilePath::new(given.clone())?.absolute();
+    let is_disguised_root = absolute.as_bytes() == b"/" && given != b"/";
+    if given.starts_with(b"/") && !is_disguised_root {
+        return Ok(absolute);
+    }
+    let message = format!("cannot share {}: give its absolute path in the cluster, such as /photos", printable(&given));
+    Err(CliError::Usage { message })
 }
 
 fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
