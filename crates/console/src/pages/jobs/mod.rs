@@ -61,7 +61,7 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
 
 async fn cancel(page: Page, Path(job): Path<u64>) -> PageResult {
     BackupsClient::new(page.api()).cancel(v1::CancelBackupRequest { job }).await?;
-    Ok(page.redirect(format!("/jobs/{job}"), &format!("Cancelled job {job}.")))
+    Ok(page.redirect(&format!("/jobs/{job}"), format!("Cancelled job {job}.")))
 }
 
 /// Returns the newest jobs, newest first, optionally of one policy only.
