@@ -13,8 +13,8 @@ fn plant_dangling_xattr(node: &Path) {
     let stores = node.join("data/raft/state");
     let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
     let key = [&0xdead_u64.to_be_bytes()[..], b"x\0"].concat();
-    // Row version 1, revision 1, empty value.
-    damage::put_row(&stores.join(current.trim()), Family::Xattr, &key, &[1, 1, 0]).unwrap();
+    // Row version 1, the mask of both fields, revision 1, empty value.
+    damage::put_row(&stores.join(current.trim()), Family::Xattr, &key, &[1, 0b11, 1, 0]).unwrap();
 }
 
 #[test]
