@@ -40,7 +40,7 @@ async fn errors_carry_unique_logged_request_ids() {
     let daemons = Daemons::start_with(2, LOG_REQUESTS);
     let mut seen = Vec::new();
     for number in [0, 1, 0, 1] {
-        daemons.client(number).await;
+        daemons.line(number, "node started").await;
         let connection = Endpoint::Unix(daemons.home(number).join("admin.sock")).connect().await.unwrap();
         let request = v1::OpenSessionRequest { label: "test".to_owned() };
         let rejected = Failure::from(connection.namespace().open_session(request).await.unwrap_err());
