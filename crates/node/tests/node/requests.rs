@@ -5,8 +5,7 @@ use wire::{Endpoint, Failure, v1};
 
 use crate::harness::Daemons;
 
-const LOG_REQUESTS: &str =
-    "[log]\nformat = \"json\"\nfilter = \"node::rpc::middleware=debug,consensus::member::serve=debug\"\n";
+const LOG_REQUESTS: &str = "[log]\nformat = \"json\"\nfilter = \"node::lifecycle=info,node::rpc::middleware=debug,consensus::member::serve=debug\"\n";
 
 /// Returns the request IDs logged for a method.
 fn request_ids(log: &str, method: &str) -> Vec<String> {
