@@ -51,6 +51,9 @@ impl Vfs {
 
     pub(crate) async fn report_reads(&self) {
         let files = mem::take(&mut *self.accesses.queue.lock());
+        if files.is_empty() {
+            return;
+        }
         let changes = &files.into_iter().map(|lin| Change::MarkRead { lin }).collect::<Vec<_>>();
         // Files that have been deleted meanwhile are rejected individually.
         let _ = self.sessions.run(|session| async move { session.execute(changes.clone()).await }).await;

@@ -1,14 +1,27 @@
 //! `stat`, `chmod`, `chown`, `utimensat`, `truncate` and `readlink`.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
-use client::{Inode, Parts};
+use client::Parts;
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, SPARSE_SIZE_MIN};
+use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN};
 
 use crate::cache::Stamp;
+use crate::headroom::Usage;
 use crate::{Node, Result, Vfs, View};
 
-/// The attributes of an inode, including the effect of this client's buffered writes.
+pub const SET_UID: u32 = 0o4000;
+pub const SET_GID: u32 = 0o2000;
+pub const SET_ID: u32 = SET_UID | SET_GID;
+const GROUP_EXECUTE: u32 = 0o0010;
+
+const DETAILS_CACHE_BYTES: u64 = 16 << 20;
+
+/// The attributes of an inode, including the effect of this client's uncommitted changes.
 #[derive(Clone, Debug)]
 pub struct Stat {
     /// The inode.
@@ -17,90 +30,239 @@ pub struct Stat {
     pub attributes: Attributes,
     /// The device number of a character or block device.
     pub device: Option<Device>,
+    /// Whether data that was cached earlier is still valid.
+    pub version: Version,
+}
+
+/// Changes whenever an inode may have changed, other than by this client's writes under a lease, which keep its caches current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version {
+    revision: Revision,
+    /// How often the client has discarded changes, which leaves the revision as it was.
+    discards: u64,
+}
+
+/// What an inode has besides its attributes and data.
+#[derive(Debug, Default)]
+pub struct Details {
+    pub xattrs: Vec<(Bytes, Bytes)>,
+    pub target: Bytes,
+    pub device: Option<Device>,
+}
+
+pub type DetailsCache = Cache<Node, (Version, Arc<Details>), DetailsSize>;
+
+#[derive(Clone)]
+pub struct DetailsSize;
+
+impl Weighter<Node, (Version, Arc<Details>)> for DetailsSize {
+    fn weight(&self, _: &Node, (_, details): &(Version, Arc<Details>)) -> u64 {
+        const OVERHEAD_BYTES: usize = 256;
+        let xattrs: usize = details.xattrs.iter().map(|xattr| size_of_val(xattr) + xattr.0.len() + xattr.1.len()).sum();
+        (OVERHEAD_BYTES + xattrs + details.target.len()) as u64
+    }
+}
+
+pub fn details_cache() -> DetailsCache {
+    Cache::with_weighter(4096, DETAILS_CACHE_BYTES, DetailsSize)
+}
+
+/// Returns the mode that a file has after an unprivileged process has changed its data.
+pub const fn without_set_id(mode: u32) -> u32 {
+    mode & if mode & GROUP_EXECUTE == 0 { !SET_UID } else { !SET_ID }
 }
 
 impl Vfs {
-    /// Returns the attributes of an inode, at most [`crate::CACHE_TTL`] old.
+    /// Returns the attributes of an inode. Without a lease, they may be [`crate::CACHE_TTL`] old.
     ///
     /// # Errors
     /// `ESTALE` if the inode or its snapshot has been deleted.
     pub async fn stat(&self, node: Node) -> Result<Stat> {
         // Sampled first: if write-back completes during the request, the response may predate it.
         let pending = self.open_file(node).and_then(|file| file.pending());
-        let (mut attributes, device) = match self.attributes.get(node) {
-            Some(attributes) if !attributes.kind.is_device() => (attributes, None),
-            _ => self.fetch_inode(node).await.map(|inode| (inode.attributes, inode.device))?,
-        };
+        let attributes = self.attributes(node).await?;
+        let mut stat = self.stat_of(node, attributes).await?;
         if let Some(pending) = pending {
-            pending.apply_to(&mut attributes);
+            pending.apply_to(&mut stat.attributes);
         }
-        if node.view == View::SnapshotList {
-            (attributes.mode, attributes.nlink, attributes.size) = (0o555, 2, 0);
-        }
-        Ok(Stat { node, attributes, device })
+        Ok(stat)
     }
 
-    /// Fetches an inode with its extended attributes, which permission checks usually need next, and caches both.
-    pub(crate) async fn fetch_inode(&self, node: Node) -> Result<Inode> {
-        let stamps = (self.attributes.stamp(), self.xattrs.stamp());
-        let inode = self.client.describe(node.lin, Parts { xattrs: true, content: false }, node.snapshot()).await?;
-        self.attributes.insert(node, stamps.0, inode.attributes.clone());
-        self.xattrs.insert(node, stamps.1, inode.xattrs.as_slice().into());
+    pub(crate) async fn stat_of(&self, node: Node, mut attributes: Attributes) -> Result<Stat> {
+        let device = match attributes.kind.is_device() {
+            true => self.details(node, &attributes).await?.device,
+            false => None,
+        };
+        if node.view == View::SnapshotList {
+            attributes = Attributes { mode: 0o555, nlink: 2, size: 0, ..attributes };
+        }
+        Ok(Stat { node, version: self.version(&attributes), attributes, device })
+    }
+
+    pub(crate) fn version(&self, attributes: &Attributes) -> Version {
+        Version { revision: attributes.revision, discards: self.discards.load(Ordering::SeqCst) }
+    }
+
+    /// Changes the version of all inodes.
+    pub(crate) fn discard_cached_data(&self) {
+        self.discards.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn leased_attributes(&self, node: Node) -> Option<Attributes> {
+        self.leases()?.tree.attributes(node.writable().ok()?).cloned()
+    }
+
+    pub(crate) fn cached_attributes(&self, node: Node) -> Option<Attributes> {
+        self.leased_attributes(node).or_else(|| self.attributes.get(node))
+    }
+
+    /// Returns attributes without the effect of buffered writes.
+    pub(crate) async fn attributes(&self, node: Node) -> Result<Attributes> {
+        match self.cached_attributes(node) {
+            Some(attributes) => Ok(attributes),
+            None => Ok(self.fetch_inode(node, false).await?.attributes),
+        }
+    }
+
+    /// Like [`Self::attributes`], but never out of date.
+    pub(crate) async fn current_attributes(&self, node: Node) -> Result<Attributes> {
+        match self.leased_attributes(node) {
+            Some(attributes) => Ok(attributes),
+            None => Ok(self.fetch_inode(node, false).await?.attributes),
+        }
+    }
+
+    /// Fetches and caches an inode with its extended attributes, which permission checks usually need next.
+    pub(crate) async fn fetch_inode(&self, node: Node, with_content: bool) -> Result<client::Inode> {
+        self.drain_changes_to(node.lin).await?;
+        let stamp = self.attributes.stamp();
+        let extents_stamp = self.stamp_extents(node.lin);
+        let parts = Parts { xattrs: true, content: with_content };
+        let mut inode = Box::pin(self.client.describe(node.lin, parts, node.snapshot())).await?;
+        let Some(current) = self.remember(node, &inode.attributes, stamp) else { return Ok(inode) };
+        inode.attributes = current;
+        let version = self.version(&inode.attributes);
+        if inode.attributes.xattrs > 0 || !matches!(inode.attributes.kind, FileKind::File | FileKind::Directory) {
+            let details = Details { xattrs: inode.xattrs.clone(), target: inode.target.clone(), device: inode.device };
+            self.details.insert(node, (version, Arc::new(details)));
+        }
+        if let Some(content) = &inode.content {
+            self.extents.learn_content(node, version, content, extents_stamp);
+        }
         Ok(inode)
     }
 
-    /// Turns attributes from a request sent at `stamp` into a [`Stat`], refetching them if they may be stale.
-    pub(crate) async fn stat_from(&self, view: View, attributes: Attributes, stamp: Stamp) -> Result<Stat> {
-        let node = Node { lin: attributes.lin, view };
-        let is_open = self.open_file(node).is_some();
-        if is_open || attributes.kind.is_device() || !self.attributes.is_fresh(node.lin, stamp) {
-            return self.stat(node).await;
+    /// Caches attributes that were requested at `sent`, and returns the current ones. Returns `None` if a local change may have
+    /// overtaken the request.
+    pub(crate) fn remember(&self, node: Node, attributes: &Attributes, sent: Stamp) -> Option<Attributes> {
+        let mut local = self.local.lock();
+        if !self.attributes.is_fresh(node.lin, sent) || local.log.pending(node.lin).is_some() {
+            return None;
         }
-        self.attributes.insert(node, stamp, attributes.clone());
-        Ok(Stat { node, attributes, device: None })
+        let is_covered = node.view == View::Head && local.tree.learn_attributes(attributes, sent);
+        drop(local);
+        if let Some(leased) = self.leased_attributes(node).filter(|_| is_covered) {
+            return Some(leased);
+        }
+        self.attributes.insert(node, sent, attributes.clone());
+        Some(attributes.clone())
+    }
+
+    /// Discards the cached attributes of an inode.
+    pub(crate) fn invalidate_attributes(&self, lin: Lin) {
+        let mut local = self.local.lock();
+        local.tree.forget_attributes(lin);
+        self.attributes.invalidate(lin);
+    }
+
+    /// Discards the cached attributes and extents of an inode.
+    pub(crate) fn invalidate(&self, lin: Lin) {
+        self.invalidate_attributes(lin);
+        self.extents.invalidate(lin);
+    }
+
+    pub(crate) fn cached_details(&self, node: Node, attributes: &Attributes) -> Option<Arc<Details>> {
+        self.details.get(&node).filter(|(version, _)| *version == self.version(attributes)).map(|(_, details)| details)
+    }
+
+    pub(crate) async fn details(&self, node: Node, attributes: &Attributes) -> Result<Arc<Details>> {
+        match self.cached_details(node, attributes) {
+            Some(details) => Ok(details),
+            None => self.fetch_details(node).await,
+        }
+    }
+
+    pub(crate) async fn fetch_details(&self, node: Node) -> Result<Arc<Details>> {
+        let client::Inode { xattrs, target, device, .. } = self.fetch_inode(node, false).await?;
+        Ok(Arc::new(Details { xattrs, target, device }))
     }
 
     /// Changes mode, owner, size or times. A new mode also updates the file's ACL.
     ///
     /// # Errors
     /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
-    pub async fn set_attributes(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+    pub async fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
         let lin = node.writable()?;
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         if let Some(mode) = changes.mode
-            && let Some(value) = self.find_xattr(node, Acl::ACCESS).await?
-            && let Some(acl) = Acl::decode(&value)
+            && let Some(acl) = self.access_acl(node).await?
         {
             self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
         }
-        let drops_capabilities = changes.uid.is_some() || changes.gid.is_some();
+        let is_emptied = changes.size == Some(0);
+        let attributes = match self.log_attributes(lin, changes.clone()).await {
+            Some(attributes) => Some(attributes),
+            None => Box::pin(self.commit_attributes(lin, changes)).await?,
+        };
+        if is_emptied {
+            self.local.lock().losses.forget(lin);
+        }
+        match attributes {
+            Some(attributes) => self.stat_of(node, attributes).await,
+            None => self.stat(node).await,
+        }
+    }
+
+    async fn log_attributes(self: &Arc<Self>, lin: Lin, mut changes: AttributeChanges) -> Option<Attributes> {
+        let current = self.own(lin).await?;
+        if let Some(who) = self.credentials() {
+            let acl = self.access_acl(Node::head(lin)).await.ok()?;
+            who.prepare_attributes(&current, acl.as_ref(), &mut changes, self.now()).ok()?;
+        }
+        if let Some(uid) = changes.uid.filter(|uid| *uid != current.uid)
+            && !self.reserve(lin, uid, Usage { bytes: current.size.into(), inodes: 1 }).await
+        {
+            return None;
+        }
+        let is_emptied = changes.size.is_some();
+        let attributes = self.log_change(&Change::SetAttributes { lin, changes })?.attributes?;
+        if is_emptied {
+            self.extents.clear(lin, self.version(&attributes));
+        }
+        Some(attributes)
+    }
+
+    /// Returns the new attributes, if the cluster's response has all of them.
+    async fn commit_attributes(&self, lin: Lin, changes: AttributeChanges) -> Result<Option<Attributes>> {
         let result = match changes {
             AttributeChanges { size: Some(size), mode: None, uid: None, gid: None, atime: None, mtime: None } => {
                 // Unlike a plain attribute change, this also frees a block of which little remains.
-                self.sessions.run(|session| async move { session.truncate(lin, size).await }).await.map(|()| None)
+                self.after_log(|session| async move { session.truncate(lin, size).await }).await.map(|()| None)
             }
             changes => self.commit_inode("set attributes", Change::SetAttributes { lin, changes }).await.map(Some),
         };
         self.invalidate(lin);
-        if drops_capabilities {
-            self.xattrs.invalidate(lin);
-        }
-        match result? {
-            // The result of a change reports neither a device number nor holes.
-            Some(attributes) if !attributes.kind.is_device() && attributes.size <= SPARSE_SIZE_MIN => {
-                Ok(Stat { node, attributes, device: None })
-            }
-            _ => self.stat(node).await,
-        }
+        // The result of a change does not report holes.
+        Ok(result?.filter(|attributes| attributes.size <= SPARSE_SIZE_MIN))
     }
 
-    /// Like [`Self::set_attributes`], but may add the change to the file's buffered writes. `tar`, `cp -p` and similar
-    /// programs then need one commit for data, times, owner and mode.
+    /// Like [`Self::set_attributes`], but may add the change to the file's buffered writes. Without an exclusive lease, `tar`,
+    /// `cp -p` and similar programs then need one commit for data, times, owner and mode.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
-    pub async fn set_attributes_buffered(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+    pub async fn set_attributes_buffered(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
         if self.buffer_attributes(node, &changes) {
             self.stat(node).await
         } else {
@@ -110,16 +272,31 @@ impl Vfs {
 
     /// Buffers a change if it cannot fail and commutes with writes. Returns whether it did.
     fn buffer_attributes(&self, node: Node, changes: &AttributeChanges) -> bool {
-        const SET_ID: u32 = 0o6000;
-        let (Some(file), Some(current)) = (self.open_file(node), self.attributes.get(node)) else { return false };
+        let Some(file) = self.open_file(node) else { return false };
+        let Some(current) = self.cached_attributes(node) else { return false };
+        let mode = changes.mode.map(|mode| mode & 0o7777);
         changes.size.is_none()
-            && self.client.credentials().is_none_or(|who| who.owns(&current))
+            && self.credentials().is_none_or(|who| who.owns(&current))
             && changes.uid.is_none_or(|uid| uid == current.uid)
             && changes.gid.is_none_or(|gid| gid == current.gid)
-            && (current.mode | changes.mode.unwrap_or(0)) & SET_ID == 0
+            && (current.mode | mode.unwrap_or(0)) & SET_ID == 0
             // An ACL or a capability would have to change too.
-            && self.xattrs.get(node).is_some_and(|xattrs| xattrs.is_empty())
-            && file.buffer_attributes(&AttributeChanges { mode: changes.mode.map(|mode| mode & 0o7777), ..changes.clone() }, self.now())
+            && current.xattrs == 0
+            && file.buffer_attributes(&AttributeChanges { mode, uid: None, gid: None, ..changes.clone() }, self.now())
+    }
+
+    /// Clears a file's set-ID bits, before a process without `CAP_FSETID` changes its data.
+    ///
+    /// # Errors
+    /// As [`Self::set_attributes`].
+    pub async fn clear_set_id(self: &Arc<Self>, node: Node) -> Result<()> {
+        let current = self.attributes(node).await?.mode;
+        let mode = without_set_id(current);
+        if mode != current {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            Box::pin(self.set_attributes(node, changes)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the target of a symbolic link.
@@ -127,7 +304,10 @@ impl Vfs {
     /// # Errors
     /// `EINVAL` for any other file type.
     pub async fn read_link(&self, node: Node) -> Result<Bytes> {
-        let inode = self.fetch_inode(node).await?;
-        if inode.attributes.kind == FileKind::Symlink { Ok(inode.target) } else { Err(Errno::INVAL.into()) }
+        let attributes = self.attributes(node).await?;
+        if attributes.kind != FileKind::Symlink {
+            return Err(Errno::INVAL.into());
+        }
+        Ok(self.details(node, &attributes).await?.target.clone())
     }
 }

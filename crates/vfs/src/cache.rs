@@ -1,4 +1,4 @@
-//! A size-bounded cache of per-inode metadata with a time to live.
+//! A cache of attributes with a time to live, and the stamps that order responses with local changes.
 //!
 //! A response can be overtaken by a local change: the server answers a read, the change commits and invalidates the entry,
 //! and only then is the old response inserted. Each entry therefore carries a [`Stamp`] taken *before* its request was sent,
@@ -7,11 +7,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::Lin;
+use types::{Attributes, Lin};
 
 use crate::Node;
 
@@ -20,8 +19,8 @@ pub const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Invalidations are recorded per bucket of LINs. A collision only costs a cache miss.
 const BUCKETS: usize = 4093;
-/// The approximate size of an entry without its heap data, in bytes.
-const ENTRY_BYTES: u64 = 256;
+/// About 16 MiB.
+const ENTRIES_MAX: usize = 65_536;
 
 /// The moment before a request was sent.
 #[derive(Clone, Copy, Debug)]
@@ -30,98 +29,131 @@ pub struct Stamp {
     time: Instant,
 }
 
-pub struct TtlCache<V> {
-    clock: Clock,
-    entries: Cache<Node, (Stamp, V), HeapSize<V>>,
-    sequence: AtomicU64,
-    /// The sequence number of each bucket's latest invalidation.
-    invalidated: Vec<AtomicU64>,
-}
+impl Stamp {
+    pub const fn time(self) -> Instant {
+        self.time
+    }
 
-#[derive(Clone)]
-struct HeapSize<V>(fn(&V) -> usize);
-
-impl<V> Weighter<Node, (Stamp, V)> for HeapSize<V> {
-    fn weight(&self, _: &Node, (_, value): &(Stamp, V)) -> u64 {
-        ENTRY_BYTES + self.0(value) as u64
+    /// Returns whether this stamp was taken before `event`, which [`Invalidations::advance`] returned.
+    pub const fn precedes(self, event: Self) -> bool {
+        self.sequence < event.sequence
     }
 }
 
-impl<V: Clone> TtlCache<V> {
-    pub fn new(clock: &Clock, capacity_bytes: u64, heap_size: fn(&V) -> usize) -> Self {
-        Self {
-            clock: clock.clone(),
-            entries: Cache::with_weighter(BUCKETS, capacity_bytes, HeapSize(heap_size)),
-            sequence: AtomicU64::new(0),
-            invalidated: std::iter::repeat_with(AtomicU64::default).take(BUCKETS).collect(),
-        }
+/// Records when each inode was last invalidated.
+pub struct Invalidations {
+    clock: Clock,
+    sequence: AtomicU64,
+    /// The sequence number of each bucket's latest invalidation.
+    buckets: Vec<AtomicU64>,
+}
+
+impl Invalidations {
+    pub fn new(clock: &Clock) -> Self {
+        let buckets = std::iter::repeat_with(AtomicU64::default).take(BUCKETS).collect();
+        Self { clock: clock.clone(), sequence: AtomicU64::new(0), buckets }
     }
 
     pub fn stamp(&self) -> Stamp {
         Stamp { sequence: self.sequence.load(Ordering::SeqCst), time: self.clock.now() }
     }
 
-    /// Returns whether a response to a request sent at `stamp` may still be used.
-    pub fn is_fresh(&self, lin: Lin, stamp: Stamp) -> bool {
-        self.bucket(lin).load(Ordering::SeqCst) <= stamp.sequence && self.clock.now() < stamp.time + CACHE_TTL
-    }
-
-    pub fn get(&self, node: Node) -> Option<V> {
-        self.get_stamped(node).map(|(_, value)| value)
-    }
-
-    pub fn get_stamped(&self, node: Node) -> Option<(Stamp, V)> {
-        self.entries.get(&node).filter(|(stamp, _)| self.is_fresh(node.lin, *stamp))
-    }
-
-    pub fn insert(&self, node: Node, stamp: Stamp, value: V) {
-        self.entries.insert(node, (stamp, value));
+    /// Returns a stamp that all earlier ones precede.
+    pub fn advance(&self) -> Stamp {
+        Stamp { sequence: self.sequence.fetch_add(1, Ordering::SeqCst) + 1, time: self.clock.now() }
     }
 
     pub fn invalidate(&self, lin: Lin) {
-        let sequence = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
-        self.bucket(lin).fetch_max(sequence, Ordering::SeqCst);
+        self.bucket(lin).fetch_max(self.advance().sequence, Ordering::SeqCst);
     }
 
-    /// Replaces an entry that was read by [`Self::get_stamped`] before a local change, without extending its lifetime.
-    /// Only invalidates it if another change has intervened.
-    pub fn replace(&self, node: Node, read: Stamp, value: V) {
-        let sequence = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
-        if self.bucket(node.lin).fetch_max(sequence, Ordering::SeqCst) <= read.sequence {
-            self.insert(node, Stamp { sequence, ..read }, value);
-        }
+    /// Returns whether an inode has not been invalidated since `stamp`.
+    pub fn is_unchanged(&self, lin: Lin, stamp: Stamp) -> bool {
+        self.bucket(lin).load(Ordering::SeqCst) <= stamp.sequence
     }
 
     #[expect(clippy::indexing_slicing, reason = "the index is reduced modulo the length")]
     fn bucket(&self, lin: Lin) -> &AtomicU64 {
-        &self.invalidated[(lin.get() % BUCKETS as u64) as usize]
+        &self.buckets[(lin.get() % BUCKETS as u64) as usize]
+    }
+}
+
+/// The attributes of inodes that no lease covers.
+pub struct AttributeCache {
+    entries: Cache<Node, (Stamp, Attributes)>,
+    invalidations: Invalidations,
+}
+
+impl AttributeCache {
+    pub fn new(clock: &Clock) -> Self {
+        Self { entries: Cache::new(ENTRIES_MAX), invalidations: Invalidations::new(clock) }
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        self.invalidations.stamp()
+    }
+
+    pub fn advance(&self) -> Stamp {
+        self.invalidations.advance()
+    }
+
+    pub fn invalidate(&self, lin: Lin) {
+        self.invalidations.invalidate(lin);
+    }
+
+    /// Returns whether a response to a request sent at `stamp` may still be used.
+    pub fn is_fresh(&self, lin: Lin, stamp: Stamp) -> bool {
+        self.invalidations.is_unchanged(lin, stamp) && self.invalidations.clock.now() < stamp.time + CACHE_TTL
+    }
+
+    pub fn get(&self, node: Node) -> Option<Attributes> {
+        self.get_stamped(node).map(|(_, value)| value)
+    }
+
+    pub fn get_stamped(&self, node: Node) -> Option<(Stamp, Attributes)> {
+        self.entries.get(&node).filter(|(stamp, _)| self.is_fresh(node.lin, *stamp))
+    }
+
+    pub fn insert(&self, node: Node, stamp: Stamp, value: Attributes) {
+        self.entries.insert(node, (stamp, value));
+    }
+
+    /// Replaces an entry that was read by [`Self::get_stamped`] before a local change, without extending its lifetime.
+    /// Only invalidates it if another change has intervened.
+    pub fn replace(&self, node: Node, read: Stamp, value: Attributes) {
+        let sequence = self.advance().sequence;
+        if self.invalidations.bucket(node.lin).fetch_max(sequence, Ordering::SeqCst) <= read.sequence {
+            self.insert(node, Stamp { sequence, ..read }, value);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lease::tests::attributes;
 
     const NODE: Node = Node::head(Lin(7));
 
     #[tokio::test(start_paused = true)]
     async fn entries_expire() {
         let clock = Clock::real();
-        let cache = TtlCache::new(&clock, 1 << 20, |_| 0);
-        cache.insert(NODE, cache.stamp(), "value");
-        assert_eq!(cache.get(NODE), Some("value"));
+        let cache = AttributeCache::new(&clock);
+        cache.insert(NODE, cache.stamp(), attributes(NODE.lin, types::FileKind::File));
+        assert!(cache.get(NODE).is_some());
         clock.sleep(CACHE_TTL).await;
         assert_eq!(cache.get(NODE), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn response_overtaken_by_invalidation_is_ignored() {
-        let cache = TtlCache::new(&Clock::real(), 1 << 20, |_| 0);
+        let cache = AttributeCache::new(&Clock::real());
+        let file = attributes(NODE.lin, types::FileKind::File);
         let before_request = cache.stamp();
         cache.invalidate(NODE.lin);
-        cache.insert(NODE, before_request, "stale");
+        cache.insert(NODE, before_request, file.clone());
         assert_eq!(cache.get(NODE), None);
-        cache.insert(NODE, cache.stamp(), "fresh");
-        assert_eq!(cache.get(NODE), Some("fresh"));
+        cache.insert(NODE, cache.stamp(), file.clone());
+        assert_eq!(cache.get(NODE), Some(file));
     }
 }

@@ -1,9 +1,10 @@
 //! Directory listings, including the virtual `.snapshot` directory.
 
 use rustix::io::Errno;
-use types::{Attributes, Lin, Name, Snapshot};
+use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot};
 
 use crate::cache::Stamp;
+use crate::lease::tree::{Entry, Listed};
 use crate::{Node, Result, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
@@ -33,7 +34,8 @@ pub struct DirectoryEntry {
     pub node: Node,
     /// The attributes when the page was read; [`Vfs::stat_entry`] returns current ones.
     pub attributes: Attributes,
-    stamp: Stamp,
+    /// When the attributes were requested; `None` if they came from a cache.
+    stamp: Option<Stamp>,
 }
 
 impl DirectoryReader {
@@ -81,7 +83,10 @@ impl Vfs {
     /// # Errors
     /// `ESTALE` if the inode has been deleted since it was listed.
     pub async fn stat_entry(&self, entry: &DirectoryEntry) -> Result<Stat> {
-        self.stat_from(entry.node.view, entry.attributes.clone(), entry.stamp).await
+        match entry.stamp {
+            Some(stamp) => self.stat_from(entry.node.view, entry.attributes.clone(), stamp).await,
+            None => self.stat(entry.node).await,
+        }
     }
 
     /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
@@ -92,13 +97,75 @@ impl Vfs {
         if directory.view == View::SnapshotList {
             return Ok((self.list_snapshots(directory.lin, after).await?, false));
         }
+        if let Ok(lin) = directory.writable()
+            && self.acquire(lin, LeaseMode::Shared).await
+            && self.is_permitted(lin, Permissions::READ).await
+            && let Some(page) = self.cached_page(lin, after, limit as usize)
+        {
+            return Ok(page);
+        }
+        self.drain_changes_to(directory.lin).await?;
+        let (entries, more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
+        let is_subdirectory = |entry: &&DirectoryEntry| entry.attributes.kind == FileKind::Directory;
+        if directory.view == View::Head {
+            self.request_subdirectories(entries.iter().filter(is_subdirectory).map(|entry| entry.node.lin).collect());
+        }
+        Ok((entries, more))
+    }
+
+    /// Returns a page of a leased directory, if its entries and their attributes are all cached.
+    fn cached_page(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Option<(Vec<DirectoryEntry>, bool)> {
+        let local = self.leases()?;
+        let directory = local.tree.directory(lin).filter(|directory| directory.listed == Listed::Everything)?;
+        let mut entries = Vec::new();
+        for (name, entry) in directory.entries_after(after) {
+            let Entry::Present { lin, .. } = *entry else { return None };
+            if entries.len() == limit {
+                return Some((entries, true));
+            }
+            let node = Node::head(lin);
+            let attributes = local.tree.attributes(lin).cloned().or_else(|| self.attributes.get(node))?;
+            entries.push(DirectoryEntry { name: name.clone(), node, attributes, stamp: None });
+        }
+        Some((entries, false))
+    }
+
+    /// Fetches a page of a listing, and caches it if the directory is leased.
+    pub(crate) async fn fetch_page(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
+        let is_leased = directory.view == View::Head && self.local.lock().tree.directory(directory.lin).is_some();
         let stamp = self.attributes.stamp();
-        let (entries, more) = self.client.read_entries(directory.lin, after, limit, directory.snapshot()).await?;
+        let own_attributes = async {
+            if is_leased {
+                // The listing reports any error.
+                let _ = self.current_attributes(directory).await;
+            }
+        };
+        let page = self.client.read_entries(directory.lin, after, limit, directory.snapshot());
+        let (entries, more) = tokio::join!(page, own_attributes).0?;
         let entry = |entry: client::Entry| {
             let node = Node { lin: entry.lin, ..directory };
-            Ok(DirectoryEntry { name: entry.name, node, attributes: entry.attributes.ok_or(Errno::IO)?, stamp })
+            Ok(DirectoryEntry { name: entry.name, node, attributes: entry.attributes.ok_or(Errno::IO)?, stamp: Some(stamp) })
         };
-        Ok((entries.into_iter().map(entry).collect::<Result<_>>()?, more))
+        let entries = entries.into_iter().map(entry).collect::<Result<Vec<_>>>()?;
+        if is_leased {
+            self.learn_page(directory.lin, after, &entries, more, stamp);
+        }
+        Ok((entries, more))
+    }
+
+    fn learn_page(&self, directory: Lin, after: Option<&Name>, entries: &[DirectoryEntry], more: bool, sent: Stamp) {
+        let present = |entry: &DirectoryEntry| Entry::Present { lin: entry.node.lin, kind: entry.attributes.kind };
+        let page: Vec<_> = entries.iter().map(|entry| (entry.name.clone(), present(entry))).collect();
+        let through = entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
+        {
+            let mut local = self.local.lock();
+            if local.has_room() {
+                local.tree.learn_page(directory, after, &page, through, sent);
+            }
+        }
+        for entry in entries {
+            self.remember(entry.node, &entry.attributes, sent);
+        }
     }
 
     /// Lists the snapshots in which a directory exists, sorted by name.
@@ -106,9 +173,8 @@ impl Vfs {
         let mut entries = Vec::new();
         for snapshot in self.live_snapshots().await? {
             let Some(name) = Name::new(snapshot.name).ok().filter(|name| Some(name) > after) else { continue };
-            let stamp = self.attributes.stamp();
             match self.stat(Node { lin: directory, view: View::Snapshot(snapshot.id) }).await {
-                Ok(Stat { node, attributes, .. }) => entries.push(DirectoryEntry { name, node, attributes, stamp }),
+                Ok(Stat { node, attributes, .. }) => entries.push(DirectoryEntry { name, node, attributes, stamp: None }),
                 Err(error) if [Errno::STALE, Errno::NOENT].contains(&error.0) => {}
                 Err(error) => return Err(error),
             }

@@ -1,7 +1,7 @@
 //! Working inside an export, where the cluster checks every request against the current [`Requester`].
 
 use rustix::io::Errno;
-use types::{Acl, Lin, Permissions};
+use types::{Attributes, Credentials, Lin, Permissions};
 use wire::Requester;
 
 use crate::{Node, Result, Vfs};
@@ -25,11 +25,17 @@ impl Vfs {
     /// # Errors
     /// `EACCES`, or `EROFS` if the export has become read-only.
     pub async fn check_open(&self, node: Node, wanted: Permissions) -> Result<()> {
-        let (Some(Requester { credentials, .. }), Some(export)) =
-            (Requester::current(), self.client.current_attachment().await?)
-        else {
-            return Ok(());
+        let Some(Requester { credentials, .. }) = Requester::current() else { return Ok(()) };
+        // Only the holder of an exclusive lease hears of a change to the export at once.
+        let known = self.leases().and_then(|local| {
+            let is_current = !wanted.contains(Permissions::WRITE) || local.tree.owned(node.lin).is_some();
+            local.attachment.clone().filter(|_| is_current && local.tree.covered(node.lin).is_some())
+        });
+        let export = match known {
+            Some(export) => Some(export),
+            None => Box::pin(self.client.current_attachment()).await?,
         };
+        let Some(export) = export else { return Ok(()) };
         if export.read_only && wanted.contains(Permissions::WRITE) {
             return Err(Errno::ROFS.into());
         }
@@ -37,12 +43,36 @@ impl Vfs {
         if effective == credentials {
             return Ok(());
         }
-        let file = self.fetch_inode(node).await?.attributes;
-        let acl = self.find_xattr(node, Acl::ACCESS).await?.and_then(|value| Acl::decode(&value));
+        let file = self.current_attributes(node).await?;
+        let acl = self.access_acl(node).await?;
         if effective.data_permissions(&file, acl.as_ref()).contains(wanted) {
             Ok(())
         } else {
             Err(Errno::ACCESS.into())
         }
+    }
+
+    /// Returns the credentials that the cluster checks the current task's requests against, or `None` if they are unrestricted.
+    pub(crate) fn credentials(&self) -> Option<Credentials> {
+        let current = Requester::current().and_then(|requester| {
+            self.local.lock().attachment.as_ref().map(|export| export.effective(requester.credentials))
+        });
+        current.or_else(|| self.client.credentials())
+    }
+
+    /// Returns whether the cluster would grant the current task permissions on an inode. What is done under a lease is checked
+    /// here, and left to the cluster if the answer is no.
+    pub(crate) async fn is_permitted(&self, lin: Lin, wanted: Permissions) -> bool {
+        let Some(who) = self.credentials() else { return true };
+        let node = Node::head(lin);
+        let Ok(attributes) = self.current_attributes(node).await else { return false };
+        self.access_acl(node).await.is_ok_and(|acl| who.may(&attributes, acl.as_ref(), wanted))
+    }
+
+    /// Returns whether the current task may add an entry to a directory, or remove that of `existing`.
+    pub(crate) async fn may_change_entry(&self, directory: &Attributes, existing: Option<&Attributes>) -> bool {
+        let is_sticky = |who: Credentials| existing.is_some_and(|file| who.check_sticky(directory, file).is_err());
+        !self.credentials().is_some_and(is_sticky)
+            && self.is_permitted(directory.lin, Permissions::WRITE | Permissions::EXECUTE).await
     }
 }

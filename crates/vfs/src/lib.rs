@@ -1,11 +1,13 @@
 //! POSIX file operations on a Holdfast cluster, with caching and write-back. Protocol front ends such as FUSE only
 //! translate their requests into calls on [`Vfs`].
 //!
-//! - **Metadata changes are synchronous.** When a create, rename or `chmod` returns, a quorum has it on disk. The exception
-//!   is [`Vfs::set_attributes_buffered`].
-//! - **File data has close-to-open consistency**, as in NFS. Writes are buffered and committed by [`Vfs::flush`], or in the
-//!   background after about a second. [`Vfs::open`] revalidates the file, and so does acquiring a lock.
-//! - **Attributes and extent maps are cached for [`CACHE_TTL`].** Blocks are immutable, so the block cache never goes stale.
+//! - **Directory leases** let a client that is alone in a directory answer from its cache, and commit changes in the
+//!   background through an ordered log; see [`lease`] and [`log`]. [`Vfs::sync`] makes them durable.
+//! - **Without an exclusive lease, metadata changes are synchronous.** The exception is [`Vfs::set_attributes_buffered`].
+//! - **File data has close-to-open consistency**, as in NFS. Writes are buffered until [`Vfs::flush`], or for about a second.
+//!   [`Vfs::open`] revalidates the file, and so does acquiring a lock.
+//! - **Without any lease, attributes are cached for [`CACHE_TTL`]** and names not at all. Extents and extended attributes are
+//!   cached as long as the inode's [`Version`] stays the same. Blocks are immutable, so the block cache never goes stale.
 //! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs. In an export
 //!   the cluster checks them too, for the [`Requester`] of the calling task; write-back and read-ahead keep that requester.
 //!
@@ -18,6 +20,9 @@ mod directory;
 mod error;
 mod export;
 mod file;
+mod headroom;
+mod lease;
+mod log;
 mod namespace;
 mod node;
 mod session;
@@ -25,89 +30,119 @@ mod xattr;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use client::{Client, ExtentMap, StatFs};
+use client::{Client, StatFs};
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Tasks};
-use types::{Attributes, Lin, Timestamp};
+use types::{FileKind, LeaseMode, Lin, Name, Timestamp};
 
-pub use attributes::Stat;
+pub use attributes::{Stat, Version};
 pub use cache::CACHE_TTL;
 pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
-pub use file::{Fallocate, FileHandle, WriteMode};
+pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use wire::Requester;
 
 use crate::access::AccessTracker;
-use crate::cache::TtlCache;
-use crate::file::{BlockCache, OpenFile};
+use crate::attributes::{DetailsCache, details_cache};
+use crate::cache::{AttributeCache, Stamp};
+use crate::file::{BlockCache, ExtentCache, Fragments, OpenFile};
+use crate::headroom::Allowances;
+use crate::lease::Local;
+use crate::lease::tree::Entry;
+use crate::log::Signals;
 use crate::session::Sessions;
-use crate::xattr::Xattrs;
 
-const ATTRIBUTE_CACHE_BYTES: u64 = 16 << 20;
-const XATTR_CACHE_BYTES: u64 = 16 << 20;
-const EXTENT_CACHE_BYTES: u64 = 32 << 20;
+const RECENT_LOOKUPS_MAX: usize = 1024;
 
-/// One client's view of the file system. Caches and write buffers together stay below about 350 MiB.
+/// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
+///
+/// Locks are taken in this order: `open_files`, a file's own state, `local`, any other.
 pub struct Vfs {
     client: Client,
     sessions: Sessions,
     clock: Clock,
     tasks: Tasks,
-    attributes: TtlCache<Attributes>,
-    xattrs: TtlCache<Xattrs>,
-    /// Extent maps, each with the offset that it was listed from.
-    extents: TtlCache<(u64, Arc<ExtentMap>)>,
+    strongest_lease: Option<LeaseMode>,
+    local: Mutex<Local>,
+    signals: Signals,
+    headroom: Allowances,
+    attributes: AttributeCache,
+    details: DetailsCache,
+    /// Tells a removal or rename which inode it affects. Never used to answer a lookup.
+    recent_lookups: Cache<(Lin, Name), (Stamp, Entry)>,
+    extents: ExtentCache,
     blocks: BlockCache,
+    fragments: Fragments,
     accesses: AccessTracker,
     open_files: Mutex<HashMap<Lin, Arc<OpenFile>>>,
-    /// Bytes that have been written but not committed, over all files.
+    /// Bytes that have been written but neither logged nor committed, over all files.
     dirty_bytes: AtomicUsize,
+    /// See [`Version`].
+    discards: AtomicU64,
 }
 
 impl Vfs {
-    /// Opens a session named `label` and starts background write-back in `tasks`.
+    /// Opens a session named `label` and starts background write-back in `tasks`. The client takes leases up to
+    /// `strongest_lease`; without exclusive ones, all changes but writes are durable when they return.
     ///
     /// # Errors
     /// The session cannot be opened.
     pub async fn new(
         client: Client,
         label: String,
+        strongest_lease: Option<LeaseMode>,
         clock: Clock,
         tasks: Tasks,
     ) -> Result<Arc<Self>, client::ClientError> {
+        let sessions = Sessions::open(&client, label, clock.clone()).await?;
+        let local = Local::new(sessions.id(), client.attachment().cloned(), clock.now() + clock.suspended());
         let vfs = Arc::new(Self {
-            sessions: Sessions::open(&client, label, clock.clone()).await?,
-            attributes: TtlCache::new(&clock, ATTRIBUTE_CACHE_BYTES, |_| 0),
-            xattrs: TtlCache::new(&clock, XATTR_CACHE_BYTES, xattr::heap_size),
-            extents: TtlCache::new(&clock, EXTENT_CACHE_BYTES, |(_, map)| file::heap_size(map)),
+            sessions,
+            strongest_lease,
+            local: Mutex::new(local),
+            signals: Signals::new(),
+            headroom: Allowances::default(),
+            attributes: AttributeCache::new(&clock),
+            details: details_cache(),
+            recent_lookups: Cache::new(RECENT_LOOKUPS_MAX),
+            extents: ExtentCache::new(&clock),
             blocks: BlockCache::new(),
+            fragments: Fragments::default(),
             accesses: AccessTracker::new(),
             open_files: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
+            discards: AtomicU64::new(0),
             client,
             clock,
             tasks,
         });
+        vfs.tasks.spawn("change log", OnError::Log, Arc::clone(&vfs).send_log());
         vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
-        vfs.tasks.spawn("close idle files", OnError::Log, Arc::clone(&vfs).close_idle_files_periodically());
+        vfs.tasks.spawn("defragment", OnError::Log, Arc::clone(&vfs).defragment_in_background());
+        vfs.tasks.spawn("open handles", OnError::Log, Arc::clone(&vfs).update_handles_periodically());
         vfs.tasks.spawn("report reads", OnError::Log, Arc::clone(&vfs).report_reads_periodically());
         vfs.tasks.spawn("keepalive", OnError::Log, Arc::clone(&vfs).keep_alive());
+        if strongest_lease.is_some() {
+            vfs.tasks.spawn("recalls", OnError::Log, Arc::clone(&vfs).answer_recalls());
+        }
         Ok(vfs)
     }
 
-    /// Commits all buffered writes and closes the session, which releases its locks and open handles.
+    /// Commits all changes and closes the session, which releases its leases, locks and open handles.
     ///
     /// # Errors
-    /// Buffered data could not be committed, or the cluster is unreachable.
-    pub async fn shutdown(&self) -> Result<()> {
+    /// Changes could not be committed, now or earlier, or the cluster is unreachable.
+    pub async fn shutdown(self: &Arc<Self>) -> Result<()> {
         self.sessions.begin_close();
         let flushed = self.flush_all().await;
+        let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
         self.report_reads().await;
-        flushed.and(self.sessions.close().await)
+        flushed.and(discarded).and(self.sessions.close().await)
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory.
@@ -115,7 +150,8 @@ impl Vfs {
     /// # Errors
     /// `EIO` if the cluster is unreachable.
     pub async fn stat_fs(&self, node: Node) -> Result<StatFs> {
-        let is_directory = self.stat(node).await?.attributes.kind == types::FileKind::Directory;
+        self.drain_log().await?;
+        let is_directory = self.attributes(node).await?.kind == FileKind::Directory;
         Ok(self.client.stat_fs((is_directory && node.view == View::Head).then_some(node.lin)).await?)
     }
 
@@ -124,11 +160,5 @@ impl Vfs {
     pub fn now(&self) -> Timestamp {
         let now = self.clock.wall();
         Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
-    }
-
-    /// Discards the cached attributes and extent map of an inode.
-    fn invalidate(&self, lin: Lin) {
-        self.attributes.invalidate(lin);
-        self.extents.invalidate(lin);
     }
 }

@@ -1,16 +1,25 @@
 //! Operations on names: lookup, create, link, remove and rename.
+//!
+//! Each change is first tried under exclusive leases, and otherwise committed synchronously.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::io::Errno;
 use types::{
-    Acl, Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode,
-    Timestamp,
+    Acl, Attributes, Change, Content, Create, Device, FileKind, LeaseMode, Lin, Name, NewInode, Permissions, Removal,
+    Rename, RenameMode, Timestamp,
 };
 
+use crate::attributes::{Details, SET_GID};
+use crate::cache::Stamp;
+use crate::headroom::Usage;
+use crate::lease::tree::{Entry, Listed};
 use crate::node::SNAPSHOT_DIRECTORY;
-use crate::{Node, Result, Stat, Vfs, View};
+use crate::{CACHE_TTL, Node, Result, Stat, Vfs, View};
 
-pub const SET_GID: u32 = 0o2000;
+/// The first lookup in a leased directory fetches this many entries, which saves requests for its other names.
+const LOOKUP_PAGE_ENTRIES: u32 = 256;
 
 /// The identity of the calling process.
 #[derive(Clone, Copy, Debug)]
@@ -70,25 +79,108 @@ impl Vfs {
     }
 
     async fn lookup_entry(&self, parent: Node, name: &Name) -> Result<Stat> {
+        match self.leased_entry(parent, name).await {
+            Entry::Present { lin, .. } => self.stat(Node::head(lin)).await,
+            Entry::Absent => Err(Errno::NOENT.into()),
+            Entry::Unknown => Box::pin(self.fetch_entry(parent, name)).await,
+        }
+    }
+
+    fn cached_entry(&self, parent: Lin, name: &Name) -> Entry {
+        self.leases().map_or(Entry::Unknown, |local| local.tree.entry(parent, name))
+    }
+
+    async fn leased_entry(&self, parent: Node, name: &Name) -> Entry {
+        let Ok(directory) = parent.writable() else { return Entry::Unknown };
+        if !self.acquire(directory, LeaseMode::Shared).await || !self.is_permitted(directory, Permissions::EXECUTE).await {
+            return Entry::Unknown;
+        }
+        let entry = self.cached_entry(directory, name);
+        let is_unlisted = || {
+            let local = self.local.lock();
+            local.has_room() && local.tree.directory(directory).is_some_and(|known| known.listed == Listed::Nothing)
+        };
+        if entry == Entry::Unknown && is_unlisted() && self.is_permitted(directory, Permissions::READ).await {
+            // The lookup that follows reports any error.
+            let _ = Box::pin(self.fetch_page(parent, None, LOOKUP_PAGE_ENTRIES)).await;
+            return self.cached_entry(directory, name);
+        }
+        entry
+    }
+
+    async fn fetch_entry(&self, parent: Node, name: &Name) -> Result<Stat> {
+        // Under a lease, any name that the log affects is cached.
+        if !self.leases().is_some_and(|local| local.tree.directory(parent.lin).is_some_and(|known| known.entry(name) == Entry::Unknown)) {
+            self.drain_changes_to(parent.lin).await?;
+        }
         let stamp = self.attributes.stamp();
-        let steps = self.client.lookup(parent.lin, std::slice::from_ref(name), parent.snapshot()).await?;
-        let [_, attributes] = <[_; 2]>::try_from(steps).map_err(|_| Errno::NOTDIR)?;
+        let result = self.client.lookup(parent.lin, std::slice::from_ref(name), parent.snapshot()).await;
+        let [directory, attributes] = match result.map_err(crate::Error::from) {
+            Ok(steps) => <[_; 2]>::try_from(steps).map_err(|_| Errno::NOTDIR)?,
+            Err(error) => {
+                if error.0 == Errno::NOENT {
+                    self.learn_entry(parent, name, Entry::Absent, stamp);
+                }
+                return Err(error);
+            }
+        };
+        self.learn_entry(parent, name, Entry::Present { lin: attributes.lin, kind: attributes.kind }, stamp);
+        self.remember(parent, &directory, stamp);
         self.stat_from(parent.view, attributes, stamp).await
+    }
+
+    fn learn_entry(&self, parent: Node, name: &Name, entry: Entry, sent: Stamp) {
+        let Ok(parent) = parent.writable() else { return };
+        let mut local = self.local.lock();
+        if local.has_room() {
+            local.tree.learn_entry(parent, name, entry, sent);
+        }
+        if self.attributes.is_fresh(parent, sent) {
+            self.recent_lookups.insert((parent, name.clone()), (sent, entry));
+        }
+    }
+
+    /// Turns attributes from a request sent at `sent` into a [`Stat`], refetching them if they may be stale.
+    pub(crate) async fn stat_from(&self, view: View, attributes: Attributes, sent: Stamp) -> Result<Stat> {
+        let node = Node { lin: attributes.lin, view };
+        match self.remember(node, &attributes, sent) {
+            Some(attributes) if self.open_file(node).is_none() => self.stat_of(node, attributes).await,
+            _ => self.stat(node).await,
+        }
+    }
+
+    /// Returns the parent of a directory.
+    ///
+    /// # Errors
+    /// `ESTALE` if the directory has been removed.
+    pub async fn parent(&self, directory: Node) -> Result<Node> {
+        if directory.view == View::SnapshotList {
+            return Ok(Node::head(directory.lin));
+        }
+        if directory.lin == self.root() {
+            return Ok(directory);
+        }
+        self.drain_changes_to(directory.lin).await?;
+        let links = self.client.links(directory.lin, directory.snapshot()).await?;
+        Ok(Node { lin: links.first().ok_or(Errno::STALE)?.0, ..directory })
     }
 
     /// Creates a file, directory, symbolic link or special file.
     ///
     /// # Errors
     /// `EEXIST`, `EDQUOT`, or `EROFS` in a snapshot.
-    pub async fn create(&self, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
+    pub async fn create(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
         let create = self.prepare_create(parent, name, new).await?;
-        self.commit_create(create).await
+        match self.log_create(create.clone()).await {
+            Some(stat) => Ok(stat),
+            None => Box::pin(self.commit_create(create)).await,
+        }
     }
 
     /// Applies the umask, and the parent's set-group-ID bit and default ACL.
     pub(crate) async fn prepare_create(&self, parent: Node, name: Name, new: NewFile) -> Result<Create> {
         let parent_lin = parent.writable()?;
-        let directory = self.stat(parent).await?.attributes;
+        let directory = self.attributes(parent).await?;
         let is_directory = new.kind == FileKind::Directory;
         let mut inode = NewInode {
             uid: new.creator.uid,
@@ -118,36 +210,91 @@ impl Vfs {
         Ok(Create::new(parent_lin, name, inode))
     }
 
+    pub(crate) async fn log_create(self: &Arc<Self>, mut create: Create) -> Option<Stat> {
+        let directory = self.own_directory(create.parent).await?;
+        self.load_entry(create.parent, &create.name).await.ok()?;
+        if let Some(who) = self.credentials() {
+            who.prepare_inode(&directory, &mut create.inode).ok()?;
+        }
+        let usage = Usage { bytes: create.inode.target.len() as u128, inodes: 1 };
+        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, create.inode.uid, usage).await {
+            return None;
+        }
+        let inode = create.inode.clone();
+        let attributes = self.log_change(&Change::Create(create))?.attributes?;
+        Some(self.created(attributes, inode))
+    }
+
     pub(crate) async fn commit_create(&self, create: Create) -> Result<Stat> {
-        let (parent, xattrs) = (create.parent, create.inode.xattrs.as_slice().into());
-        let device = if let Content::Device(device) = create.inode.content { Some(device) } else { None };
-        let stamps = (self.attributes.stamp(), self.xattrs.stamp());
-        let directory = self.attributes.get_stamped(Node::head(parent));
+        let parent = create.parent;
+        let name = create.name.clone();
+        let inode = create.inode.clone();
+        let stamp = self.attributes.stamp();
+        let directory = Node::head(parent);
+        let before = self.leased_attributes(directory).map(|leased| (stamp, leased));
+        let before = before.or_else(|| self.attributes.get_stamped(directory));
         let result = self.commit_inode("create the file", Change::Create(create)).await;
+        let entry = result.as_ref().map(|new| Entry::Present { lin: new.lin, kind: new.kind }).map_err(|error| *error);
+        self.replace_entry(parent, &name, entry);
         // The kernel asks for the directory's attributes after every create.
-        match (directory, &result) {
-            (Some((read, directory)), Ok(entry)) => {
-                self.attributes.replace(Node::head(parent), read, with_new_entry(directory, entry));
+        match (before, &result) {
+            (Some((read, before)), Ok(entry)) => {
+                let mut local = self.local.lock();
+                local.tree.forget_attributes(parent);
+                self.attributes.replace(directory, read, with_new_entry(before, entry));
             }
-            _ => self.attributes.invalidate(parent),
+            _ => self.invalidate_attributes(parent),
         }
         let attributes = result?;
+        self.attributes.insert(Node::head(attributes.lin), stamp, attributes.clone());
+        Ok(self.created(attributes, inode))
+    }
+
+    /// Caches what a new inode contains.
+    fn created(&self, attributes: Attributes, new: NewInode) -> Stat {
         let node = Node::head(attributes.lin);
-        self.attributes.insert(node, stamps.0, attributes.clone());
-        self.xattrs.insert(node, stamps.1, xattrs);
-        Ok(Stat { node, attributes, device })
+        let version = self.version(&attributes);
+        let device = if let Content::Device(device) = new.content { Some(device) } else { None };
+        if attributes.kind == FileKind::File {
+            self.extents.clear(node.lin, version);
+        }
+        if !new.xattrs.is_empty() || !new.target.is_empty() || device.is_some() {
+            self.details.insert(node, (version, Arc::new(Details { xattrs: new.xattrs, target: new.target, device })));
+        }
+        Stat { node, attributes, device, version }
     }
 
     /// Creates a hard link.
     ///
     /// # Errors
     /// `EEXIST`; `EPERM` for a directory; `EXDEV` from a snapshot or across directory quotas.
-    pub async fn link(&self, node: Node, parent: Node, name: Name) -> Result<Stat> {
+    pub async fn link(self: &Arc<Self>, node: Node, parent: Node, name: Name) -> Result<Stat> {
         let parent = parent.writable()?;
         let lin = node.writable().map_err(|_| Errno::XDEV)?;
-        self.write_back_node(node).await;
-        self.commit_entries("create the link", Change::Link { lin, parent, name }, &[parent, lin]).await?;
+        // git publishes a file under its final name this way.
+        if let Some(error) = self.write_back_node(node).await.or_else(|| self.local.lock().losses.of(lin)) {
+            return Err(error);
+        }
+        let change = Change::Link { lin, parent, name: name.clone() };
+        if self.log_link(&change, lin, parent, &name).await.is_none() {
+            let result = self.commit("create the link", change).await;
+            self.replace_entry(parent, &name, result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error));
+            self.invalidate_attributes(parent);
+            self.invalidate_attributes(lin);
+            result?;
+        }
         self.stat(node).await
+    }
+
+    async fn log_link(&self, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
+        if self.leases()?.tree.covered(lin)?.directory != parent {
+            return None;
+        }
+        let directory = self.own_directory(parent).await?;
+        let file = self.own(lin).await?;
+        self.load_entry(parent, name).await.ok()?;
+        let is_owner = self.credentials().is_none_or(|who| who.owns(&file));
+        (is_owner && self.may_change_entry(&directory, None).await).then(|| self.log_change(change))?.map(drop)
     }
 
     /// Removes a name (`unlink(2)`, `rmdir(2)`). An open file remains accessible until its last handle is released.
@@ -155,51 +302,127 @@ impl Vfs {
     /// # Errors
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
     pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
-        let mut affected = vec![parent.writable()?];
-        let removed = self.entry_lin(parent, &name).await?;
-        self.prepare_unlink(removed).await;
-        affected.extend(removed);
-        self.commit_entries("remove the file", Change::Remove { parent: parent.lin, name, expect }, &affected).await
+        let parent = parent.writable()?;
+        if expect == Removal::Directory {
+            self.local.lock().last_rmdir = Some(self.clock.now());
+        }
+        let removed = self.load_entry(parent, &name).await?;
+        let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
+        let change = Change::Remove { parent, name: name.clone(), expect };
+        if self.own_entry(parent, removed).await && self.log_change(&change).is_some() {
+            return Ok(());
+        }
+        let result = self.commit("remove the file", change).await;
+        self.replace_entry(parent, &name, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
+        self.invalidate_attributes(parent);
+        if let Some(removed) = removed {
+            self.invalidate_attributes(removed);
+            if expect == Removal::Directory && result.is_ok() {
+                self.forget_directory(removed);
+            }
+        }
+        result.map(drop)
     }
 
     /// Renames an entry (`renameat2(2)`).
     ///
     /// # Errors
     /// Those of the system call; `EXDEV` across directory quotas.
-    pub async fn rename(&self, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<()> {
-        let (from_parent, to_parent) = (from.0.writable()?, to.0.writable()?);
-        let (source, target) = tokio::try_join!(self.entry_lin(from.0, &from.1), self.entry_lin(to.0, &to.1))?;
+    pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<()> {
+        let from_parent = from.0.writable()?;
+        let to_parent = to.0.writable()?;
+        let source = self.load_entry(from_parent, &from.1).await?;
+        let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.
         if let Some(source) = source
-            && let Some(error) = self.write_back_node(Node::head(source)).await
+            && let Some(error) = self.write_back_node(Node::head(source)).await.or_else(|| self.local.lock().losses.of(source))
             && target.is_some()
         {
             return Err(error);
         }
-        self.prepare_unlink(target).await;
-        let affected: Vec<_> = [from_parent, to_parent].into_iter().chain(source).chain(target).collect();
+        let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
         let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
-        self.commit_entries("rename the file", Change::Rename(rename), &affected).await
+        let change = Change::Rename(rename.clone());
+        if self.own_entry(from_parent, source).await
+            && self.own_entry(to_parent, target).await
+            && self.log_change(&change).is_some()
+        {
+            return Ok(());
+        }
+        let result = self.commit("rename the file", change).await;
+        let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
+        self.replace_entry(from_parent, &rename.from_name, entry);
+        self.replace_entry(to_parent, &rename.to_name, entry);
+        for lin in [from_parent, to_parent].into_iter().chain(source).chain(target) {
+            self.invalidate_attributes(lin);
+        }
+        if let Some(replaced) = target.filter(|_| mode == RenameMode::Replace && source != target && result.is_ok()) {
+            self.forget_directory(replaced);
+        }
+        // A directory that moves may get other quotas.
+        let mut local = self.local.lock();
+        if from_parent != to_parent && source.into_iter().chain(target).any(|lin| local.tree.directory(lin).is_some()) {
+            local.tree.reset_origins();
+            self.headroom.forget();
+        }
+        result.map(drop)
     }
 
-    /// Returns the inode behind a name, whose cached link count and ctime a change of the name makes stale.
-    async fn entry_lin(&self, parent: Node, name: &Name) -> Result<Option<Lin>> {
-        match self.lookup_entry(parent, name).await {
-            Ok(stat) => Ok(Some(stat.node.lin)),
-            Err(error) if error.0 == Errno::NOENT => Ok(None),
-            Err(error) => Err(error),
+    /// Forgets the lease of a directory that has been removed synchronously, if there is one.
+    fn forget_directory(&self, lin: Lin) {
+        let mut local = self.local.lock();
+        if local.tree.directory(lin).is_some() {
+            local.forget_lease(lin);
         }
     }
 
-    async fn commit_entries(&self, action: &'static str, change: Change, affected: &[Lin]) -> Result<()> {
-        let result = self.commit(action, change).await;
-        affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
-        result.map(drop)
+    /// Tries to make sure that the removal or addition of an entry can be logged, and returns whether it can.
+    async fn own_entry(&self, parent: Lin, existing: Option<Lin>) -> bool {
+        let Some(directory) = self.own_directory(parent).await else { return false };
+        let existing = match existing {
+            Some(lin) => match self.own(lin).await {
+                None => return false,
+                owned => owned,
+            },
+            None => None,
+        };
+        self.may_change_entry(&directory, existing.as_ref()).await
+    }
+
+    /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.
+    async fn load_entry(&self, parent: Lin, name: &Name) -> Result<Option<Lin>> {
+        let is_leased = self.leases().is_some_and(|local| local.tree.directory(parent).is_some());
+        let recent = || {
+            let (sent, entry) = self.recent_lookups.get(&(parent, name.clone()))?;
+            (self.clock.now() < sent.time() + CACHE_TTL).then_some(entry)
+        };
+        let known = if is_leased { self.cached_entry(parent, name) } else { recent().unwrap_or(Entry::Unknown) };
+        match known {
+            Entry::Present { lin, .. } => Ok(Some(lin)),
+            Entry::Absent => Ok(None),
+            Entry::Unknown => match Box::pin(self.lookup_entry(Node::head(parent), name)).await {
+                Ok(stat) => Ok(Some(stat.node.lin)),
+                Err(error) if error.0 == Errno::NOENT => Ok(None),
+                Err(error) => Err(error),
+            },
+        }
+    }
+
+    /// Records the result of a synchronous change of a name.
+    fn replace_entry(&self, parent: Lin, name: &Name, result: Result<Entry>) {
+        self.recent_lookups.remove(&(parent, name.clone()));
+        let mut local = self.local.lock();
+        match result {
+            // The change may yet be applied.
+            Err(error) if error.0 == Errno::IO => local.forget_lease(parent),
+            _ => local.tree.replace_entry(parent, name, result.unwrap_or(Entry::Unknown), self.attributes.advance()),
+        }
     }
 }
 
 /// Returns the attributes that a directory has after an entry was created in it.
 fn with_new_entry(directory: Attributes, entry: &Attributes) -> Attributes {
-    let (size, nlink) = (directory.size + 1, directory.nlink + u32::from(entry.kind == FileKind::Directory));
+    let size = directory.size + 1;
+    let nlink = directory.nlink + u32::from(entry.kind == FileKind::Directory);
     Attributes { size, allocated: size, nlink, mtime: entry.ctime, ctime: entry.ctime, ..directory }
 }

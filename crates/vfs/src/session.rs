@@ -23,16 +23,17 @@ pub struct Sessions {
 
 impl Sessions {
     pub async fn open(client: &Client, label: String, clock: Clock) -> Result<Self, ClientError> {
-        Ok(Self {
-            current: Mutex::new(client.open_session(&label).await?),
-            label,
-            clock,
-            closing: AtomicBool::new(false),
-        })
+        let session = client.open_session(&label).await?;
+        client.read_as(session.id());
+        Ok(Self { current: Mutex::new(session), label, clock, closing: AtomicBool::new(false) })
     }
 
     pub fn id(&self) -> SessionId {
         self.current.lock().id()
+    }
+
+    pub fn current(&self) -> Session {
+        self.current.lock().clone()
     }
 
     /// Runs an operation, and once more in a new session if the cluster rejects it because the session has expired.
@@ -40,7 +41,8 @@ impl Sessions {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let (session, started) = (self.current.lock().clone(), self.clock.now());
+        let session = self.current();
+        let started = self.clock.now();
         match Box::pin(operation(session.clone())).await {
             Err(error) if error.code() == code::NO_SESSION => {
                 // After a long series of retries, an early one may have been applied before the session expired.
@@ -58,6 +60,7 @@ impl Sessions {
         let mut current = self.current.lock();
         if current.id() == expired.id() {
             tracing::warn!(session = %expired.id(), "session expired; its locks are lost");
+            new.client().read_as(new.id());
             *current = new;
         }
         Ok(current.clone())
@@ -74,16 +77,24 @@ impl Sessions {
     }
 
     pub async fn close(&self) -> Result<()> {
-        let session = self.current.lock().clone();
-        Ok(session.close().await?)
+        Ok(self.current().close().await?)
     }
 }
 
 impl Vfs {
-    /// Commits one change.
+    /// Runs a synchronous operation, once the changes that precede it have been committed.
+    pub(crate) async fn after_log<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        self.drain_log().await?;
+        self.sessions.run(operation).await
+    }
+
+    /// Commits one change synchronously.
     pub(crate) async fn commit(&self, action: &'static str, change: Change) -> Result<Outcome> {
         let change = &change;
-        self.sessions.run(|session| async move { session.execute_one(action, change.clone()).await }).await
+        self.after_log(|session| async move { session.execute_one(action, change.clone()).await }).await
     }
 
     /// Commits a change that returns the attributes of an inode.

@@ -4,32 +4,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Change, Lin, XattrMode};
+use types::{Acl, AttributeChanges, Change, Credentials, Lin, XattrMode};
 
-use crate::namespace::SET_GID;
-use crate::{Creator, Node, Result, Vfs};
-
-/// The names and values of an inode's extended attributes.
-pub type Xattrs = Arc<[(Bytes, Bytes)]>;
-
-pub fn heap_size(xattrs: &Xattrs) -> usize {
-    xattrs.iter().map(|xattr| size_of_val(xattr) + xattr.0.len() + xattr.1.len()).sum()
-}
+use crate::attributes::{Details, SET_GID};
+use crate::{Node, Result, Vfs};
 
 impl Vfs {
     /// Returns the names and values of all extended attributes.
     ///
     /// # Errors
     /// `ESTALE` if the inode has been deleted.
-    pub async fn list_xattrs(&self, node: Node) -> Result<Arc<[(Bytes, Bytes)]>> {
-        self.xattrs_of(node, self.client.credentials().is_none()).await
+    pub async fn list_xattrs(&self, node: Node) -> Result<Vec<(Bytes, Bytes)>> {
+        let details = self.xattrs_of(node, self.client.credentials().is_none()).await?;
+        Ok(details.map(|details| details.xattrs.clone()).unwrap_or_default())
     }
 
-    /// In an export, the cache may hold what another user was allowed to see.
-    async fn xattrs_of(&self, node: Node, may_use_cache: bool) -> Result<Xattrs> {
-        match self.xattrs.get(node).filter(|_| may_use_cache) {
-            Some(xattrs) => Ok(xattrs),
-            None => Ok(self.fetch_inode(node).await?.xattrs.into()),
+    /// Returns `None` if there are none. In an export, the cache may hold what another user was allowed to see.
+    async fn xattrs_of(&self, node: Node, may_use_cache: bool) -> Result<Option<Arc<Details>>> {
+        let attributes = self.attributes(node).await?;
+        match attributes.xattrs {
+            0 => Ok(None),
+            _ if may_use_cache => self.details(node, &attributes).await.map(Some),
+            _ => self.fetch_details(node).await.map(Some),
         }
     }
 
@@ -39,15 +35,23 @@ impl Vfs {
     /// `ESTALE` if the inode has been deleted.
     pub async fn find_xattr(&self, node: Node, name: &[u8]) -> Result<Option<Bytes>> {
         let is_public = name.starts_with(b"system.") || name.starts_with(b"security.");
-        let xattrs = self.xattrs_of(node, is_public || self.client.credentials().is_none()).await?;
-        Ok(xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone()))
+        let details = self.xattrs_of(node, is_public || self.client.credentials().is_none()).await?;
+        Ok(details.and_then(|details| details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())))
+    }
+
+    /// Returns an inode's access ACL, if it has one.
+    ///
+    /// # Errors
+    /// `ESTALE` if the inode has been deleted.
+    pub async fn access_acl(&self, node: Node) -> Result<Option<Acl>> {
+        Ok(self.find_xattr(node, Acl::ACCESS).await?.and_then(|value| Acl::decode(&value)))
     }
 
     /// Sets an extended attribute (`setxattr(2)`). Setting the access ACL also sets the permission bits.
     ///
     /// # Errors
     /// `EEXIST` or `ENODATA` according to `mode`; `EINVAL` for a malformed ACL; `E2BIG` above 64 KiB.
-    pub async fn set_xattr(&self, node: Node, name: Bytes, value: Bytes, mode: XattrMode, by: Creator) -> Result<()> {
+    pub async fn set_xattr(self: &Arc<Self>, node: Node, name: Bytes, value: Bytes, mode: XattrMode, by: &Credentials) -> Result<()> {
         let lin = node.writable()?;
         // A write drops `security.capability`, so earlier writes must commit first.
         self.write_back_node(node).await;
@@ -69,20 +73,28 @@ impl Vfs {
         self.commit_xattr(lin, Change::RemoveXattr { lin, name }).await
     }
 
-    async fn set_access_acl(&self, lin: Lin, acl: &Acl, by: Creator) -> Result<()> {
-        let current = self.fetch_inode(Node::head(lin)).await?.attributes;
+    async fn set_access_acl(self: &Arc<Self>, lin: Lin, acl: &Acl, by: &Credentials) -> Result<()> {
+        let node = Node::head(lin);
+        let current = self.current_attributes(node).await?;
         let mut mode = current.mode & !0o777 | acl.mode();
-        // As in `chmod(2)`. Supplementary groups are unknown here, so this errs on the side of clearing the bit.
-        if by.uid != 0 && by.gid != current.gid && current.kind != types::FileKind::Directory {
+        // As in `chmod(2)`.
+        if !by.is_root() && !by.is_in_group(current.gid) {
             mode &= !SET_GID;
         }
-        self.store_xattr(lin, Acl::ACCESS, (!acl.is_minimal()).then(|| acl.encode())).await?;
         let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+        // `cp -a` and `tar --acls` set the mode of every file this way.
+        if acl.is_minimal() && current.xattrs == 0 {
+            return self.set_attributes(node, changes).await.map(drop);
+        }
+        self.store_xattr(lin, Acl::ACCESS, (!acl.is_minimal()).then(|| acl.encode())).await?;
         self.commit_xattr(lin, Change::SetAttributes { lin, changes }).await
     }
 
     /// Sets or removes an attribute regardless of whether it exists.
     pub(crate) async fn store_xattr(&self, lin: Lin, name: &[u8], value: Option<Bytes>) -> Result<()> {
+        if value.is_none() && self.leased_attributes(Node::head(lin)).is_some_and(|inode| inode.xattrs == 0) {
+            return Ok(());
+        }
         let name = Bytes::copy_from_slice(name);
         let change = match value {
             Some(value) => Change::SetXattr { lin, name, value, mode: XattrMode::Any },
@@ -96,8 +108,7 @@ impl Vfs {
 
     async fn commit_xattr(&self, lin: Lin, change: Change) -> Result<()> {
         let result = self.commit("change an extended attribute", change).await;
-        self.xattrs.invalidate(lin);
-        self.attributes.invalidate(lin);
+        self.invalidate_attributes(lin);
         result.map(drop)
     }
 }

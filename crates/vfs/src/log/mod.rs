@@ -1,0 +1,166 @@
+//! The change log: changes that were made locally under exclusive leases, and are committed in the background.
+//!
+//! The cluster applies the log in order and stops at the first rejection, so after a crash it has a prefix of the changes.
+//! Leases, LIN reservations and open handles travel in the log too, which orders them with the changes that rely on them.
+//!
+//! Everything that bypasses the log waits for it first: a synchronous change for all of it, and a read for the records that
+//! affect its inode.
+//!
+//! If a change is rejected or the leases are revoked, the rest of the log is discarded; see [`sender`].
+
+pub mod queue;
+mod sender;
+
+use std::collections::{HashMap, HashSet};
+
+use rustix::io::Errno;
+use tokio::sync::{Notify, watch};
+use types::{Change, Lin, Timestamp};
+use wire::Requester;
+
+use self::queue::{Body, Record};
+use crate::lease::Local;
+use crate::{Error, Result, Vfs};
+
+/// How many inodes are remembered to have lost changes.
+const LOST_INODES_MAX: usize = 65_536;
+
+/// Connects the sender with those who append to the log or wait for it.
+pub struct Signals {
+    has_work: Notify,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// All records up to this one have been committed or discarded.
+    completed: u64,
+    /// How often the sender has timed out or discarded changes, and the latest error.
+    failures: u64,
+    error: Option<Error>,
+}
+
+impl Signals {
+    pub fn new() -> Self {
+        Self { has_work: Notify::new(), progress: watch::Sender::default() }
+    }
+}
+
+/// The consequences of discarded changes.
+#[derive(Default)]
+pub struct Losses {
+    /// The first error, which the exit status reports.
+    first: Option<Error>,
+    /// An error that the next `fsync` of any file reports.
+    unreported: Option<Error>,
+    inodes: HashMap<Lin, Loss>,
+}
+
+struct Loss {
+    error: Error,
+    is_reported: bool,
+}
+
+impl Losses {
+    fn record(&mut self, inodes: &HashSet<Lin>, error: Error) {
+        self.first.get_or_insert(error);
+        self.unreported = Some(error);
+        if self.inodes.len() >= LOST_INODES_MAX {
+            self.inodes.clear();
+        }
+        self.inodes.extend(inodes.iter().map(|lin| (*lin, Loss { error, is_reported: false })));
+    }
+
+    pub const fn first(&self) -> Option<Error> {
+        self.first
+    }
+
+    /// Returns the error for an `fsync` of an inode. Each is reported once for the mount, and once for each inode.
+    fn report(&mut self, lin: Lin) -> Option<Error> {
+        let loss = self.inodes.get_mut(&lin).filter(|loss| !loss.is_reported);
+        let own = loss.map(|loss| {
+            loss.is_reported = true;
+            loss.error
+        });
+        own.or(self.unreported.take())
+    }
+
+    /// Returns the error that cost an inode some of its changes.
+    pub fn of(&self, lin: Lin) -> Option<Error> {
+        self.inodes.get(&lin).map(|loss| loss.error)
+    }
+
+    /// Forgets the loss of a file's changes, because a program has emptied it.
+    pub fn forget(&mut self, lin: Lin) {
+        self.inodes.remove(&lin);
+    }
+}
+
+impl Vfs {
+    /// Appends a change that has been applied to the leased tree at `time`.
+    pub(crate) fn append(&self, local: &mut Local, body: Body, time: Timestamp, affected: Vec<Lin>) {
+        affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
+        let was_idle = local.log.age().is_none();
+        let record = Record { sequence: 0, body, time, requester: Requester::current(), affected };
+        // A create that absorbs a later change happens at the time of that change.
+        if let Some(Record { body: Body::Change(Change::Create(create)), .. }) = local.log.push(record, self.clock.now()) {
+            local.tree.touch(create.parent, time);
+        }
+        if was_idle || local.log.is_urgent() {
+            self.signals.has_work.notify_one();
+        }
+    }
+
+    /// Appends a change that affects no inode, and returns its sequence number.
+    pub(crate) fn append_control(&self, local: &mut Local, change: Change) -> u64 {
+        self.append(local, Body::Change(change), self.now(), Vec::new());
+        local.log.appended()
+    }
+
+    /// Has the log sent up to a record without the usual delay.
+    pub(crate) fn expedite(&self, local: &mut Local, sequence: u64) {
+        local.log.expedite(sequence);
+        self.signals.has_work.notify_one();
+    }
+
+    /// Waits until the log has been committed up to the record that `choose` returns, if any. Cancel-safe.
+    ///
+    /// # Errors
+    /// `EIO` if the cluster is unreachable, or the error for which changes were discarded meanwhile.
+    pub(crate) async fn wait_for_log(&self, choose: impl FnOnce(&mut Local) -> Option<u64>) -> Result<()> {
+        let (sequence, mut progress, failures) = {
+            let mut local = self.local.lock();
+            let Some(sequence) = choose(&mut local).filter(|sequence| *sequence > local.log.completed()) else {
+                return Ok(());
+            };
+            self.expedite(&mut local, sequence);
+            let progress = self.signals.progress.subscribe();
+            let failures = progress.borrow().failures;
+            (sequence, progress, failures)
+        };
+        let has_ended = |now: &Progress| now.completed >= sequence || now.failures > failures;
+        let now = *progress.wait_for(has_ended).await.map_err(|_| Errno::IO)?;
+        now.error.filter(|_| now.failures > failures).map_or(Ok(()), Err)
+    }
+
+    /// Waits until the whole log has been committed.
+    pub(crate) async fn drain_log(&self) -> Result<()> {
+        self.wait_for_log(|local| Some(local.log.appended())).await
+    }
+
+    /// Waits until the cluster has all logged changes to an inode.
+    pub(crate) async fn drain_changes_to(&self, lin: Lin) -> Result<()> {
+        self.wait_for_log(|local| local.log.pending(lin)).await
+    }
+
+    /// Waits until the log has room for another change.
+    pub(crate) async fn wait_for_room(&self) -> Result<()> {
+        self.wait_for_log(|local| local.log.is_full().then(|| local.log.completed() + 1)).await
+    }
+
+    /// Makes all logged changes durable, for an `fsync` of an inode.
+    pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
+        let drained = self.wait_for_log(|local| (!local.log.is_clean()).then(|| local.log.appended())).await;
+        self.local.lock().losses.report(lin).map_or(drained, Err)
+    }
+}

@@ -1,0 +1,211 @@
+//! The changes that have not been committed yet, in order. This module does no I/O.
+
+use std::collections::{HashMap, VecDeque};
+
+use client::FileUpdate;
+use tokio::time::Instant;
+use types::{AttributeChanges, Change, Content, Create, INLINE_LENGTH_MAX, Lin, NewInode, Timestamp};
+use wire::Requester;
+
+/// The most records and bytes in one request.
+const BATCH_RECORDS_MAX: usize = 512;
+const BATCH_BYTES_MAX: usize = 3 << 20;
+/// Above this many uncommitted records or bytes, new changes wait. The bounds keep a recall well within its deadline.
+const RECORDS_MAX: u64 = 4096;
+const BYTES_MAX: usize = 16 << 20;
+
+/// The content of a record.
+#[derive(Clone, Debug)]
+pub enum Body {
+    Change(Change),
+    /// A write, whose blocks are stored just before it is sent.
+    Write(FileUpdate),
+}
+
+/// A change in the log.
+#[derive(Clone, Debug)]
+pub struct Record {
+    /// Its position among all records of this client, starting at 1.
+    pub sequence: u64,
+    pub body: Body,
+    pub time: Timestamp,
+    pub requester: Option<Requester>,
+    /// The inodes that it changes. Empty for leases, reservations and handles, whose loss costs no data.
+    pub affected: Vec<Lin>,
+}
+
+impl Record {
+    /// Returns an upper bound on the bytes that vary in size, apart from names.
+    fn bytes(&self) -> usize {
+        match &self.body {
+            Body::Write(update) => update.ranges.iter().map(|piece| piece.bytes.len()).sum(),
+            Body::Change(Change::Create(Create { inode, .. })) => {
+                let xattrs: usize = inode.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
+                inode.size as usize + inode.target.len() + xattrs
+            }
+            Body::Change(_) => 0,
+        }
+    }
+
+    /// Adds the effect of the next record, if one change can express both. Returns whether it did.
+    fn absorb(&mut self, next: &Record) -> bool {
+        let Body::Change(earlier) = &mut self.body else { return false };
+        match (earlier, &next.body) {
+            _ if self.requester != next.requester => return false,
+            (Change::Create(Create { lin, inode, .. }), Body::Write(update)) if *lin == Some(update.lin) => {
+                let [piece] = update.ranges.as_slice() else { return false };
+                if inode.size > 0 || piece.offset > 0 || piece.bytes.len() > INLINE_LENGTH_MAX {
+                    return false;
+                }
+                inode.content = Content::Inline(piece.bytes.clone());
+                inode.size = piece.bytes.len() as u64;
+                inode.mtime = Some(update.mtime);
+            }
+            (Change::Create(create), Body::Change(Change::SetAttributes { lin, changes }))
+                if create.lin == Some(*lin) && changes.size.is_none() =>
+            {
+                set_attributes(&mut create.inode, changes);
+            }
+            (Change::SetAttributes { lin, changes }, Body::Change(Change::SetAttributes { lin: same, changes: later }))
+                if lin == same && changes.size.is_none() && later.size.is_none() =>
+            {
+                *changes = combine(changes, later);
+            }
+            _ => return false,
+        }
+        self.time = next.time;
+        true
+    }
+}
+
+fn set_attributes(inode: &mut NewInode, changes: &AttributeChanges) {
+    inode.mode = changes.mode.unwrap_or(inode.mode);
+    inode.uid = changes.uid.unwrap_or(inode.uid);
+    inode.gid = changes.gid.unwrap_or(inode.gid);
+    inode.atime = changes.atime.or(inode.atime);
+    inode.mtime = changes.mtime.or(inode.mtime);
+}
+
+/// Returns the change that has the effect of two consecutive ones, neither of which sets the size.
+pub fn combine(earlier: &AttributeChanges, later: &AttributeChanges) -> AttributeChanges {
+    AttributeChanges {
+        mode: later.mode.or(earlier.mode),
+        uid: later.uid.or(earlier.uid),
+        gid: later.gid.or(earlier.gid),
+        size: None,
+        atime: later.atime.or(earlier.atime),
+        mtime: later.mtime.or(earlier.mtime),
+    }
+}
+
+/// When the unsent records were added.
+#[derive(Clone, Copy, Debug)]
+pub struct Age {
+    pub first: Instant,
+    pub last: Instant,
+}
+
+#[derive(Debug, Default)]
+pub struct Queue {
+    unsent: VecDeque<Record>,
+    age: Option<Age>,
+    /// The sequence number of the newest record.
+    appended: u64,
+    /// All records up to this one have been committed or discarded.
+    completed: u64,
+    /// Somebody waits for the records up to this one.
+    awaited: u64,
+    /// The bytes of all uncommitted records.
+    bytes: usize,
+    /// The newest uncommitted record that affects each inode.
+    pending: HashMap<Lin, u64>,
+}
+
+impl Queue {
+    pub const fn appended(&self) -> u64 {
+        self.appended
+    }
+
+    pub const fn completed(&self) -> u64 {
+        self.completed
+    }
+
+    /// Returns the sequence number of the newest uncommitted record that affects an inode.
+    pub fn pending(&self, lin: Lin) -> Option<u64> {
+        self.pending.get(&lin).copied()
+    }
+
+    /// Returns whether no change to any inode is uncommitted.
+    pub fn is_clean(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub const fn is_full(&self) -> bool {
+        self.appended - self.completed >= RECORDS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Returns whether a request should be sent without waiting for more records.
+    pub fn is_urgent(&self) -> bool {
+        self.awaited > self.completed || self.unsent.len() >= BATCH_RECORDS_MAX || self.bytes >= BATCH_BYTES_MAX
+    }
+
+    pub const fn age(&self) -> Option<Age> {
+        self.age
+    }
+
+    pub fn expedite(&mut self, sequence: u64) {
+        self.awaited = self.awaited.max(sequence);
+    }
+
+    /// Appends a record, ignoring its sequence number. Returns the record that now ends the log: only the newest record ever
+    /// absorbs another, so every prefix of the log remains a state that programs have seen.
+    pub fn push(&mut self, mut record: Record, now: Instant) -> Option<&Record> {
+        self.age = Some(Age { first: self.age.map_or(now, |age| age.first), last: now });
+        if let Some(last) = self.unsent.back_mut() {
+            let before = last.bytes();
+            if last.absorb(&record) {
+                self.bytes += last.bytes() - before;
+                return self.unsent.back();
+            }
+        }
+        self.appended += 1;
+        record.sequence = self.appended;
+        self.bytes += record.bytes();
+        self.pending.extend(record.affected.iter().map(|lin| (*lin, record.sequence)));
+        self.unsent.push_back(record);
+        self.unsent.back()
+    }
+
+    /// Removes the records for the next request, which all have the same requester.
+    pub fn take_batch(&mut self) -> VecDeque<Record> {
+        let mut batch = VecDeque::<Record>::new();
+        let mut bytes = 0;
+        while batch.len() < BATCH_RECORDS_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(next) =
+                self.unsent.pop_front_if(|next| batch.front().is_none_or(|first| first.requester == next.requester))
+        {
+            bytes += next.bytes();
+            batch.push_back(next);
+        }
+        self.age = self.age.filter(|_| !self.unsent.is_empty());
+        batch
+    }
+
+    /// Records that the oldest uncommitted record has been committed.
+    pub fn complete(&mut self, record: &Record) {
+        self.completed = record.sequence;
+        self.bytes -= record.bytes();
+        for lin in &record.affected {
+            if self.pending(*lin) == Some(record.sequence) {
+                self.pending.remove(lin);
+            }
+        }
+    }
+
+    /// Empties the log. Returns the unsent records.
+    pub fn discard(&mut self) -> VecDeque<Record> {
+        let empty = Self { appended: self.appended, completed: self.appended, ..Self::default() };
+        std::mem::replace(self, empty).unsent
+    }
+}

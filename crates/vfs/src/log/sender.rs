@@ -1,0 +1,264 @@
+//! The task that commits the change log, one request at a time.
+//!
+//! Each record has a position that the cluster counts too, so sending a record again is harmless, and the log outlasts an
+//! outage. It is discarded only if a change is rejected for good, the leases are revoked, or the session expires. The client
+//! then forgets all leases, starts a new epoch, and reports the loss.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{ClientError, Session, StagedUpdate};
+use rustix::io::Errno;
+use types::{Change, ErrorKind, LogPosition, Outcome};
+use wire::{Failure, Requester, code};
+
+use super::queue::{Body, Record};
+use crate::lease::Epoch;
+use crate::{Error, Vfs};
+
+/// A request is sent once no record has been added for this long. A program that makes one change after another would
+/// otherwise cause a commit for each, and compete with them for the same processors and disks.
+const QUIET_TIME: Duration = Duration::from_millis(20);
+/// No record waits longer than this for the log to become quiet.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// A record that is being sent.
+struct Outgoing {
+    record: Record,
+    /// The blocks of a write, once they are stored.
+    staged: Option<StagedUpdate>,
+}
+
+impl Outgoing {
+    /// Returns `None` for a write that has not been staged.
+    fn change(&self) -> Option<Change> {
+        match &self.record.body {
+            Body::Change(change) => Some(change.clone()),
+            Body::Write(_) => self.staged.as_ref().map(StagedUpdate::change),
+        }
+    }
+}
+
+struct Sender {
+    vfs: Arc<Vfs>,
+    session: Session,
+    /// The position of the first record of `batch`.
+    position: LogPosition,
+    batch: VecDeque<Outgoing>,
+}
+
+impl Vfs {
+    pub(crate) async fn send_log(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        let session = self.sessions.current();
+        let mut sender = Sender { vfs: self, session, position: LogPosition::default(), batch: VecDeque::new() };
+        shutdown.unless_cancelled(Box::pin(sender.run())).await;
+    }
+}
+
+impl Sender {
+    async fn run(&mut self) {
+        loop {
+            if self.batch.is_empty() {
+                self.batch = self.next_batch().await.into_iter().map(|record| Outgoing { record, staged: None }).collect();
+            }
+            let requester = self.batch.front().and_then(|first| first.record.requester.clone());
+            match Requester::scope_of(requester, Box::pin(self.send())).await {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != code::FENCED => {
+                    tracing::warn!(%error, "cannot commit changes; will try again");
+                    self.report(Some(Errno::IO.into()));
+                    self.vfs.clock.sleep(RETRY_DELAY).await;
+                }
+                Err(error) => {
+                    self.discard(error);
+                    self.start_epoch().await;
+                }
+            }
+        }
+    }
+
+    async fn next_batch(&self) -> VecDeque<Record> {
+        let vfs = &self.vfs;
+        loop {
+            let due = {
+                let log = &mut vfs.local.lock().log;
+                let due = log.age().map(|age| (age.last + QUIET_TIME).min(age.first + DELAY_MAX));
+                if due.is_some_and(|due| log.is_urgent() || due <= vfs.clock.now()) {
+                    return log.take_batch();
+                }
+                due
+            };
+            match due {
+                Some(due) => tokio::select! {
+                    () = vfs.clock.sleep_until(due) => {}
+                    () = vfs.signals.has_work.notified() => {}
+                },
+                None => vfs.signals.has_work.notified().await,
+            }
+        }
+    }
+
+    /// Sends one request, which commits a prefix of the batch.
+    async fn send(&mut self) -> Result<(), ClientError> {
+        let staged = self.stage().await;
+        let changes: Vec<_> = self.batch.iter().map_while(|next| Some((next.record.time, next.change()?))).collect();
+        // The records before a write that cannot be staged go first. They may create its file or directory.
+        if changes.is_empty() {
+            return staged;
+        }
+        let mut rejection = None;
+        let mut outcomes = Vec::new();
+        for result in self.session.apply_logged(self.position, changes).await? {
+            match result {
+                Ok(outcome) => outcomes.push(outcome),
+                Err(failure) => rejection = Some(failure),
+            }
+        }
+        self.complete(outcomes);
+        self.session.report_published().await;
+        match rejection {
+            Some(failure) => self.repair(failure).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stores the blocks of the batch's writes. If that fails, tries the first write alone, which may not be the cause.
+    async fn stage(&mut self) -> Result<(), ClientError> {
+        let starts_with_write = self.batch.front().is_some_and(|first| first.change().is_none());
+        match self.stage_first(usize::MAX).await {
+            Err(error) if starts_with_write && error.kind() != ErrorKind::Unavailable => self.stage_first(1).await,
+            result => result,
+        }
+    }
+
+    async fn stage_first(&mut self, count: usize) -> Result<(), ClientError> {
+        let mut updates = Vec::new();
+        let mut slots = Vec::new();
+        for Outgoing { record, staged } in self.batch.iter_mut().take(count) {
+            if let (Body::Write(update), None) = (&record.body, &staged) {
+                updates.push(update.clone());
+                slots.push(staged);
+            }
+        }
+        if !updates.is_empty() {
+            for (slot, staged) in slots.into_iter().zip(self.session.stage(updates).await?) {
+                *slot = Some(staged);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the committed records from the batch.
+    fn complete(&mut self, outcomes: Vec<Outcome>) {
+        let vfs = &self.vfs;
+        let mut local = vfs.local.lock();
+        for outcome in outcomes {
+            let Some(Outgoing { record, .. }) = self.batch.pop_front() else { break };
+            self.position.index += 1;
+            local.log.complete(&record);
+            // A read that was sent while the record was pending may have missed it.
+            record.affected.iter().for_each(|lin| vfs.attributes.invalidate(*lin));
+            match &record.body {
+                Body::Change(change) => local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance()),
+                Body::Write(update) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
+            }
+        }
+        let completed = local.log.completed();
+        vfs.signals.progress.send_modify(|progress| progress.completed = completed);
+    }
+
+    /// Prepares to send the first record again, or returns its rejection if that is final.
+    async fn repair(&mut self, failure: Failure) -> Result<(), ClientError> {
+        let is_repaired = match self.batch.front_mut() {
+            _ if failure.code == code::FENCED => false,
+            Some(Outgoing { staged: Some(staged), .. }) => self.session.repair(staged, &failure).await?,
+            Some(Outgoing { record, .. }) if record.affected.is_empty() => {
+                // For example, the handle of a file that another client has deleted. The position must stay occupied, or a
+                // delayed copy of the request could pass for the next record.
+                tracing::debug!(%failure, "skipping a rejected record");
+                let no_change = Change::ReleaseLeases { recalls: Vec::new() };
+                let rejected = std::mem::replace(&mut record.body, Body::Change(no_change));
+                self.vfs.local.lock().learn_rejection(&rejected);
+                !matches!(rejected, Body::Change(Change::ReleaseLeases { .. }))
+            }
+            _ => false,
+        };
+        if is_repaired { Ok(()) } else { Err(ClientError::Rejected { action: "commit changes", failure }) }
+    }
+
+    fn report(&self, error: Option<Error>) {
+        let local = self.vfs.local.lock();
+        self.vfs.signals.progress.send_modify(|progress| progress.update(local.log.completed(), error));
+    }
+
+    /// Drops the log and the leases, and everything cached that may reflect the dropped changes.
+    fn discard(&mut self, cause: ClientError) {
+        let vfs = &self.vfs;
+        let message = cause.to_string();
+        let is_denied = cause.kind() == ErrorKind::Denied;
+        let error = match cause.code() {
+            code::FENCED | code::NO_SESSION => Errno::IO.into(),
+            _ => Error::from(cause),
+        };
+        // Writers lock their file before the log, and must not add to the log what follows a discarded write.
+        let files = vfs.open_files.lock();
+        let mut writes: Vec<_> = files.values().map(|file| (file, file.writes.lock())).collect();
+        let mut local = vfs.local.lock();
+        let records: Vec<_> = self.batch.drain(..).map(|sent| sent.record).chain(local.log.discard()).collect();
+        let changes = records.iter().filter(|record| !record.affected.is_empty()).count();
+        let affected: HashSet<_> = records.iter().flat_map(|record| record.affected.clone()).collect();
+        local.forget_leases();
+        if changes > 0 {
+            tracing::error!(changes, error = %message, "discarded changes that had not been synced");
+            local.losses.record(&affected, error);
+            vfs.discard_cached_data();
+        }
+        for (file, state) in writes.iter_mut().filter(|(file, _)| affected.contains(&file.lin)) {
+            vfs.fail_writes(state, error);
+            file.lose_locks();
+        }
+        // These need no lease, and nothing else would repeat them.
+        for record in records.into_iter().filter(|_| !is_denied) {
+            if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) = record.body {
+                local.log.push(Record { affected: Vec::new(), ..record }, vfs.clock.now());
+            }
+        }
+        let completed = local.log.completed();
+        vfs.signals.progress.send_modify(|progress| progress.update(completed, (changes > 0).then_some(error)));
+    }
+
+    /// Makes the cluster forget the leases too, in a new session if the old one has expired.
+    async fn start_epoch(&mut self) {
+        let vfs = &self.vfs;
+        let old_session = self.session.id();
+        let old_epoch = self.position.epoch;
+        let reset = |session: Session| async move {
+            let epoch = if session.id() == old_session { session.reset_leases(old_epoch).await? } else { 0 };
+            Ok((session, epoch))
+        };
+        loop {
+            let started = vfs.moment();
+            match vfs.sessions.run(reset).await {
+                Ok((session, number)) => {
+                    vfs.local.lock().start_epoch(Epoch { session: session.id(), number }, started);
+                    self.session = session;
+                    self.position = LogPosition { epoch: number, index: 0 };
+                    return;
+                }
+                Err(error) => self.report(Some(error)),
+            }
+            vfs.clock.sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+impl super::Progress {
+    fn update(&mut self, completed: u64, error: Option<Error>) {
+        self.completed = completed;
+        self.failures += u64::from(error.is_some());
+        self.error = error.or(self.error);
+    }
+}
