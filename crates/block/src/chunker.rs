@@ -67,6 +67,24 @@ impl Chunker {
         chunks
     }
 
+    /// Splits a buffer that starts at a chunk boundary, without copying. Returns the chunks whose end does not depend on
+    /// the bytes that may follow, and the remainder.
+    #[must_use]
+    pub fn split(options: ChunkerOptions, mut bytes: Bytes) -> (Vec<Bytes>, Bytes) {
+        let mut chunks = Vec::new();
+        if bytes.len() <= CHUNK_LENGTH_MIN {
+            return (chunks, bytes);
+        }
+        let gear = Gear::new(options.seed);
+        loop {
+            let length = gear.boundary(&bytes);
+            if length == bytes.len() && length < CHUNK_LENGTH_MAX {
+                return (chunks, bytes);
+            }
+            chunks.push(bytes.split_to(length));
+        }
+    }
+
     fn drain_chunks(&mut self, length_min: usize, chunks: &mut Vec<Bytes>) {
         let mut begin = 0;
         while let Some(rest) = self.buffer.get(begin..).filter(|rest| rest.len() >= length_min) {
@@ -155,6 +173,21 @@ mod tests {
         let bytes = noise(2, 11 << 20);
         let expected = split(7, &bytes, usize::MAX);
         assert!([65_536, 100_003, 5 << 20].iter().all(|step| split(7, &bytes, *step) == expected));
+    }
+
+    #[test]
+    fn split_with_carried_remainder_matches_stream() {
+        for bytes in [noise(2, 11 << 20), vec![0; 9 << 20]] {
+            let mut chunks = Vec::new();
+            let mut rest = Bytes::new();
+            for batch in bytes.chunks(1_000_003) {
+                let complete;
+                (complete, rest) = Chunker::split(ChunkerOptions { seed: 7 }, [&rest[..], batch].concat().into());
+                chunks.extend(complete);
+            }
+            chunks.push(rest);
+            assert!(chunks == split(7, &bytes, 1 << 20));
+        }
     }
 
     #[test]

@@ -52,8 +52,8 @@ pub use error::kind::ErrorKind;
 pub use fs::attributes::{AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN};
 pub use fs::change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
 pub use fs::extent::{
-    BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FileExtent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent,
-    ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
+    BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FILE_TAILS_LENGTH_MAX, FileExtent, INLINE_LENGTH_MAX, NewExtent,
+    PublishedExtent, ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
 };
 pub use fs::lock::{HeldLock, LOCK_LEASE, Lock, LockKind, LockMode, LockRange};
 pub use fs::name::{

@@ -42,6 +42,8 @@ pub fn batch() -> Batch {
     operations.push(Operation::Change(create("small", FileKind::File, Content::Empty)));
     let lin = Lin(last(&operations));
     operations.push(Operation::Change(Change::WriteInline { lin, bytes: "small".into(), mtime: None }));
+    let pieces = vec![types::Tail { offset: 5000, bytes: "patch".into() }];
+    operations.push(Operation::Change(Change::Patch { lin, pieces, mtime: None }));
     operations.push(Operation::Change(Change::MarkRead { lin }));
     operations.extend([
         Operation::Quota(QuotaOperation::Set { account: Account::User(8), limits: Limits::default() }),
@@ -429,6 +431,7 @@ mod tests {
         Operation::Change(Change::CloseHandle { .. }),
         Operation::Change(Change::Append(_)),
         Operation::Change(Change::Rewrite(_)),
+        Operation::Change(Change::Patch { .. }),
         Operation::Change(Change::Lock { .. }),
         Operation::Change(Change::Unlock { .. }),
         Operation::Change(Change::PinSnapshot { .. }),

@@ -4,5 +4,6 @@
 //! bytes then travel unchanged to the replicas and, later, into backups.
 
 pub(crate) mod fetch;
+pub(crate) mod pack;
 pub(crate) mod publish;
 pub(crate) mod put;

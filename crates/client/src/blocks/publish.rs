@@ -10,7 +10,7 @@ use wire::{Failure, code};
 
 use crate::connection::placement::is_stale_placement;
 use crate::session::block_ids::{ReportMark, Reserved};
-use crate::{ChangeResult, ClientError, PlacementKey, Session};
+use crate::{ClientError, PlacementKey, Session};
 
 /// How often blocks are stored again because a placement group changed before they were published.
 const PUTS_AGAIN_MAX: u32 = 8;
@@ -47,24 +47,19 @@ impl Remedy {
 }
 
 /// The retry budget of one publication.
-pub struct PublishRetries<'a> {
-    session: &'a Session,
+#[derive(Debug, Default)]
+pub struct PublishRetries {
     puts_again: u32,
-    waits_left: u128,
+    waits: u32,
 }
 
-impl<'a> PublishRetries<'a> {
-    pub fn new(session: &'a Session) -> Self {
-        let waits_left = session.client().router().retry_timeout().as_millis() / PAUSE.as_millis();
-        Self { session, puts_again: 0, waits_left }
-    }
-
-    /// Returns the recovery action for a result, or `None` if the result is final.
-    pub fn remedy(&self, result: &ChangeResult) -> Option<Remedy> {
-        let remedy = Remedy::for_failure(result.as_ref().err()?)?;
+impl PublishRetries {
+    /// Returns the recovery action for a rejection, or `None` if it is final.
+    pub fn remedy(&self, session: &Session, failure: &Failure) -> Option<Remedy> {
+        let remedy = Remedy::for_failure(failure)?;
         let may_retry = match remedy {
             Remedy::PutAgain => self.puts_again < PUTS_AGAIN_MAX,
-            Remedy::WaitForOlder => self.waits_left > 0,
+            Remedy::WaitForOlder => PAUSE * self.waits < session.client().router().retry_timeout(),
         };
         may_retry.then_some(remedy)
     }
@@ -75,16 +70,16 @@ impl<'a> PublishRetries<'a> {
     }
 
     /// Prepares for the next attempt.
-    pub async fn prepare(&mut self, remedy: Remedy) {
+    pub async fn prepare(&mut self, session: &Session, remedy: Remedy) {
         match remedy {
             Remedy::PutAgain => {
                 self.puts_again += 1;
-                self.session.client().shared.placement.forget();
+                session.client().shared.placement.forget();
             }
             Remedy::WaitForOlder => {
-                self.waits_left = self.waits_left.saturating_sub(1);
-                self.session.raise_block_mark(ReportMark::Now).await;
-                self.session.client().shared.clock.sleep(PAUSE).await;
+                self.waits += 1;
+                session.raise_block_mark(ReportMark::Now).await;
+                session.client().shared.clock.sleep(PAUSE).await;
             }
         }
     }
@@ -103,42 +98,35 @@ impl Session {
         change: impl Fn(Vec<NewExtent>) -> Change,
         key: impl Fn(u64) -> PlacementKey,
     ) -> Result<Outcome, ClientError> {
-        let outcome = self.publish_all(action, extents, |new| vec![change(new)], key).await?;
-        outcome.ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })
+        let published = self.publish_with_retries(action, extents, change, key).await;
+        self.report_published().await;
+        published
     }
 
-    /// Like [`Session::publish`], with further idempotent changes after the one that publishes.
-    pub(crate) async fn publish_all(
-        &self,
-        action: &'static str,
-        extents: Vec<Unpublished>,
-        changes: impl Fn(Vec<NewExtent>) -> Vec<Change>,
-        key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Option<Outcome>, ClientError> {
-        let published = self.publish_with_retries(action, extents, changes, key).await;
-        // The blocks are now published or abandoned, so the mark may have advanced.
+    /// Reports the session's block mark if it is due, which lets the cluster collect abandoned blocks. Call this after
+    /// dropping a [`crate::StagedUpdate`]. It rarely sends a request.
+    pub async fn report_published(&self) {
         self.raise_block_mark(ReportMark::Lazily).await;
-        published
     }
 
     async fn publish_with_retries(
         &self,
         action: &'static str,
         mut extents: Vec<Unpublished>,
-        changes: impl Fn(Vec<NewExtent>) -> Vec<Change>,
+        change: impl Fn(Vec<NewExtent>) -> Change,
         key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Option<Outcome>, ClientError> {
-        let mut retries = PublishRetries::new(self);
+    ) -> Result<Outcome, ClientError> {
+        let mut retries = PublishRetries::default();
         loop {
             let new = extents.iter().map(|extent| extent.new.clone()).collect();
-            let results = self.execute(changes(new)).await?;
-            let remedy = results.first().and_then(|result| retries.remedy(result));
-            let failure = match results.into_iter().collect::<Result<Vec<_>, _>>() {
-                Ok(outcomes) => return Ok(outcomes.into_iter().next()),
-                Err(failure) => failure,
+            let failure = match self.execute_one(action, change(new)).await {
+                Err(ClientError::Rejected { failure, .. }) => failure,
+                result => return result,
             };
-            let Some(remedy) = remedy else { return Err(ClientError::Rejected { action, failure }) };
-            retries.prepare(remedy).await;
+            let Some(remedy) = retries.remedy(self, &failure) else {
+                return Err(ClientError::Rejected { action, failure });
+            };
+            retries.prepare(self, remedy).await;
             if remedy == Remedy::PutAgain {
                 extents = self.put_again(extents, &failure, retries.puts_again(), &key).await?;
             }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use block::{CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
+use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use placement::Group;
@@ -202,21 +202,14 @@ fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)
     requests
 }
 
-/// Splits a buffer into content-defined chunks. A buffer below the minimum chunk size is not scanned.
+/// Splits a buffer into content-defined chunks, without copying.
 pub fn chunk(bytes: &Bytes, gear_seed: u64) -> Vec<Bytes> {
-    if bytes.is_empty() {
-        return Vec::new();
-    }
-    if bytes.len() <= CHUNK_LENGTH_MIN {
-        return vec![bytes.clone()];
-    }
-    let mut chunker = Chunker::new(ChunkerOptions { seed: gear_seed });
-    let mut pieces = chunker.push(bytes);
-    pieces.extend(chunker.finish());
-    pieces
+    let (mut chunks, rest) = Chunker::split(ChunkerOptions { seed: gear_seed }, bytes.clone());
+    chunks.extend((!rest.is_empty()).then_some(rest));
+    chunks
 }
 
-fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
+pub fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
     let encode = |PlainBlock { offset, plain, key }| {
         let encoded = block::encode(&plain).expect("chunks never exceed the maximum block length");
         EncodedBlock { offset, key, digest: encoded.digest, length: encoded.plain_length, stored: encoded.stored }

@@ -6,9 +6,7 @@
 //! are written as blocks.
 
 use bytes::Bytes;
-use types::{
-    Append, Attributes, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX, Tail,
-};
+use types::{Append, Attributes, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
 use wire::{Failure, InvalidMessage, code};
 
 use crate::blocks::put::chunk;
@@ -30,7 +28,7 @@ impl Session {
             return append_offset(appended, length);
         }
         let start = append_offset(self.append_blocks(lin, bytes).await?, length)?;
-        self.merge_around(lin, start, start.saturating_add(length)).await;
+        self.merge_around(lin, start..start.saturating_add(length)).await;
         Ok(start)
     }
 
@@ -68,28 +66,14 @@ impl Session {
     /// found.
     async fn flush_tails(&self, lin: Lin, from: u64) -> Result<usize, ClientError> {
         let page = self.client().list_extents(lin, from, None).await?;
-        let tails = joined_tails(page.extents);
+        let tails: Vec<_> = page.extents.into_iter().filter(|extent| matches!(extent, FileExtent::Tail(_))).collect();
         let count = tails.len();
-        for Tail { offset, bytes } in tails {
-            let end = offset + bytes.len() as u64;
-            self.rewrite(lin, page.changed, offset, chunk(&bytes, self.gear_seed())).await?;
-            self.merge_around(lin, offset, end).await;
+        if let Some(end) = tails.last().map(FileExtent::end) {
+            self.rewrite(lin, page.changed, tails).await?;
+            self.merge_around(lin, from..end).await;
         }
         Ok(count)
     }
-}
-
-/// Concatenates adjacent tails.
-fn joined_tails(extents: Vec<FileExtent>) -> Vec<Tail> {
-    let mut joined: Vec<(u64, Vec<u8>)> = Vec::new();
-    for extent in extents {
-        let FileExtent::Tail(Tail { offset, bytes }) = extent else { continue };
-        match joined.last_mut() {
-            Some((begin, before)) if *begin + before.len() as u64 == offset => before.extend_from_slice(&bytes),
-            _ => joined.push((offset, bytes.into())),
-        }
-    }
-    joined.into_iter().map(|(offset, bytes)| Tail { offset, bytes: bytes.into() }).collect()
 }
 
 /// Extracts the offset to flush from a `tail_full` error.
@@ -105,17 +89,4 @@ fn append_offset(appended: Outcome, length: u64) -> Result<u64, ClientError> {
         return Err(bad(InvalidMessage::Missing { field: "inode" }));
     };
     size.checked_sub(length).ok_or_else(|| bad(InvalidMessage::Range { field: "size", value: size }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn adjacent_tails_are_joined() {
-        let extent = |offset, bytes: &'static [u8]| FileExtent::Tail(Tail { offset, bytes: Bytes::from_static(bytes) });
-        let joined = joined_tails(vec![extent(3, b"a"), extent(4, b"bc"), extent(7, b"d"), extent(8, b"e")]);
-        let expected = [(3, Bytes::from_static(b"abc")), (7, Bytes::from_static(b"de"))];
-        assert_eq!(joined, expected.map(|(offset, bytes)| Tail { offset, bytes }));
-    }
 }

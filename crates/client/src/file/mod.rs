@@ -11,4 +11,5 @@ mod restore_paths;
 pub(crate) mod small;
 pub(crate) mod sparse;
 pub(crate) mod temporary;
+pub(crate) mod update;
 pub(crate) mod writer;

@@ -33,7 +33,7 @@ impl Session {
         let extents = self.put_chunks(offset, chunk(&bytes, self.gear_seed()), key).await?;
         let write = |new: Vec<NewExtent>| Change::Write { lin, content: Content::Extents(new), mtime };
         self.publish(WRITE, extents, write, key).await?;
-        self.merge_around(lin, offset, end).await;
+        self.merge_around(lin, offset..end).await;
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! is needed, only the frames that cover the range are fetched, and they are verified by CRC-32. If a block has been
 //! garbage collected since the extents were listed, the reader lists them again.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
@@ -42,6 +43,21 @@ pub struct Piece {
 }
 
 impl Piece {
+    /// Returns the pieces that result from placing buffers one after another.
+    pub(crate) fn consecutive(mut next: u64, buffers: Vec<Bytes>) -> impl Iterator<Item = Self> {
+        buffers.into_iter().map(move |bytes| {
+            let piece = Self { offset: next, bytes };
+            next = piece.range().end;
+            piece
+        })
+    }
+
+    /// Returns the range of the file.
+    #[must_use]
+    pub const fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.bytes.len() as u64)
+    }
+
     /// Returns the part within the file range `start..end`, or `None` if it is empty.
     fn clip(&self, start: u64, end: u64) -> Option<Self> {
         let length = self.bytes.len();
@@ -284,11 +300,11 @@ fn ranges_to_fetch(extents: &[FileExtent]) -> BTreeMap<BlockId, Option<BlockRang
     spans.into_iter().map(|(id, (span, whole))| (id, range(span, whole))).collect()
 }
 
-/// Decodes the data of each extent. Adjacent extents of the same block share one decompression.
+/// Decodes the data of each extent. The extents of a block share one decompression.
 fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched>) -> Result<Vec<Piece>, ClientError> {
     let ranges = ranges_to_fetch(&extents);
     let mut pieces = Vec::with_capacity(extents.len());
-    let mut open: Option<(BlockId, Bytes)> = None;
+    let mut decoded = BTreeMap::new();
     for extent in extents {
         let extent = match extent {
             FileExtent::Tail(Tail { offset, bytes }) => {
@@ -298,12 +314,11 @@ fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched
             FileExtent::Block(extent) => extent,
         };
         let part = ranges.get(&extent.block).copied().flatten();
-        let plain = match &open {
-            Some((block, plain)) if *block == extent.block => plain.clone(),
-            _ => decode_block(lin, &extent, part, blocks)?,
+        let plain = match decoded.entry(extent.block) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(decode_block(lin, &extent, part, blocks)?),
         };
-        pieces.push(Piece { offset: extent.offset, bytes: range(lin, &extent, part, &plain)? });
-        open = Some((extent.block, plain));
+        pieces.push(Piece { offset: extent.offset, bytes: range(lin, &extent, part, plain)? });
     }
     Ok(pieces)
 }

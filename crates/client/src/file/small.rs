@@ -7,7 +7,6 @@ use types::{Change, Content, Create, FileKind, INLINE_LENGTH_MAX, Lin, Name, New
 
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
 use crate::blocks::put::{PlainBlock, chunk};
-use crate::session::block_ids::ReportMark;
 use crate::{ChangeResult, ClientError, Piece, PlacementKey, Session};
 
 /// Files of this size or larger should be streamed with a [`crate::FileWriter`]. Smaller ones are placed by directory.
@@ -53,14 +52,14 @@ impl Session {
         let mut results: Vec<Option<ChangeResult>> = files.iter().map(|_| None).collect();
         let files = files.into_iter().enumerate();
         let mut remaining: Vec<_> = files.map(|(index, file)| PendingFile { index, file, content: None }).collect();
-        let mut retries = PublishRetries::new(self);
+        let mut retries = PublishRetries::default();
         while !remaining.is_empty() {
             self.prepare(&mut remaining).await?;
             let outcomes = self.execute(remaining.iter().map(PendingFile::create).collect()).await?;
             let mut rejected = Vec::new();
             let mut remedies = BTreeSet::new();
             for (mut pending, outcome) in remaining.into_iter().zip(outcomes) {
-                if let Some(remedy) = retries.remedy(&outcome) {
+                if let Some(remedy) = outcome.as_ref().err().and_then(|failure| retries.remedy(self, failure)) {
                     pending.content = pending.content.filter(|_| remedy != Remedy::PutAgain);
                     remedies.insert(remedy);
                     rejected.push(pending);
@@ -70,10 +69,10 @@ impl Session {
             }
             remaining = rejected;
             for remedy in remedies {
-                retries.prepare(remedy).await;
+                retries.prepare(self, remedy).await;
             }
         }
-        self.raise_block_mark(ReportMark::Lazily).await;
+        self.report_published().await;
         Ok(results.into_iter().flatten().collect())
     }
 

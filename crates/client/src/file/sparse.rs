@@ -57,7 +57,7 @@ impl Session {
                 }
             }
         }
-        self.merge_around(lin, offset, end).await;
+        self.merge_around(lin, offset..end).await;
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl Session {
         let changes = AttributeChanges { size: Some(length), ..AttributeChanges::default() };
         self.execute_one("truncate the file", Change::SetAttributes { lin, changes }).await?;
         if length > 0 {
-            self.merge_around(lin, length, length).await;
+            self.merge_around(lin, length..length).await;
         }
         Ok(())
     }

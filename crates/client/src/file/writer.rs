@@ -20,7 +20,6 @@ use crate::blocks::put::PlainBlock;
 use crate::connection::background::Pending;
 use crate::file::small::{SMALL_FILE_LENGTH_MAX, assemble_inline};
 use crate::file::temporary::TemporaryFile;
-use crate::session::block_ids::ReportMark;
 use crate::{ClientError, Piece, PlacementKey, Session};
 
 /// The uncompressed bytes per batch.
@@ -125,7 +124,7 @@ impl FileWriter {
     async fn release_blocks(self) {
         let session = self.session.clone();
         drop(self);
-        session.raise_block_mark(ReportMark::Lazily).await;
+        session.report_published().await;
     }
 
     async fn remove_temporary(&mut self) {

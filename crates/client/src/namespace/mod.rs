@@ -201,9 +201,22 @@ impl Client {
         offset: u64,
         snapshot: Option<SnapshotId>,
     ) -> Result<ExtentPage, ClientError> {
+        self.list_extents_up_to(lin, offset, EXTENT_PAGE, snapshot).await
+    }
+
+    /// Like [`Client::list_extents`], with a page of at most `limit` extents.
+    ///
+    /// # Errors
+    /// As for [`Client::list_extents`].
+    pub async fn list_extents_up_to(
+        &self,
+        lin: Lin,
+        offset: u64,
+        limit: u32,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<ExtentPage, ClientError> {
         let action = "list the extents";
-        let request =
-            v1::ListExtentsRequest { lin: lin.0, offset, limit: EXTENT_PAGE, snapshot: snapshot.map(SnapshotId::get) };
+        let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
         let send = |to: wire::Connection| async move { to.namespace().list_extents(request).await };
         let page = self.router().call(action, send).await?;
         let extents = each(page.extents).map_err(|source| ClientError::InvalidResponse { action, source })?;

@@ -74,6 +74,7 @@ fn grows(request: &types::Request) -> bool {
             | Change::OpenHandle { .. }
             | Change::Append(_)
             | Change::Rewrite(_)
+            | Change::Patch { .. }
             | Change::ClearRange { .. }
             | Change::Lock { .. }
             | Change::CreateSnapshot { .. } => true,

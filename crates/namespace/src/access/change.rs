@@ -47,6 +47,7 @@ impl<R: Rows> Guard<'_, R> {
             Change::RemoveXattr { lin, name } => self.change_xattr(*lin, name, None),
             Change::Write { lin, mtime, .. }
             | Change::WriteInline { lin, mtime, .. }
+            | Change::Patch { lin, mtime, .. }
             | Change::ClearRange { lin, mtime, .. }
             | Change::Append(Append { lin, mtime, .. }) => self.write(*lin, mtime, now),
             Change::Rewrite(Rewrite { lin, .. }) => self.rewrite(*lin),

@@ -1,10 +1,10 @@
 //! Tracks where blocks are used, without reference counts (rule P7).
 //!
-//! A *mapping* is a block's position in a file: a content generation and the offset of the block's first byte. A block
-//! is published with one mapping. All extents that use the mapping, in the head or the history, start within one block
-//! length of that offset, so a bounded range scan finds them. Cloning adds mappings; from then on each of the block's
-//! mappings has a `reference` row. The block dies with its last mapping. Unlike counts, these rows are idempotent to
-//! write and can be verified individually.
+//! A *mapping* is a block's position in a file: a content generation and the offset of the block's first byte. All
+//! extents that use the mapping, in the head or the history, start within one block length of that offset, so a bounded
+//! range scan finds them. Most blocks have one mapping. A block that is cloned, or that packs scattered writes, has
+//! several, and each then has a `reference` row. The block dies with its last mapping. Unlike counts, these rows are
+//! idempotent to write and can be verified individually.
 
 use types::Revision;
 
@@ -73,11 +73,16 @@ impl Transaction<'_> {
     /// Inserts a cloned extent and records both mappings of its block.
     pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<(), StoreError> {
         let to = MappingKey::of(key, &row);
-        if from != to {
-            self.put::<References>(&from, &Present);
-            self.put::<References>(&to, &Present);
-        }
+        self.add_mapping(from, to);
         self.end_search(&to)?;
-        self.put_version::<Extents>(&key, ExtentRow::Block(row))
+        self.put_extent(key, ExtentRow::Block(row))
+    }
+
+    /// Records that the block of a known mapping may have another.
+    pub fn add_mapping(&mut self, known: MappingKey, other: MappingKey) {
+        if known != other {
+            self.put::<References>(&known, &Present);
+            self.put::<References>(&other, &Present);
+        }
     }
 }

@@ -128,8 +128,7 @@ fn mismatch(before: &Extent, extent: &Extent) -> Option<ExtentFault> {
     if extent.offset < end_of(before) {
         return Some(ExtentFault::Overlap);
     }
-    let start = |extent: &Extent| i128::from(extent.offset) - i128::from(extent.block_offset);
-    let block_metadata = |extent: &Extent| (extent.block_length, extent.digest, extent.pg, start(extent));
+    let block_metadata = |extent: &Extent| (extent.block_length, extent.digest, extent.pg);
     let same_block = before.block == extent.block;
     (same_block && block_metadata(before) != block_metadata(extent)).then_some(ExtentFault::BlockMismatch)
 }
@@ -156,17 +155,20 @@ mod tests {
     fn accepts_sorted_extents_within_blocks() {
         assert_eq!(check_shape(&[new(0, 100, 1, 0), new(100, 50, 2, 50), new(1000, 1, 3, 99)]), Ok(()));
         assert_eq!(check_shape(&[new(0, 10, 1, 0), new(20, 10, 1, 20)]), Ok(()), "one block around a hole");
+        assert_eq!(check_shape(&[new(0, 10, 1, 0), new(5000, 10, 1, 10)]), Ok(()), "a packed block");
     }
 
     #[test]
     fn rejects_malformed_extents() {
+        let mut in_other_group = new(50, 50, 1, 50);
+        in_other_group.extent.pg = PgId(2);
         let malformed: [&[NewExtent]; 6] = [
             &[new(0, 0, 1, 0)],
             &[new(0, 50, 1, 51)],
             &[new(0, 10, 1, u32::MAX)],
             &[new(0, 50, 1, 0), new(49, 50, 2, 0)],
             &[new(50, 50, 1, 0), new(0, 50, 2, 0)],
-            &[new(0, 50, 1, 0), new(50, 50, 1, 0)],
+            &[new(0, 50, 1, 0), in_other_group],
         ];
         for extents in malformed {
             let result = check_shape(extents);

@@ -9,7 +9,7 @@ use crate::fs::truncate::Truncations;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, ExtentRow, end_of};
-use crate::schema::tables::{Extents, Inodes, Orphans};
+use crate::schema::tables::{Extents, Inodes, Orphans, TailLengths};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, version, versions};
 use crate::storage::meta;
@@ -21,13 +21,15 @@ struct ContentState {
     truncations: Truncations,
     /// The inode, if this is its current content.
     inode: Option<Version<Inodes>>,
+    /// The total length of the tails so far.
+    tail_length: u64,
 }
 
 impl ContentState {
     fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
         let inode = version::<Inodes>(rows, ReadPoint::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
-        Ok(Self { content, truncations: Truncations::of(rows, content)?, inode })
+        Ok(Self { content, truncations: Truncations::of(rows, content)?, inode, tail_length: 0 })
     }
 }
 
@@ -38,10 +40,16 @@ impl<R: Rows> Checker<'_, R> {
         for row in versions::<Extents>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (key, extent) = row?;
             let (bytes, end) = (key.encode(), end_of(key.offset, &extent.row));
-            let (state, reached) = match before {
-                Some((state, reached)) if state.content == key.content => (state, reached),
-                _ => (ContentState::of(self.rows, key.content)?, 0),
+            if let Some((finished, _)) = before.take_if(|(state, _)| state.content != key.content) {
+                self.tail_length(&finished)?;
+            }
+            let (mut state, reached) = match before {
+                Some(before) => before,
+                None => (ContentState::of(self.rows, key.content)?, 0),
             };
+            if let ExtentRow::Tail(_) = extent.row {
+                state.tail_length += extent.row.length();
+            }
             match &state.inode {
                 _ if state.truncations.death(key.offset, extent.revision).is_some() => {}
                 Some(inode) => {
@@ -61,10 +69,33 @@ impl<R: Rows> Checker<'_, R> {
             }
             before = Some((state, end));
         }
+        if let Some((finished, _)) = before {
+            self.tail_length(&finished)?;
+        }
+        self.tail_lengths_have_extents()?;
         let orphans = count(self.rows.rows::<Orphans>(KeyRange::all()))?;
         let counted = meta::progress(self.rows)?.orphans;
         let reason = format!("found {orphans} orphan ranges, counter says {counted}");
         self.expect(counted == orphans, Family::Meta, meta::PROGRESS_KEY, reason);
+        Ok(())
+    }
+
+    fn tail_length(&mut self, state: &ContentState) -> Result<(), StoreError> {
+        let counted = self.rows.row::<TailLengths>(&state.content)?.unwrap_or(0);
+        if counted != state.tail_length {
+            let reason = format!("found {} bytes of tails, counter says {counted}", state.tail_length);
+            self.report(Family::TailLength, &state.content.encode(), reason);
+        }
+        Ok(())
+    }
+
+    fn tail_lengths_have_extents(&mut self) -> Result<(), StoreError> {
+        let rows = self.rows;
+        for row in rows.rows::<TailLengths>(KeyRange::all()) {
+            let key = row?.0.encode();
+            let has_extents = rows.scan(Family::Extent, KeyRange::prefix(key.clone())).next().transpose()?.is_some();
+            self.expect(has_extents, Family::TailLength, &key, "content has no extents");
+        }
         Ok(())
     }
 }

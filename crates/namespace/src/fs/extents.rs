@@ -1,11 +1,13 @@
 //! Updates to a file's extent map.
 
+use std::collections::BTreeMap;
+
 use types::{BLOCK_LENGTH_MAX, NewExtent, Quantity, Revision};
 
 use crate::blocks::publish::{self, EXTENTS_MAX, check_shape};
 use crate::error::{Failure, StoreError, out_of_range};
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange};
+use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, ExtentRow, end_of};
 use crate::schema::tables::Extents;
 use crate::storage::history::{KeyAndVersion, ReadPoint, versions};
@@ -67,16 +69,25 @@ impl Transaction<'_> {
         self.budget.charge(extents.len());
         let truncations = self.truncations(content)?;
         let mut replaced = 0;
+        let mut first_mappings = BTreeMap::new();
         for new in extents {
             let extent = &new.extent;
-            if !self.imported.contains_key(&extent.block) {
-                let pg = self.check_quorum(&new.replicas())?;
-                self.queue_missing_replicas(&new.replicas(), &pg)?;
+            let key = ExtentKey { content, offset: extent.offset };
+            let row = BlockExtentRow::new(extent, self.revision());
+            let mapping = MappingKey::of(key, &row);
+            match first_mappings.get(&extent.block) {
+                Some(&first) => self.add_mapping(first, mapping),
+                None => {
+                    first_mappings.insert(extent.block, mapping);
+                    if !self.imported.contains_key(&extent.block) {
+                        let pg = self.check_quorum(&new.replicas())?;
+                        self.queue_missing_replicas(&new.replicas(), &pg)?;
+                    }
+                }
             }
             let range = FileRange { start: extent.offset, end: publish::end_of(extent) };
             replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
-            let row = ExtentRow::Block(BlockExtentRow::new(extent, self.revision()));
-            self.put_version::<Extents>(&ExtentKey { content, offset: extent.offset }, row)?;
+            self.put_extent(key, ExtentRow::Block(row))?;
         }
         Ok(extents.last().map_or(0, |last| publish::end_of(&last.extent)))
     }
@@ -140,10 +151,10 @@ impl Transaction<'_> {
         let ExtentKey { content, offset } = key;
         self.drop_extent(key, row, self.revision())?;
         if let Some(left) = slice_extent(offset, row, offset, range.start) {
-            self.put_version::<Extents>(&key, left)?;
+            self.put_extent(key, left)?;
         }
         if let Some(right) = slice_extent(offset, row, range.end, end_of(offset, row)) {
-            self.put_version::<Extents>(&ExtentKey { content, offset: range.end }, right)?;
+            self.put_extent(ExtentKey { content, offset: range.end }, right)?;
         }
         Ok(())
     }
@@ -176,8 +187,19 @@ impl Transaction<'_> {
         Ok(tree::extent_across(self, ReadPoint::Head, start)?.map_or(start, |(key, _)| key))
     }
 
+    /// Inserts an extent into a hole.
+    pub fn put_extent(&mut self, key: ExtentKey, row: ExtentRow) -> Result<(), StoreError> {
+        if let ExtentRow::Tail(_) = row {
+            self.set_tail_length(key.content, self.tail_length(key.content)? + row.length());
+        }
+        self.put_version::<Extents>(&key, row)
+    }
+
     /// Deletes an extent as of revision `death`.
     pub fn drop_extent(&mut self, key: ExtentKey, row: &ExtentRow, death: Revision) -> Result<(), StoreError> {
+        if let ExtentRow::Tail(_) = row {
+            self.set_tail_length(key.content, self.tail_length(key.content)?.saturating_sub(row.length()));
+        }
         if self.delete_version_as_of::<Extents>(&key, death)? == Retired::Gone {
             self.release_extent(key, row);
         }

@@ -1,10 +1,10 @@
-//! Tails: small appends stored in the state until the client flushes them to a block (rule P16).
+//! Tails: small appends and overwrites, stored in the state until the client flushes them to a block (rule P16).
 //!
 //! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
 //! than the entire tail, without creating a row per line.
 
 use bytes::Bytes;
-use types::{OperationError, TAIL_LENGTH_MAX};
+use types::{FILE_TAILS_LENGTH_MAX, OperationError, TAIL_LENGTH_MAX, Tail};
 
 use crate::blocks::publish::EXTENTS_MAX;
 use crate::error::{Failure, StoreError};
@@ -12,9 +12,10 @@ use crate::fs::extents::FileRange;
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, ExtentRow, end_of};
-use crate::schema::tables::Extents;
+use crate::schema::tables::{Extents, TailLengths};
 use crate::storage::history::{ReadPoint, versions_down};
 use crate::storage::inode::Inode;
+use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
 /// Maximum bytes per tail row, the same as for inline data. Bounds the cost of trimming one.
@@ -34,7 +35,7 @@ impl Transaction<'_> {
             Body::Extents(since) => *since,
             Body::Inline(bytes) => {
                 let key = ExtentKey { content: ContentKey { lin, since: fresh }, offset: 0 };
-                self.put_version::<Extents>(&key, ExtentRow::Tail(bytes.clone()))?;
+                self.put_extent(key, ExtentRow::Tail(bytes.clone()))?;
                 fresh
             }
             Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => fresh,
@@ -64,10 +65,35 @@ impl Transaction<'_> {
             Some((key, extent @ ExtentRow::Tail(before)))
                 if end_of(key.offset, extent) == end && before.len() < ROW_LENGTH_MAX =>
             {
+                self.drop_extent(*key, extent, self.revision())?;
                 self.put_tails(*key, &[&before[..], bytes].concat().into())
             }
             _ => self.put_tails(ExtentKey { content, offset: end }, bytes),
         }
+    }
+
+    /// Writes validated pieces as tails over the existing data.
+    pub fn patch_tails(&mut self, content: ContentKey, pieces: &[Tail]) -> Result<(), Failure> {
+        let truncations = self.truncations(content)?;
+        let mut replaced = 0;
+        for Tail { offset, bytes } in pieces {
+            let range = FileRange { start: *offset, end: offset + bytes.len() as u64 };
+            replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
+            self.put_tails(ExtentKey { content, offset: *offset }, bytes)?;
+        }
+        if self.tail_length(content)? > FILE_TAILS_LENGTH_MAX {
+            return Err(OperationError::TailFull { lin: content.lin, from: 0 }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the total length of a content generation's tails in bytes, including orphans.
+    pub fn tail_length(&self, content: ContentKey) -> Result<u64, StoreError> {
+        Ok(self.row::<TailLengths>(&content)?.unwrap_or(0))
+    }
+
+    pub fn set_tail_length(&mut self, content: ContentKey, length: u64) {
+        if length == 0 { self.delete::<TailLengths>(&content) } else { self.put::<TailLengths>(&content, &length) }
     }
 
     /// Stores bytes in as many tail rows as needed.
@@ -76,7 +102,7 @@ impl Transaction<'_> {
             let key = ExtentKey { offset: first.offset + start as u64, ..first };
             let part = ExtentRow::Tail(bytes.slice(start..bytes.len().min(start + ROW_LENGTH_MAX)));
             self.budget.charge(part.weight());
-            self.put_version::<Extents>(&key, part)?;
+            self.put_extent(key, part)?;
         }
         Ok(())
     }

@@ -62,7 +62,7 @@ pub enum Family {
     Orphan = 27,
     /// Live blocks on the volumes: those that an extent in the head or the history uses, directly or through `location`.
     Block = 28,
-    /// Block, content, start: the mappings of cloned blocks.
+    /// Block, content, start: the mappings of cloned and packed blocks.
     Reference = 29,
     /// LIN, session: open handles.
     Open = 30,
@@ -72,6 +72,8 @@ pub enum Family {
     Quota = 32,
     /// Usage per user and per directory quota.
     Usage = 33,
+    /// LIN, content → the total length of its tails in the head, including orphans.
+    TailLength = 38,
     /// LIN → nearest ancestor with a quota.
     Scope = 40,
     /// Directories awaiting a quota recount, with their cursors.
@@ -112,7 +114,7 @@ pub enum Family {
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -147,6 +149,7 @@ impl Family {
         Self::Lock,
         Self::Quota,
         Self::Usage,
+        Self::TailLength,
         Self::Scope,
         Self::Recount,
         Self::SessionHandle,
@@ -205,6 +208,7 @@ impl Family {
             Self::Lock => "lock",
             Self::Quota => "quota",
             Self::Usage => "usage",
+            Self::TailLength => "tail_length",
             Self::Scope => "scope",
             Self::Recount => "recount",
             Self::SessionHandle => "session_handle",

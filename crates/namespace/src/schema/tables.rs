@@ -9,9 +9,9 @@ use types::{
 
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey,
-    LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey,
-    RepairKey, SessionHandleKey, UnderReplicatedKey, XattrKey,
+    CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key,
+    LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey,
+    RecordKey, RepairKey, SessionHandleKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
     AccountUsage, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow, LockRow,
@@ -66,6 +66,7 @@ tables! {
     Entries: Dentry, EntryKey => EntryRow, DentryHistory;
     Links: Link, LinkKey => Present, LinkHistory;
     Extents: Extent, ExtentKey => ExtentRow, ExtentHistory;
+    TailLengths: TailLength, ContentKey => u64;
     Xattrs: Xattr, XattrKey => bytes::Bytes, XattrHistory;
     Changes: Changed, ChangedKey => ChangedRow;
     Deadlist: Deadlist, DeadKey => Present;

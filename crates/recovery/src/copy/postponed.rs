@@ -21,9 +21,8 @@ impl Copier<'_> {
             }
             let ExtentRecord { length, digest, block_offset, location } = record;
             let (digest, block_length) = (self.backup.keys().unkeyed(&digest), location.plain_length);
-            // What overwrites have left of a block stays one block, which is recalled once.
-            let identity = (digest, offset.wrapping_sub(block_offset.into()));
-            let block = match blocks.get(&identity).copied() {
+            // The extents of a packed or partly overwritten block keep sharing it, so that it is recalled once.
+            let block = match blocks.get(&digest).copied() {
                 Some(block) => block,
                 None => {
                     let object = ObjectRow::clone(&*self.backup.object(location.object).await?);
@@ -31,7 +30,7 @@ impl Copier<'_> {
                     self.session.add_tiered(CloudCopy { site, digest, length: block_length, address })
                 }
             };
-            blocks.insert(identity, block);
+            blocks.insert(digest, block);
             let extent = Extent { offset, length, block, block_offset, block_length, digest, pg: PgId(0) };
             deferred.push(NewExtent { extent, pg_version: PgVersion(0), acknowledged: ReplicaSet::default() });
         }

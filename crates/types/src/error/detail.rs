@@ -168,7 +168,7 @@ numbered! {
     /// The reason why an extent is invalid.
     ExtentFault:
     /// The extents do not cover the required range exactly.
-    RangeMismatch = 0, "range_mismatch", "the extents do not cover the range exactly";
+    RangeMismatch = 0, "range_mismatch", "the extents do not start and end with the range";
     /// The extent is empty.
     Empty = 1, "empty", "it is empty";
     /// Its block is longer than the maximum.

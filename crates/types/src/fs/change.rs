@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::range::{Append, Clearing, CloneRange, Rewrite};
 use crate::{
     AttributeChanges, Device, FileKind, FreedReplica, Lin, Lock, LockKind, LockRange, Name, NewExtent, NodeId,
-    SnapshotId, Timestamp,
+    SnapshotId, Tail, Timestamp,
 };
 
 /// A file system mutation.
@@ -127,7 +127,7 @@ pub enum Change {
     /// Appends atomically: concurrent appends never overlap. Returns [`crate::Outcome::Inode`], whose size is the end
     /// of the appended content.
     Append(Append),
-    /// Moves a range to new blocks with the same bytes, unless it has changed since it was read. Readers see no
+    /// Moves data to new blocks with the same bytes, except what has changed since it was read. Readers see no
     /// difference. Returns [`crate::Outcome::Inode`].
     Rewrite(Rewrite),
     /// Acquires a lock, replacing the owner's locks on that range. A conflict is an error; the operation never blocks.
@@ -168,6 +168,16 @@ pub enum Change {
         lin: Lin,
         /// At most [`crate::INLINE_LENGTH_MAX`] bytes.
         bytes: Bytes,
+        /// The new modification time; defaults to state time.
+        mtime: Option<Timestamp>,
+    },
+    /// Writes a few bytes without a block. They are stored as tails, or in the inode if the whole file fits there.
+    /// Rejected if the file's tails would exceed [`crate::FILE_TAILS_LENGTH_MAX`]. Returns [`crate::Outcome::Inode`].
+    Patch {
+        /// The file.
+        lin: Lin,
+        /// Sorted, disjoint and non-empty ranges, of at most [`crate::TAIL_LENGTH_MAX`] bytes in total.
+        pieces: Vec<Tail>,
         /// The new modification time; defaults to state time.
         mtime: Option<Timestamp>,
     },

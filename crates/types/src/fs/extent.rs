@@ -11,6 +11,8 @@ pub const BLOCK_LENGTH_MAX: u32 = 4 << 20;
 pub const INLINE_LENGTH_MAX: usize = 4096;
 /// The maximum length of a file's [`Tail`], in bytes.
 pub const TAIL_LENGTH_MAX: usize = 64 << 10;
+/// The total length of a file's tails beyond which patches are rejected, in bytes.
+pub const FILE_TAILS_LENGTH_MAX: u64 = 4 << 20;
 
 /// A range of a file mapped to a range of a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +81,7 @@ pub struct PublishedExtent {
     pub block_born: Revision,
 }
 
-/// Small appends, buffered in the replicated state until a client flushes them to a block.
+/// Small appends or overwrites, buffered in the replicated state until a client flushes them to a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tail {
     /// Offset in the file, in bytes.

@@ -49,7 +49,7 @@ pub struct Append {
     pub mtime: Option<Timestamp>,
 }
 
-/// The arguments of a rewrite, which moves a range without holes to new blocks.
+/// The arguments of a rewrite, which moves data to new blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewrite {
     /// The file.
@@ -58,8 +58,9 @@ pub struct Rewrite {
     pub offset: u64,
     /// The length in bytes.
     pub length: u64,
-    /// The file's revision when the range was read. The rewrite is rejected if any extent in the range is newer.
+    /// The file's revision when the range was read. A new extent is skipped if it would replace a newer one or a hole,
+    /// and the rewrite is rejected if all are skipped.
     pub as_of: Revision,
-    /// The new extents, which must cover the range exactly.
+    /// The new extents, which must start and end with the range. Data in the gaps between them stays where it is.
     pub extents: Vec<NewExtent>,
 }

@@ -48,6 +48,11 @@ impl TryFrom<Change> for v1::Change {
             Change::CloseHandle { lin } => Kind::CloseHandle(v1::CloseHandle { lin: lin.0 }),
             Change::Append(append) => Kind::Append(append.into()),
             Change::Rewrite(rewrite) => Kind::Rewrite(rewrite.into()),
+            Change::Patch { lin, pieces, mtime } => Kind::Patch(v1::Patch {
+                lin: lin.0,
+                pieces: pieces.into_iter().map(Into::into).collect(),
+                mtime: mtime.map(Into::into),
+            }),
             Change::Lock { lin, lock } => Kind::Lock(v1::AcquireLock { lin: lin.0, lock: Some(lock.into()) }),
             Change::Unlock { lin, kind, owner, range } => {
                 Kind::Unlock(v1::Unlock { lin: lin.0, kind: kind.number(), owner, range: Some(range.into()) })
@@ -117,6 +122,11 @@ impl TryFrom<v1::Change> for Change {
             Kind::CloseHandle(release) => Self::CloseHandle { lin: Lin(release.lin) },
             Kind::Append(append) => Self::Append(append.try_into()?),
             Kind::Rewrite(rewrite) => Self::Rewrite(rewrite.try_into()?),
+            Kind::Patch(patch) => Self::Patch {
+                lin: Lin(patch.lin),
+                pieces: patch.pieces.into_iter().map(Into::into).collect(),
+                mtime: optional_time(patch.mtime)?,
+            },
             Kind::PinSnapshot(pin) => Self::PinSnapshot { snapshot: SnapshotId(pin.snapshot), label: pin.label },
             Kind::UnpinSnapshot(unpin) => Self::UnpinSnapshot { snapshot: SnapshotId(unpin.snapshot) },
             Kind::Lock(take) => Self::Lock { lin: Lin(take.lin), lock: required("lock.lock", take.lock)?.try_into()? },

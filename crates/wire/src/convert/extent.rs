@@ -60,11 +60,23 @@ impl TryFrom<v1::Extent> for Extent {
     }
 }
 
+impl From<Tail> for v1::Tail {
+    fn from(Tail { offset, bytes }: Tail) -> Self {
+        Self { offset, bytes }
+    }
+}
+
+impl From<v1::Tail> for Tail {
+    fn from(v1::Tail { offset, bytes }: v1::Tail) -> Self {
+        Self { offset, bytes }
+    }
+}
+
 impl From<FileExtent> for v1::FileExtent {
     fn from(extent: FileExtent) -> Self {
         let data = match extent {
             FileExtent::Block(extent) => v1::file_extent::Data::Block(extent.into()),
-            FileExtent::Tail(Tail { offset, bytes }) => v1::file_extent::Data::Tail(v1::Tail { offset, bytes }),
+            FileExtent::Tail(tail) => v1::file_extent::Data::Tail(tail.into()),
         };
         Self { data: Some(data) }
     }
@@ -76,7 +88,7 @@ impl TryFrom<v1::FileExtent> for FileExtent {
     fn try_from(extent: v1::FileExtent) -> Result<Self, InvalidMessage> {
         Ok(match required("data", extent.data)? {
             v1::file_extent::Data::Block(extent) => Self::Block(extent.try_into()?),
-            v1::file_extent::Data::Tail(v1::Tail { offset, bytes }) => Self::Tail(Tail { offset, bytes }),
+            v1::file_extent::Data::Tail(tail) => Self::Tail(tail.into()),
         })
     }
 }

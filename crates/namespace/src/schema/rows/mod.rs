@@ -163,7 +163,7 @@ pub const fn weight_of(length: usize) -> usize {
 pub enum ExtentRow {
     /// Data stored in a block.
     Block(BlockExtentRow),
-    /// Appended data stored in the row until the client flushes it to a block: 1 to
+    /// Appended or patched data, stored in the row until the client flushes it to a block: 1 to
     /// [`crate::fs::tails::ROW_LENGTH_MAX`] bytes.
     Tail(Bytes),
 }

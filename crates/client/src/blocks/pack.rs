@@ -1,0 +1,113 @@
+//! Arranging written ranges in blocks.
+//!
+//! A long range is chunked. Short ranges that follow each other share a block, so that scattered writes cost neither a
+//! block nor a record on disk each.
+
+use std::mem;
+use std::ops::Range;
+
+use block::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MIN};
+use bytes::Bytes;
+use types::{Extent, NewExtent};
+
+use crate::blocks::put::{PlainBlock, chunk};
+use crate::{Piece, PlacementKey};
+
+/// For each block, the file ranges that it holds, in order.
+#[derive(Debug, Default)]
+pub struct Layout(Vec<Vec<Range<u64>>>);
+
+impl Layout {
+    /// Returns the number of blocks.
+    pub const fn blocks(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the extent of each range, given for each block an extent that covers it.
+    pub fn extents<'a>(&self, blocks: impl IntoIterator<Item = &'a NewExtent>) -> Vec<NewExtent> {
+        let mut extents = Vec::new();
+        for (block, ranges) in blocks.into_iter().zip(&self.0) {
+            let mut block_offset = 0;
+            for range in ranges {
+                let length = u32::try_from(range.end - range.start).expect("a range fits in its block");
+                let extent = Extent { offset: range.start, length, block_offset, ..block.extent };
+                extents.push(NewExtent { extent, ..*block });
+                block_offset += length;
+            }
+        }
+        extents
+    }
+}
+
+/// Splits ranges into content-defined chunks.
+pub fn chunk_pieces(pieces: &[Piece], gear_seed: u64) -> Vec<Piece> {
+    pieces.iter().flat_map(|piece| Piece::consecutive(piece.offset, chunk(&piece.bytes, gear_seed))).collect()
+}
+
+/// Arranges sorted chunks in blocks. A block holds only chunks with the same placement key.
+pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<PlainBlock>, Layout) {
+    let mut groups = Vec::new();
+    let mut open: Vec<Piece> = Vec::new();
+    let mut open_length = 0;
+    for chunk in chunks {
+        let is_short = |piece: &Piece| piece.bytes.len() < CHUNK_LENGTH_MIN;
+        let fits = |first: &Piece| {
+            is_short(first)
+                && is_short(&chunk)
+                && open_length < CHUNK_LENGTH_AVERAGE
+                && key(first.offset) == key(chunk.offset)
+        };
+        if open.first().is_some_and(|first| !fits(first)) {
+            groups.push(mem::take(&mut open));
+            open_length = 0;
+        }
+        open_length += chunk.bytes.len();
+        open.push(chunk);
+    }
+    groups.push(open);
+    let block = |group: &Vec<Piece>| {
+        let offset = group.first()?.offset;
+        let block = PlainBlock { offset, plain: concatenate(group), key: key(offset) };
+        Some((block, group.iter().map(Piece::range).collect()))
+    };
+    let (blocks, ranges) = groups.iter().filter_map(block).unzip();
+    (blocks, Layout(ranges))
+}
+
+/// Returns the bytes of pieces, which are copied only if there are several.
+pub fn concatenate(pieces: &[Piece]) -> Bytes {
+    match pieces {
+        [only] => only.bytes.clone(),
+        _ => pieces.iter().map(|piece| &piece.bytes[..]).collect::<Vec<_>>().concat().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Lin;
+
+    use super::*;
+
+    fn block_lengths(pieces: impl IntoIterator<Item = (u64, usize)>) -> Vec<usize> {
+        let piece = |(offset, length)| Piece { offset, bytes: vec![1; length].into() };
+        let (blocks, _) = pack(pieces.into_iter().map(piece).collect(), |offset| PlacementKey::of_file(Lin(2), offset));
+        blocks.iter().map(|block| block.plain.len()).collect()
+    }
+
+    #[test]
+    fn short_ranges_share_blocks_of_average_length() {
+        assert_eq!(block_lengths((0..513).map(|index| (index * 10_000, 4096))), [1 << 20, 1 << 20, 4096]);
+        assert!(block_lengths([]).is_empty());
+    }
+
+    #[test]
+    fn long_chunk_keeps_its_own_block() {
+        let long = CHUNK_LENGTH_MIN;
+        assert_eq!(block_lengths([(0, 1), (10, 2), (100, long), (1 << 20, 4), (2 << 20, 5)]), [3, long, 9]);
+    }
+
+    #[test]
+    fn block_stays_within_one_stripe() {
+        assert_eq!(block_lengths([(0, 1), (10, 2), (1 << 30, 4)]), [3, 4]);
+    }
+}

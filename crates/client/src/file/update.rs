@@ -1,0 +1,277 @@
+//! Positioned writes, for callers that do their own buffering.
+//!
+//! An update takes two steps. *Staging* stores its blocks, and may run concurrently for many updates. *Publishing* sends
+//! one change, and the caller decides in which order. A small update needs no block: its bytes travel in the change.
+
+use std::iter::once;
+
+use block::{Chunker, ChunkerOptions};
+use bytes::Bytes;
+use runtime::blocking;
+use types::{
+    AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Tail,
+    Timestamp,
+};
+use wire::{Failure, InvalidMessage, code};
+
+use crate::blocks::pack::{Layout, chunk_pieces, pack};
+use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
+use crate::blocks::put::encode;
+use crate::{ClientError, Piece, PlacementKey, SMALL_FILE_LENGTH_MAX, Session};
+
+/// The maximum number of ranges in one update. One change may replace 65,536 extents, and each range may trim a tail that
+/// counts as 17 of them.
+pub const UPDATE_RANGES_MAX: usize = 2048;
+/// Up to this many bytes are cheaper to write twice, first as a patch, than to wait for a block.
+const PATCH_LENGTH_MAX: usize = 32 << 10;
+
+const WRITE: &str = "write the file";
+
+/// Changes to one file that commit together.
+#[derive(Clone, Debug)]
+pub struct FileUpdate {
+    /// The file.
+    pub lin: Lin,
+    /// The directory in which the caller created the file, if this is its first update. A small new file is then stored
+    /// inline or with its neighbours, and never as a patch.
+    pub created_in: Option<Lin>,
+    /// The data: at most [`UPDATE_RANGES_MAX`] sorted, disjoint and non-empty ranges.
+    pub ranges: Vec<Piece>,
+    /// The modification time after the write.
+    pub mtime: Timestamp,
+    /// Attributes to set in the same request. Their effect must not depend on whether they precede or follow the write.
+    pub attributes: Option<AttributeChanges>,
+}
+
+/// An update whose blocks are stored. Dropping it unpublished abandons them.
+#[derive(Debug)]
+pub struct StagedUpdate {
+    update: FileUpdate,
+    form: Form,
+    retries: PublishRetries,
+}
+
+/// Where the bytes of a staged update are.
+#[derive(Debug)]
+enum Form {
+    /// In the change, as the whole content of a new file.
+    Inline(Bytes),
+    /// In the change.
+    Patch,
+    Blocks(Vec<Unpublished>, Layout),
+}
+
+/// The result of an update.
+#[derive(Clone, Debug)]
+pub struct Published {
+    /// The file's attributes afterwards.
+    pub attributes: Attributes,
+    /// See [`StagedUpdate::extents`].
+    pub extents: Vec<FileExtent>,
+}
+
+/// Whether the ranges of an update are chunks already.
+#[derive(Clone, Copy)]
+enum Chunking {
+    Needed,
+    Done,
+}
+
+impl FileUpdate {
+    fn form_without_blocks(&self) -> Option<Form> {
+        let length: usize = self.ranges.iter().map(|range| range.bytes.len()).sum();
+        match (&self.ranges[..], self.created_in) {
+            ([Piece { offset: 0, bytes }], Some(_)) if length <= INLINE_LENGTH_MAX => Some(Form::Inline(bytes.clone())),
+            ([], _) => Some(Form::Patch),
+            (_, None) if length <= PATCH_LENGTH_MAX => Some(Form::Patch),
+            _ => None,
+        }
+    }
+
+    fn placement_key(&self, offset: u64) -> PlacementKey {
+        let is_small = self.ranges.last().is_some_and(|last| last.range().end < SMALL_FILE_LENGTH_MAX);
+        match self.created_in {
+            Some(directory) if is_small => PlacementKey::of_directory(directory),
+            Some(directory) => PlacementKey::of_file(self.lin, offset).owned_by(directory),
+            None => PlacementKey::of_file(self.lin, offset),
+        }
+    }
+}
+
+impl StagedUpdate {
+    /// Returns the change that publishes the data. It does not set the update's attributes.
+    #[must_use]
+    pub fn change(&self) -> Change {
+        let lin = self.update.lin;
+        let mtime = Some(self.update.mtime);
+        match &self.form {
+            Form::Inline(bytes) => Change::WriteInline { lin, bytes: bytes.clone(), mtime },
+            Form::Patch => Change::Patch { lin, pieces: self.tails().collect(), mtime },
+            Form::Blocks(blocks, layout) => {
+                Change::Write { lin, content: Content::Extents(new_extents(blocks, layout)), mtime }
+            }
+        }
+    }
+
+    /// Returns what the written ranges map to once the change is applied, sorted by offset. Bytes that travel in the
+    /// change appear as tails.
+    #[must_use]
+    pub fn extents(&self) -> Vec<FileExtent> {
+        match &self.form {
+            Form::Inline(_) | Form::Patch => self.tails().map(FileExtent::Tail).collect(),
+            Form::Blocks(blocks, layout) => {
+                new_extents(blocks, layout).into_iter().map(|new| FileExtent::Block(new.extent)).collect()
+            }
+        }
+    }
+
+    fn tails(&self) -> impl Iterator<Item = Tail> {
+        self.update.ranges.iter().map(|range| Tail { offset: range.offset, bytes: range.bytes.clone() })
+    }
+}
+
+fn new_extents(blocks: &[Unpublished], layout: &Layout) -> Vec<NewExtent> {
+    layout.extents(blocks.iter().map(|block| &block.new))
+}
+
+impl Session {
+    /// Writes ranges of a file atomically and durably, then defragments them.
+    ///
+    /// # Errors
+    /// `NotFound`, `OverQuota` or `NoSpace`; no data is written then.
+    pub async fn update_file(&self, update: FileUpdate) -> Result<(), ClientError> {
+        let lin = update.lin;
+        let is_new = update.created_in.is_some();
+        let written = update.ranges.iter().map(Piece::range).collect();
+        for staged in self.stage(vec![update]).await? {
+            self.publish_update(staged).await?;
+        }
+        if !is_new {
+            self.defragment(lin, written).await;
+        }
+        Ok(())
+    }
+
+    /// Stores the blocks of updates, with about one request for each placement group. Returns the updates in order.
+    ///
+    /// # Errors
+    /// `NoSpace`, or no placement group has a quorum.
+    pub async fn stage(&self, updates: Vec<FileUpdate>) -> Result<Vec<StagedUpdate>, ClientError> {
+        self.stage_with(updates, Chunking::Needed).await
+    }
+
+    /// Splits off the chunks at the start of a sequential write whose boundaries do not depend on what follows. A writer
+    /// that carries the remainder into its next batch stores the same blocks as any other writer of that content.
+    ///
+    /// This reads every byte, so call it on a blocking thread.
+    #[must_use]
+    pub fn complete_chunks(&self, piece: Piece) -> Vec<Piece> {
+        let (chunks, _) = Chunker::split(ChunkerOptions { seed: self.gear_seed() }, piece.bytes);
+        Piece::consecutive(piece.offset, chunks).collect()
+    }
+
+    /// Like [`Session::stage`], for an update whose ranges come from [`Session::complete_chunks`].
+    ///
+    /// # Errors
+    /// As for [`Session::stage`].
+    pub async fn stage_chunks(&self, update: FileUpdate) -> Result<StagedUpdate, ClientError> {
+        let is_chunked = update.ranges.iter().all(|range| range.bytes.len() <= block::CHUNK_LENGTH_MAX);
+        let chunking = if is_chunked { Chunking::Done } else { Chunking::Needed };
+        let staged = self.stage_with(vec![update], chunking).await?.pop();
+        staged.ok_or(ClientError::ResponseCount { action: WRITE, found: 0, expected: 1 })
+    }
+
+    async fn stage_with(&self, updates: Vec<FileUpdate>, chunking: Chunking) -> Result<Vec<StagedUpdate>, ClientError> {
+        let in_blocks = updates.iter().filter(|update| update.form_without_blocks().is_none()).cloned().collect();
+        let mut stored = self.store(in_blocks, chunking, 0).await?.into_iter();
+        let staged = |update: FileUpdate| {
+            let form = update.form_without_blocks().or_else(|| stored.next())?;
+            Some(StagedUpdate { update, form, retries: PublishRetries::default() })
+        };
+        Ok(updates.into_iter().filter_map(staged).collect())
+    }
+
+    /// Stores each update in blocks, starting `first` groups after its preferred placement group.
+    async fn store(&self, updates: Vec<FileUpdate>, chunking: Chunking, first: u32) -> Result<Vec<Form>, ClientError> {
+        if updates.is_empty() {
+            return Ok(Vec::new());
+        }
+        let gear_seed = self.gear_seed();
+        let encode_update = move |update: FileUpdate| {
+            let chunks = match chunking {
+                Chunking::Needed => chunk_pieces(&update.ranges, gear_seed),
+                Chunking::Done => update.ranges.clone(),
+            };
+            let (blocks, layout) = pack(chunks, |offset| update.placement_key(offset));
+            (encode(blocks), layout)
+        };
+        let (blocks, layouts): (Vec<_>, Vec<_>) =
+            blocking(move || updates.into_iter().map(encode_update).unzip()).await;
+        let mut stored = self.put_encoded(blocks.into_iter().flatten().collect(), first).await?.into_iter();
+        let form = |layout: Layout| Form::Blocks(stored.by_ref().take(layout.blocks()).collect(), layout);
+        Ok(layouts.into_iter().map(form).collect())
+    }
+
+    /// Prepares an update for another attempt after its change was rejected, without publishing anything. Returns
+    /// `false` if the rejection is final.
+    ///
+    /// # Errors
+    /// As for [`Session::stage`]. The update keeps its data.
+    pub async fn repair(&self, staged: &mut StagedUpdate, failure: &Failure) -> Result<bool, ClientError> {
+        let first = match staged.form {
+            // Another client has already made the file longer.
+            Form::Inline(_) if failure.code == code::RANGE_CHANGED => 0,
+            Form::Patch if failure.code == code::TAIL_FULL => 0,
+            Form::Inline(_) | Form::Patch => return Ok(false),
+            Form::Blocks(..) => {
+                let Some(remedy) = staged.retries.remedy(self, failure) else { return Ok(false) };
+                staged.retries.prepare(self, remedy).await;
+                if remedy == Remedy::WaitForOlder {
+                    return Ok(true);
+                }
+                // Retry the same group if only its version changed; use the next group if it lacks a quorum.
+                if failure.code == code::TOO_FEW_REPLICAS { staged.retries.puts_again() } else { 0 }
+            }
+        };
+        if failure.code == code::WRONG_POOL && staged.retries.puts_again() > 1 {
+            // The file has left the directory in which it was created.
+            staged.update.created_in = None;
+        }
+        if let Some(form) = self.store(vec![staged.update.clone()], Chunking::Needed, first).await?.pop() {
+            staged.form = form;
+        }
+        Ok(true)
+    }
+
+    /// Publishes a staged update and sets its attributes, in one request unless it needs repair.
+    ///
+    /// # Errors
+    /// `NotFound`, `OverQuota` or `NoSpace`; no data is written then.
+    pub async fn publish_update(&self, mut staged: StagedUpdate) -> Result<Published, ClientError> {
+        let published = self.publish_staged(&mut staged).await;
+        drop(staged);
+        self.report_published().await;
+        published
+    }
+
+    async fn publish_staged(&self, staged: &mut StagedUpdate) -> Result<Published, ClientError> {
+        let lin = staged.update.lin;
+        let set_attributes = staged.update.attributes.clone().map(|changes| Change::SetAttributes { lin, changes });
+        loop {
+            let results = self.execute(once(staged.change()).chain(set_attributes.clone()).collect()).await?;
+            if let Some(Err(failure)) = results.first()
+                && self.repair(staged, failure).await?
+            {
+                continue;
+            }
+            let outcomes: Result<Vec<_>, _> = results.into_iter().collect();
+            return match outcomes.map_err(|failure| ClientError::Rejected { action: WRITE, failure })?.pop() {
+                Some(Outcome::Inode(attributes)) => Ok(Published { attributes, extents: staged.extents() }),
+                _ => {
+                    let source = InvalidMessage::Missing { field: "inode" };
+                    Err(ClientError::InvalidResponse { action: WRITE, source })
+                }
+            };
+        }
+    }
+}
