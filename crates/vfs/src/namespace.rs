@@ -135,9 +135,8 @@ impl Vfs {
         if local.has_room() {
             local.tree.learn_entry(parent, name, entry, sent);
         }
-        if self.attributes.is_fresh(parent, sent) {
-            self.recent_lookups.insert((parent, name.clone()), (sent, entry));
-        }
+        let recent = if self.attributes.is_fresh(parent, sent) { entry } else { Entry::Unknown };
+        self.recent_lookups.insert((parent, name.clone()), (sent, recent));
     }
 
     /// Turns attributes from a request sent at `sent` into a [`Stat`], refetching them if they may be stale.

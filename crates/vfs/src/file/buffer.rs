@@ -3,7 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use client::Piece;
+
+/// A buffer of this size is committed in the background, in bytes.
+pub const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// The largest write that front ends make, in bytes.
+const WRITE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
@@ -26,8 +32,15 @@ impl WriteBuffer {
         Some(*first..last + data.len() as u64)
     }
 
-    pub fn overlaps(&self, range: &Range<u64>) -> bool {
-        self.ranges.range(..range.end).next_back().is_some_and(|(start, data)| start + data.len() as u64 > range.start)
+    /// Returns copies of the buffered bytes within a range.
+    pub fn read(&self, range: &Range<u64>) -> Vec<Piece> {
+        let overlapping = self.ranges.range(..range.end).rev().take_while(|(start, data)| *start + data.len() as u64 > range.start);
+        let copy = |(start, data): (&u64, &Vec<u8>)| {
+            let offset = range.start.max(*start);
+            let end = data.len().min((range.end - start) as usize);
+            Some(Piece { offset, bytes: Bytes::copy_from_slice(data.get((offset - start) as usize..end)?) })
+        };
+        overlapping.filter_map(copy).collect()
     }
 
     /// Buffers a write in place of what it overlaps. Ranges that merely touch a later one are joined by [`Self::into_pieces`],
@@ -44,6 +57,10 @@ impl WriteBuffer {
             let (overwritten, appended) = part.split_at(part.len().min(length - from));
             if let Some(old) = range.get_mut(from..from + overwritten.len()) {
                 old.copy_from_slice(overwritten);
+            }
+            // A sequential writer will fill the buffer. Growing it in steps would copy it several times.
+            if length + appended.len() > range.capacity().max(WRITE_BYTES_MAX) {
+                range.reserve((BUFFER_BYTES_MAX + WRITE_BYTES_MAX).saturating_sub(length));
             }
             range.extend_from_slice(appended);
             self.bytes += appended.len();
@@ -79,8 +96,12 @@ mod tests {
                 model[offset..offset + length].fill(Some(value));
             }
             prop_assert_eq!(buffer.bytes(), model.iter().flatten().count());
-            let overlaps = model[probe..probe + 10].iter().any(Option::is_some);
-            prop_assert_eq!(buffer.overlaps(&(probe as u64..probe as u64 + 10)), overlaps);
+            let mut read = [None; 10];
+            for piece in buffer.read(&(probe as u64..probe as u64 + 10)) {
+                let start = piece.offset as usize - probe;
+                piece.bytes.iter().enumerate().for_each(|(index, byte)| read[start + index] = Some(*byte));
+            }
+            prop_assert_eq!(&read[..], &model[probe..probe + 10]);
             let mut actual = [None; 130];
             for piece in buffer.into_pieces() {
                 let offset = piece.offset as usize;

@@ -1,7 +1,12 @@
 //! Cluster-wide advisory locks.
 //!
-//! Locks also order file data between clients: buffered writes commit before a lock is released or converted, and cached
-//! data is discarded once one is acquired.
+//! Locks also order file data between clients: buffered writes are committed before a lock is released or converted, and the
+//! file is revalidated once one is acquired.
+//!
+//! Under an exclusive lease, the only owner that locks a file cannot meet a conflict, so its locks go through the change log.
+
+use std::collections::HashMap;
+use std::sync::Arc;
 
 use rustix::io::Errno;
 use types::{Change, Lock, LockKind, LockRange, SessionId};
@@ -9,17 +14,35 @@ use types::{Change, Lock, LockKind, LockRange, SessionId};
 use super::{FileHandle, OpenFile};
 use crate::{Result, Vfs};
 
+/// An owner's further locks are synchronous, because the cluster limits how many a file may have.
+const LOGGED_LOCKS_MAX: u32 = 1024;
+
+/// The owners that may hold locks on a file.
+pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
+
 /// How an owner acquired its latest lock on a file.
 #[derive(Clone, Copy)]
 pub struct LockOwner {
     handle: u64,
-    session: SessionId,
+    /// `None` if the lock was discarded with the change log.
+    session: Option<SessionId>,
+    /// How often it has locked the file since it last had no locks on it.
+    count: u32,
 }
 
 impl OpenFile {
     /// Returns whether any owner holds a lock on the file in a session.
     pub(super) fn is_locked_in(&self, session: SessionId) -> bool {
-        self.lock_owners.lock().values().any(|by| by.session == session)
+        self.lock_owners.lock().values().any(|by| by.session == Some(session))
+    }
+
+    /// Records that the cluster may not have received the locks that owners were granted.
+    pub(crate) fn lose_locks(&self) {
+        self.lock_owners.lock().values_mut().for_each(|by| by.session = None);
+    }
+
+    fn is_only_owner(&self, kind: LockKind, owner: u64) -> bool {
+        self.lock_owners.lock().keys().all(|other| other.0 != kind || other.1 == owner)
     }
 }
 
@@ -28,32 +51,65 @@ impl Vfs {
     ///
     /// # Errors
     /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if there are too many.
-    pub async fn try_lock(&self, handle: &FileHandle, lock: Lock) -> Result<()> {
+    pub async fn try_lock(self: &Arc<Self>, handle: &FileHandle, lock: Lock) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
+        let _turn = file.locking.lock().await;
         self.check_locks(handle)?;
         self.write_back_node(handle.node).await;
-        let lin = file.lin;
-        let held_in = file.lock_owners.lock().get(&lock.owner).map(|by| by.session);
-        let acquire = |session: client::Session| async move {
-            // An owner that lost its locks must not continue as if it still held them.
-            if held_in.is_some_and(|id| id != session.id()) {
-                return Ok(None);
+        let key = (lock.kind, lock.owner);
+        let held = file.lock_owners.lock().get(&key).copied();
+        let count = held.map_or(0, |by| by.count).saturating_add(1);
+        let record = |session| file.lock_owners.lock().insert(key, LockOwner { handle: handle.id, session: Some(session), count });
+        // An owner that lost its locks must not continue as if it still held them.
+        let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
+        let session = self.sessions.id();
+        if !is_lost(session) && count <= LOGGED_LOCKS_MAX && self.is_uncontended(file, lock).await {
+            // Recorded first, so that a discarded log finds the owner.
+            record(session);
+            if self.log_change(&Change::Lock { lin: file.lin, lock }).is_some() {
+                return Ok(());
             }
-            session.lock(lin, lock).await.map(|()| Some(session.id()))
+            if held.is_none() {
+                file.lock_owners.lock().remove(&key);
+            }
+        }
+        self.register_unless_covered(file);
+        let lin = file.lin;
+        let acquire = |session: client::Session| async move {
+            if is_lost(session.id()) { Ok(None) } else { session.lock(lin, lock).await.map(|()| Some(session.id())) }
         };
-        let record = |session| file.lock_owners.lock().insert(lock.owner, LockOwner { handle: handle.id, session });
-        match self.sessions.run(acquire).await {
+        match self.after_log(acquire).await {
             Ok(session) => record(session.ok_or(Errno::IO)?),
+            // The file was deleted before the cluster learned that it is open. Nobody can open it any more.
+            Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => None,
             Err(error) => {
                 // The lock may have been granted, so closing the file must release it.
-                if error.0 == Errno::IO && held_in.is_none() {
+                if error.0 == Errno::IO && held.is_none() {
                     record(self.sessions.id());
                 }
                 return Err(error);
             }
         };
-        self.invalidate(file.lin);
+        // What a lease covers is current anyway.
+        self.attributes.invalidate(lin);
         Ok(())
+    }
+
+    /// Returns whether it is certain that no other owner, here or elsewhere, has a lock of the same kind.
+    async fn is_uncontended(&self, file: &OpenFile, lock: Lock) -> bool {
+        let lin = file.lin;
+        if !file.is_only_owner(lock.kind, lock.owner) || self.own(lin).await.is_none() {
+            return false;
+        }
+        let is_known = || self.leases().is_some_and(|local| local.tree.covered(lin).is_some_and(|file| file.has_no_foreign_locks));
+        if !is_known() && self.drain_changes_to(lin).await.is_ok() {
+            let stamp = self.attributes.stamp();
+            let session = self.sessions.id();
+            if Box::pin(self.client.locks(lin)).await.is_ok_and(|locks| locks.iter().all(|lock| lock.held.session == session)) {
+                self.local.lock().tree.learn_no_foreign_locks(lin, stamp);
+            }
+        }
+        is_known()
     }
 
     /// Returns a lock that conflicts with `lock`, if any (`F_GETLK`).
@@ -61,40 +117,58 @@ impl Vfs {
     /// # Errors
     /// `EIO` if the cluster is unreachable.
     pub async fn conflicting_lock(&self, handle: &FileHandle, lock: Lock) -> Result<Option<Lock>> {
-        let Some(lin) = handle.file.as_ref().map(|file| file.lin) else { return Ok(None) };
-        let conflict = self.sessions.run(|session| async move { session.conflicting_lock(lin, lock).await }).await?;
-        Ok(conflict.map(|taken| taken.lock))
+        let Some(file) = &handle.file else { return Ok(None) };
+        if self.is_uncontended(file, lock).await {
+            return Ok(None);
+        }
+        let lin = file.lin;
+        self.drain_changes_to(lin).await?;
+        match self.sessions.run(|session| async move { session.conflicting_lock(lin, lock).await }).await {
+            Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => Ok(None),
+            conflict => Ok(conflict?.map(|taken| taken.lock)),
+        }
     }
 
     /// Releases an owner's locks in a range. An owner that has never locked the file costs no request.
     ///
     /// # Errors
     /// `EIO` if the cluster is unreachable.
-    pub async fn unlock(&self, handle: &FileHandle, owner: u64, range: LockRange) -> Result<()> {
-        let Some(file) = handle.file.as_ref().filter(|file| file.lock_owners.lock().contains_key(&owner)) else {
+    pub async fn unlock(self: &Arc<Self>, handle: &FileHandle, kind: LockKind, owner: u64, range: LockRange) -> Result<()> {
+        let key = (kind, owner);
+        let Some(file) = handle.file.as_ref().filter(|file| file.lock_owners.lock().contains_key(&key)) else {
             return Ok(());
         };
+        let _turn = file.locking.lock().await;
         self.write_back_node(handle.node).await;
-        self.commit("unlock the file", Change::Unlock { lin: file.lin, kind: LockKind::Range, owner, range }).await?;
+        let change = Change::Unlock { lin: file.lin, kind, owner, range };
+        // Unlocking the middle of a range adds a lock.
+        let count = file.lock_owners.lock().get_mut(&key).map_or(0, |by| {
+            by.count = by.count.saturating_add(1);
+            by.count
+        });
+        let may_log = range == LockRange::ALL || count <= LOGGED_LOCKS_MAX;
+        if !may_log || self.log_change(&change).is_none() {
+            self.commit("unlock the file", change).await?;
+        }
         if range == LockRange::ALL {
-            file.lock_owners.lock().remove(&owner);
+            file.lock_owners.lock().remove(&key);
         }
         Ok(())
     }
 
     /// Releases the locks that belong to the open file description rather than to a process (`flock(2)`, `F_OFD_SETLK`).
-    pub(super) async fn unlock_handle(&self, handle: &FileHandle) -> Result<()> {
+    pub(super) async fn unlock_handle(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let owners = file.lock_owners.lock().clone();
-        for (owner, _) in owners.into_iter().filter(|(_, by)| by.handle == handle.id) {
-            self.unlock(handle, owner, LockRange::ALL).await?;
+        for ((kind, owner), _) in owners.into_iter().filter(|(_, by)| by.handle == handle.id) {
+            Box::pin(self.unlock(handle, kind, owner, LockRange::ALL)).await?;
         }
         Ok(())
     }
 
-    /// Fails with `EIO` if a lock acquired through the handle was lost with an expired session, as NFSv4 does.
+    /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does.
     pub(super) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
-        let is_lost = |by: &LockOwner| by.handle == handle.id && by.session != self.sessions.id();
+        let is_lost = |by: &LockOwner| by.handle == handle.id && by.session != Some(self.sessions.id());
         match &handle.file {
             Some(file) if file.lock_owners.lock().values().any(is_lost) => Err(Errno::IO.into()),
             _ => Ok(()),

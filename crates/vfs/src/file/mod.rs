@@ -1,53 +1,76 @@
 //! Open files.
 //!
-//! All handles of an inode share one [`OpenFile`], which owns the write buffer. While it exists, the session keeps the inode
-//! open in the cluster, so that it survives the removal of its last name by any client. After its last handle is released
-//! the file is *idle*: it stays open for up to a second, so that many files can be closed in one commit.
+//! All handles of an inode share one [`OpenFile`], which owns the write buffer. An open file survives the removal of its last
+//! name only if it is *registered* with the cluster. That costs a commit, so it is put off while a lease keeps other clients
+//! from removing the file, and briefly for a small file that is only read.
+//!
+//! After its last handle is released, a registered file stays so for up to a second, in case it is opened again.
 
 mod buffer;
+mod extents;
+mod fragments;
 mod lock;
 mod range;
 mod read;
 mod stateless;
 mod write;
+mod write_back;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use client::StoredContent;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use tokio::sync::OwnedMutexGuard;
-use types::{Change, LOCK_LEASE, Lin, Name, SPARSE_SIZE_MIN, SessionId};
+use tokio::sync::watch;
+use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, SessionId};
 
+pub use extents::ExtentCache;
+pub use fragments::Fragments;
 pub use range::Fallocate;
-pub use read::{BlockCache, heap_size};
+pub use read::BlockCache;
 pub use write::WriteMode;
 
-use self::lock::LockOwner;
+use self::lock::LockOwners;
 use self::write::WriteState;
+use crate::log::queue::Body;
 use crate::{NewFile, Node, Requester, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
-const IDLE_CLOSE_INTERVAL: Duration = Duration::from_millis(500);
+const HANDLE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The cluster allows 65,536 registered files, some of which may be idle.
+const OPEN_FILES_MAX: usize = 65_536;
+
+/// What a handle will be used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenMode {
+    /// Only reading.
+    Read,
+    /// Writing, and perhaps reading.
+    Write,
+}
 
 /// The state that all handles of an inode share.
 pub struct OpenFile {
-    lin: Lin,
-    /// The number of handles. Incremented only while `Vfs::open_files` is locked.
+    pub(crate) lin: Lin,
+    /// The number of handles. Changes only while `Vfs::open_files` is locked.
     handles: AtomicUsize,
-    /// The session in which the cluster has the file open. The lock orders open and release requests.
-    opened_in: Arc<tokio::sync::Mutex<Option<SessionId>>>,
-    writes: Mutex<WriteState>,
-    /// Serializes write-back, so that overlapping writes commit in order.
-    write_back: Arc<tokio::sync::Mutex<()>>,
-    /// The owners that may hold locks on the file.
-    lock_owners: Mutex<HashMap<u64, LockOwner>>,
+    /// False for the files of a stateless server, which need not outlive their names.
+    needs_registration: AtomicBool,
+    /// The session in which the file is registered, or will be once the log has been committed.
+    registered_in: Mutex<Option<SessionId>>,
+    pub(crate) writes: Mutex<WriteState>,
+    /// The number of write-back batches that have ended.
+    batches_ended: watch::Sender<u64>,
+    lock_owners: Mutex<LockOwners>,
+    /// Serializes changes of locks.
+    locking: tokio::sync::Mutex<()>,
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
     unlinked_here: AtomicBool,
-    /// The process that first opened the file, in whose name it is reopened in a new session.
+    /// The process that first opened the file, in whose name it is registered.
     opener: Option<Requester>,
 }
 
@@ -59,8 +82,8 @@ impl OpenFile {
 
 /// An open file description. Pass it to [`Vfs::release`] when done.
 ///
-/// After a write-back failure, or the loss of a lock through session expiry, every write and flush through the handle fails.
-/// The error is not cleared once reported, because a forked process that exits would swallow it. Reopen the file to continue.
+/// After a write-back failure, or the loss of a lock, every write and flush through the handle fails. The error is not cleared
+/// once reported, because a forked process that exits would swallow it. Reopen the file to continue.
 pub struct FileHandle {
     /// Unique among the handles of the file.
     id: u64,
@@ -72,13 +95,22 @@ pub struct FileHandle {
     /// The offset at which the last read ended.
     read_position: AtomicU64,
     opener: Option<Requester>,
+    /// The content of a small file that was opened without registering it.
+    inline: Option<Bytes>,
 }
 
 impl FileHandle {
     fn new(node: Node, file: Option<Arc<OpenFile>>) -> Self {
         let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
         let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
-        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0), opener: Requester::current() }
+        let opener = Requester::current();
+        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0), opener, inline: None }
+    }
+
+    /// Returns the inode.
+    #[must_use]
+    pub const fn node(&self) -> Node {
+        self.node
     }
 
     /// Returns the requester that opened the handle, if any.
@@ -92,173 +124,245 @@ impl FileHandle {
     }
 }
 
+/// Marks a file as losing a name, until it is dropped.
+pub struct Unlinking<'a> {
+    vfs: &'a Vfs,
+    lin: Lin,
+}
+
+impl Drop for Unlinking<'_> {
+    fn drop(&mut self) {
+        let unlinking = &mut self.vfs.local.lock().unlinking;
+        if let Some(index) = unlinking.iter().position(|lin| *lin == self.lin) {
+            unlinking.swap_remove(index);
+        }
+    }
+}
+
 impl Vfs {
-    /// Opens a regular file and discards what is cached about it, so that reads see everything that other clients have
-    /// flushed.
+    /// Opens a regular file and returns its current attributes. Reads then see everything that other clients have flushed.
     ///
     /// # Errors
     /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files.
-    pub async fn open(&self, node: Node) -> Result<FileHandle> {
+    pub async fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> Result<(Stat, FileHandle)> {
         let Ok(lin) = node.writable() else {
-            return self.stat(node).await.map(|_| FileHandle::new(node, None));
+            return Ok((self.stat(node).await?, FileHandle::new(node, None)));
         };
-        let file = self.add_handle(lin);
-        let handle = FileHandle::new(node, Some(Arc::clone(&file)));
-        match self.open_in_cluster(&file).await {
-            Ok(()) => Ok(handle),
+        if self.open_files.lock().len() >= OPEN_FILES_MAX {
+            return Err(Errno::NFILE.into());
+        }
+        let file = self.add_handle(lin, true);
+        let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
+        let opened = async {
+            if mode == OpenMode::Write {
+                self.own(lin).await;
+            }
+            let pending = file.pending();
+            let attributes = match self.attributes_while_covered(lin) {
+                Some(attributes) => attributes,
+                None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
+            };
+            self.headroom.forget_file(lin, attributes.uid);
+            let mut stat = self.stat_of(node, attributes).await?;
+            pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
+            Ok(stat)
+        };
+        match opened.await {
+            Ok(stat) => Ok((stat, handle)),
             Err(error) => {
-                self.release(&handle).await;
+                Box::pin(self.release(&handle)).await;
                 Err(error)
             }
         }
     }
 
-    async fn open_in_cluster(&self, file: &OpenFile) -> Result<()> {
-        let mut opened_in = file.opened_in.lock().await;
-        self.invalidate(file.lin);
-        let attributes = if *opened_in == Some(self.sessions.id()) {
-            self.fetch_inode(Node::head(file.lin)).await?.attributes
-        } else {
-            let stamp = self.attributes.stamp();
-            let attributes = self.commit_inode("open the file", Change::OpenHandle { lin: file.lin }).await?;
-            *opened_in = Some(self.sessions.id());
-            // The result of a change does not report holes.
-            if attributes.size <= SPARSE_SIZE_MIN {
-                self.attributes.insert(Node::head(file.lin), stamp, attributes.clone());
-            }
-            attributes
-        };
-        // If another client removed the last name, the caller came through a stale one and must look it up again. If this
-        // client did, the caller is reopening a descriptor through `/proc`.
-        if attributes.nlink == 0 && !file.unlinked_here.load(Ordering::Relaxed) {
-            return Err(Errno::STALE.into());
-        }
-        Ok(())
+    /// Returns a file's attributes, if nobody can delete it without this client registering it first.
+    fn attributes_while_covered(&self, lin: Lin) -> Option<Attributes> {
+        self.leases().filter(|local| !local.unlinking.contains(&lin))?.tree.attributes(lin).cloned()
     }
 
-    /// Creates a regular file and opens it, in one commit.
+    async fn open_in_cluster(&self, file: &OpenFile, handle: &mut FileHandle, mode: OpenMode) -> Result<Attributes> {
+        let node = handle.node;
+        let is_leased = self.leases().is_some_and(|local| local.tree.covered(node.lin).is_some());
+        let is_small = self.attributes.get(node).is_some_and(|file| (1..=INLINE_LENGTH_MAX as u64).contains(&file.size));
+        let mut inode = None;
+        if is_leased || (mode == OpenMode::Read && is_small) {
+            let fetched = self.fetch_inode(node, mode == OpenMode::Read).await?;
+            if let Some(attributes) = self.attributes_while_covered(node.lin) {
+                return Ok(attributes);
+            }
+            if let Some(StoredContent::Inline(bytes)) = &fetched.content
+                && bytes.len() as u64 == fetched.attributes.size
+            {
+                handle.inline = Some(bytes.clone());
+                inode = Some(fetched);
+            }
+        }
+        let attributes = match inode {
+            Some(inode) => inode.attributes,
+            None => {
+                self.register(file);
+                self.drain_log().await?;
+                self.attributes.invalidate(node.lin);
+                self.fetch_inode(node, mode == OpenMode::Read).await?.attributes
+            }
+        };
+        // If another client removed the last name, the caller came through a stale one and must look it up again. If the file
+        // was open here at the time, the caller is reopening a descriptor through `/proc`.
+        let was_open = file.unlinked_here.load(Ordering::Relaxed);
+        if attributes.nlink == 0 && !was_open {
+            return Err(Errno::STALE.into());
+        }
+        Ok(attributes)
+    }
+
+    /// Creates a regular file and opens it, in at most one commit.
     ///
     /// # Errors
     /// As [`Vfs::create`].
-    pub async fn create_and_open(&self, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
+    pub async fn create_and_open(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
         let mut create = self.prepare_create(parent, name, new).await?;
         create.open = true;
-        let stat = self.commit_create(create).await?;
-        let file = self.add_handle(stat.node.lin);
-        *file.opened_in.lock().await = Some(self.sessions.id());
-        file.writes.lock().created_in = Some(parent.lin);
-        let handle = FileHandle::new(stat.node, Some(file));
-        Ok((stat, handle))
+        if let Some(stat) = self.log_create(create.clone()).await {
+            let file = self.add_handle(stat.node.lin, true);
+            // The lease may have been recalled just now.
+            self.register_unless_covered(&file);
+            return Ok(created(stat, parent, file));
+        }
+        let stat = Box::pin(self.commit_create(create)).await?;
+        let file = self.add_handle(stat.node.lin, true);
+        *file.registered_in.lock() = Some(self.sessions.id());
+        Ok(created(stat, parent, file))
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
-    pub async fn release(&self, handle: &FileHandle) {
+    pub async fn release(self: &Arc<Self>, handle: &FileHandle) {
         let Some(file) = &handle.file else { return };
         // A failure has been logged, and nobody is left to report it to.
         let _ = self.write_back(file).await;
-        self.until_reachable(|| self.unlock_handle(handle)).await;
-        let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
-        // Closing frees the space of a removed file, and forgets write errors.
-        if is_last && (file.unlinked_here.load(Ordering::SeqCst) || file.writes.lock().failures > 0) {
-            self.close_if_idle(vec![Arc::clone(file)]).await;
-        }
-    }
-
-    /// Closes, in one commit, those of the files that have no handles.
-    async fn close_if_idle(&self, files: Vec<Arc<OpenFile>>) {
-        let mut idle = Vec::new();
-        for file in files {
-            let opened_in = Arc::clone(&file.opened_in).lock_owned().await;
-            if file.is_idle() {
-                idle.push((file, opened_in));
-            }
-        }
-        let close = |(file, opened_in): &mut (Arc<OpenFile>, OwnedMutexGuard<Option<SessionId>>)| {
-            opened_in.take().map(|_| Change::CloseHandle { lin: file.lin })
-        };
-        let changes = &idle.iter_mut().filter_map(close).collect::<Vec<_>>();
-        let commit =
-            |session: client::Session| async move { session.execute_all("close files", changes.clone()).await };
-        self.until_reachable(|| self.sessions.run(commit)).await;
-        let mut open_files = self.open_files.lock();
-        for (file, _) in &idle {
-            // An open that raced with the request above has found the entry, and is waiting for `opened_in`.
-            if file.is_idle() && open_files.get(&file.lin).is_some_and(|entry| Arc::ptr_eq(entry, file)) {
-                open_files.remove(&file.lin);
-            }
-        }
-    }
-
-    pub(crate) async fn close_idle_files_periodically(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(IDLE_CLOSE_INTERVAL)).await.is_some() {
-            let idle = self.open_files.lock().values().filter(|file| file.is_idle()).cloned().collect();
-            self.close_if_idle(idle).await;
-        }
-    }
-
-    /// Repeats a cleanup request through an outage. Giving up would leak a lock or an inode until the session ends.
-    async fn until_reachable<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) {
-        while request().await.is_err_and(|error| error.0 == Errno::IO) && self.sessions.ensure_open().is_ok() {
+        // Giving up during an outage would leak the locks until the session ends.
+        while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO) && self.sessions.ensure_open().is_ok() {
             self.clock.sleep(CLEANUP_RETRY_DELAY).await;
         }
+        let mut open_files = self.open_files.lock();
+        let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
+        // Closing frees the space of a removed file, and forgets write errors.
+        let is_worth_keeping = file.registered_in.lock().is_some()
+            && !file.unlinked_here.load(Ordering::SeqCst)
+            && file.writes.lock().failures == 0;
+        if is_last && !is_worth_keeping {
+            self.unregister(file);
+            open_files.remove(&file.lin);
+        }
     }
 
-    /// Renews the lock lease while any lock is held, and reopens files after the session has been replaced.
+    /// Appends the registration of a file to the log, unless the cluster has it.
+    fn register(&self, file: &OpenFile) {
+        let session = self.sessions.id();
+        let mut registered_in = file.registered_in.lock();
+        if registered_in.replace(session) != Some(session) {
+            let open = Body::Change(Change::OpenHandle { lin: file.lin });
+            self.append_for(&mut self.local.lock(), file.opener.clone(), open, self.now(), Vec::new());
+        }
+    }
+
+    fn register_unless_covered(&self, file: &OpenFile) {
+        // A lease whose validity has lapsed counts too: it ends only with a recall, or with a revocation that it is too late for.
+        let is_covered = self.local.lock().tree.attributes(file.lin).is_some();
+        if !is_covered && file.needs_registration.load(Ordering::Relaxed) {
+            self.register(file);
+        }
+    }
+
+    fn unregister(&self, file: &OpenFile) {
+        if file.registered_in.lock().take().is_some() {
+            self.append_control(&mut self.local.lock(), Change::CloseHandle { lin: file.lin });
+        }
+    }
+
+    /// Registers the open files that no lease protects, also in a new session, and unregisters those without handles.
+    pub(crate) fn register_open_files(&self) {
+        self.open_files.lock().retain(|_, file| {
+            match file.is_idle() {
+                true => self.unregister(file),
+                false => self.register_unless_covered(file),
+            }
+            !file.is_idle()
+        });
+    }
+
+    pub(crate) async fn update_handles_periodically(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(HANDLE_UPDATE_INTERVAL)).await.is_some() {
+            self.register_open_files();
+        }
+    }
+
+    /// Renews the lock lease while any lock is held.
     pub(crate) async fn keep_alive(self: Arc<Self>) {
         let shutdown = self.tasks.shutdown();
         while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
-            let files: Vec<_> = self.open_files.lock().values().cloned().collect();
-            if files.iter().any(|file| file.is_locked_in(self.sessions.id())) {
+            let session = self.sessions.id();
+            if self.open_files.lock().values().any(|file| file.is_locked_in(session)) {
                 // A change without effect. A failure has been logged, and is retried in the next round.
-                let _ = self.commit("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await;
-            }
-            for file in files {
-                if let Ok(mut opened_in) = file.opened_in.try_lock()
-                    && opened_in.is_some_and(|session| session != self.sessions.id())
-                    && Requester::scope_of(
-                        file.opener.clone(),
-                        self.commit("reopen the file", Change::OpenHandle { lin: file.lin }),
-                    )
-                    .await
-                    .is_ok()
-                {
-                    *opened_in = Some(self.sessions.id());
-                }
+                let renew = |session: client::Session| async move {
+                    session.execute_one("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await
+                };
+                let _ = self.sessions.run(renew).await;
             }
         }
     }
 
-    fn add_handle(&self, lin: Lin) -> Arc<OpenFile> {
+    fn add_handle(&self, lin: Lin, needs_registration: bool) -> Arc<OpenFile> {
         let mut open_files = self.open_files.lock();
         let file = open_files.entry(lin).or_insert_with(|| {
             Arc::new(OpenFile {
                 lin,
                 handles: AtomicUsize::new(0),
-                opened_in: Arc::default(),
+                needs_registration: AtomicBool::new(false),
+                registered_in: Mutex::default(),
                 writes: Mutex::default(),
-                write_back: Arc::default(),
+                batches_ended: watch::Sender::new(0),
                 lock_owners: Mutex::default(),
+                locking: tokio::sync::Mutex::default(),
                 next_handle_id: AtomicU64::new(0),
                 unlinked_here: AtomicBool::new(false),
                 opener: Requester::current(),
             })
         });
         file.handles.fetch_add(1, Ordering::SeqCst);
+        file.needs_registration.fetch_or(needs_registration, Ordering::Relaxed);
         Arc::clone(file)
     }
 
-    /// Arranges for a file that is about to lose a name to be closed promptly, so that its space is freed.
-    pub(crate) async fn prepare_unlink(&self, lin: Option<Lin>) {
-        let Some(file) = lin.and_then(|lin| self.open_files.lock().get(&lin).cloned()) else { return };
-        file.unlinked_here.store(true, Ordering::SeqCst);
-        if file.is_idle() {
-            self.close_if_idle(vec![file]).await;
+    /// Prepares for a file to lose a name: it must survive if it is open, and its space must be freed if it is not.
+    pub(crate) fn prepare_unlink(&self, lin: Lin) -> Unlinking<'_> {
+        self.local.lock().unlinking.push(lin);
+        let mut open_files = self.open_files.lock();
+        match open_files.get(&lin) {
+            Some(file) if file.is_idle() => {
+                self.unregister(file);
+                open_files.remove(&lin);
+            }
+            Some(file) => {
+                file.unlinked_here.store(true, Ordering::SeqCst);
+                if file.needs_registration.load(Ordering::Relaxed) {
+                    self.register(file);
+                }
+            }
+            None => {}
         }
+        Unlinking { vfs: self, lin }
     }
 
     /// Returns the state of a file that has handles.
     pub(crate) fn open_file(&self, node: Node) -> Option<Arc<OpenFile>> {
         self.open_files.lock().get(&node.writable().ok()?).filter(|file| !file.is_idle()).cloned()
     }
+}
+
+fn created(stat: Stat, parent: Node, file: Arc<OpenFile>) -> (Stat, FileHandle) {
+    file.writes.lock().created_in = Some(parent.lin);
+    let handle = FileHandle::new(stat.node, Some(file));
+    (stat, handle)
 }

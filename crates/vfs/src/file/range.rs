@@ -1,7 +1,9 @@
 //! Holes and clones: `fallocate`, `lseek` and `copy_file_range`.
 
+use std::sync::Arc;
+
 use rustix::io::Errno;
-use types::{CLONE_ALIGNMENT, Clearing, CloneRange, Seek};
+use types::{CLONE_ALIGNMENT, Clearing, CloneRange, SPARSE_SIZE_MIN, Seek};
 
 use super::FileHandle;
 use crate::{Result, Vfs};
@@ -23,14 +25,14 @@ impl Vfs {
     ///
     /// # Errors
     /// `EDQUOT` or `EFBIG` if the new size exceeds a limit.
-    pub async fn fallocate(&self, handle: &FileHandle, offset: u64, length: u64, mode: Fallocate) -> Result<()> {
+    pub async fn fallocate(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u64, mode: Fallocate) -> Result<()> {
         let lin = handle.writable()?.lin;
         self.flush(handle).await?;
         let (offset, length, clearing) = match mode {
             Fallocate::Clear(clearing) => (offset, length, clearing),
             Fallocate::Extend => {
-                let (size, end) = (self.fetch_inode(handle.node).await?.attributes.size, offset.saturating_add(length));
-                if end <= size {
+                let end = offset.saturating_add(length);
+                if end <= self.current_attributes(handle.node).await?.size {
                     return Ok(());
                 }
                 // Unlike a truncation, this cannot cut off what another client has appended meanwhile.
@@ -38,7 +40,7 @@ impl Vfs {
             }
         };
         let result =
-            self.sessions.run(|session| async move { session.clear_range(lin, offset, length, clearing).await }).await;
+            self.after_log(|session| async move { session.clear_range(lin, offset, length, clearing).await }).await;
         self.invalidate(lin);
         result
     }
@@ -47,8 +49,14 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENXIO` if there is none, or the offset is beyond the end of the file.
-    pub async fn seek(&self, handle: &FileHandle, offset: u64, what: Seek) -> Result<u64> {
+    pub async fn seek(self: &Arc<Self>, handle: &FileHandle, offset: u64, what: Seek) -> Result<u64> {
         self.write_back_node(handle.node).await;
+        // Small files are reported as fully allocated, so `grep` and `cp` need no request to learn that they have no holes.
+        if let Some(file) = self.leased_attributes(handle.node).filter(|file| file.size <= SPARSE_SIZE_MIN) {
+            let found = if what == Seek::Data { offset } else { file.size };
+            return if offset < file.size { Ok(found) } else { Err(Errno::NXIO.into()) };
+        }
+        self.drain_changes_to(handle.node.lin).await?;
         Ok(self.client.seek(handle.node.lin, offset, what, handle.node.snapshot()).await?.ok_or(Errno::NXIO)?)
     }
 
@@ -56,14 +64,18 @@ impl Vfs {
     ///
     /// # Errors
     /// `EOPNOTSUPP` if the range is not aligned to 4 KiB: copy by reading and writing instead.
-    pub async fn clone_range(&self, from: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64> {
+    pub async fn clone_range(self: &Arc<Self>, from: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64> {
         let ((source, from_offset), (target, to_offset)) = (from, to);
         let to = target.writable()?.lin;
         self.write_back_node(source.node).await;
         self.flush(target).await?;
-        let available = self.fetch_inode(source.node).await?.attributes.size.saturating_sub(from_offset);
+        let available = self.current_attributes(source.node).await?.size.saturating_sub(from_offset);
         if available == 0 {
             return Ok(0);
+        }
+        // A clone is synchronous, so copying a small file through the log is faster.
+        if available <= SPARSE_SIZE_MIN && self.leases().is_some_and(|local| local.tree.owned(to).is_some()) {
+            return Err(Errno::OPNOTSUPP.into());
         }
         let length = length.min(CLONE_LENGTH_MAX);
         let length = if length >= available { available } else { length - length % CLONE_ALIGNMENT };
@@ -72,7 +84,7 @@ impl Vfs {
         }
         let (from, snapshot) = (source.node.lin, source.node.snapshot());
         let clone = &CloneRange { from, snapshot, from_offset, to, to_offset, length, mtime: None };
-        let result = self.sessions.run(|session| async move { session.clone_range(clone.clone()).await }).await;
+        let result = self.after_log(|session| async move { session.clone_range(clone.clone()).await }).await;
         self.invalidate(to);
         match result {
             // The source changed size, so the range is no longer aligned.

@@ -8,19 +8,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use client::{ClientError, ExtentMap};
+use client::{ClientError, Parts, Piece};
+use futures::StreamExt as _;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
-use types::{BlockId, Extent, FileExtent};
+use rustix::io::Errno;
+use types::{BlockId, Extent, FileExtent, FileKind, Lin};
 use wire::{Requester, code};
 
 use super::FileHandle;
-use crate::{Node, Result, Vfs};
+use crate::cache::Stamp;
+use crate::lease::tree::Entry;
+use crate::{Node, Result, Stat, Vfs, Version};
 
-const BLOCK_CACHE_BYTES: u64 = 128 << 20;
+const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 /// The maximum read-ahead in bytes. It grows with the read offset, so that reading a file's header prefetches little.
 const READ_AHEAD_MAX: u64 = 8 << 20;
 const PREFETCHES_MAX: usize = 16;
@@ -28,6 +32,11 @@ const PREFETCHES_MAX: usize = 16;
 const SEQUENTIAL_DISTANCE: u64 = 1 << 20;
 /// How often a read lists the extents again because a block was garbage-collected after an overwrite.
 const RELISTS_MAX: u32 = 8;
+/// A program that reads several files of a leased directory gets this many of its other files prefetched, up to this size.
+const SIBLINGS_MAX: usize = 64;
+const SIBLING_BYTES_MAX: u64 = 256 << 10;
+const SIBLINGS_SCANNED_MAX: usize = 4096;
+const SIBLINGS_IN_FLIGHT: usize = 4;
 
 /// Decoded blocks.
 pub struct BlockCache {
@@ -48,16 +57,11 @@ impl BlockCache {
     pub fn new() -> Self {
         // Prefetched blocks wait in the cold part until they are read, so that part must hold all read-ahead windows.
         let mut options = OptionsBuilder::new();
-        options.shards(1).hot_allocation(0.5).estimated_items_capacity(1024).weight_capacity(BLOCK_CACHE_BYTES);
+        options.shards(1).hot_allocation(0.5).estimated_items_capacity(8192).weight_capacity(BLOCK_CACHE_BYTES);
         let options = options.build().expect("the options are constants");
         let blocks = Cache::with_options(options, Length, DefaultHashBuilder::default(), DefaultLifecycle::default());
         Self { blocks, prefetching: Mutex::default() }
     }
-}
-
-pub fn heap_size(map: &ExtentMap) -> usize {
-    let tail = |extent: &FileExtent| if let FileExtent::Tail(tail) = extent { tail.bytes.len() } else { 0 };
-    map.extents.iter().map(|extent| size_of::<FileExtent>() + tail(extent)).sum()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,107 +75,144 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if no intact replica is reachable.
-    pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
-        let range = offset..offset.saturating_add(length.into());
+    pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Bytes> {
+        let result = match self.stat(handle.node).await {
+            Ok(stat) => self.read_version(handle, &stat, offset, length).await,
+            Err(error) => Err(error),
+        };
+        match (result, &handle.inline) {
+            // Another client has deleted the file before the cluster learned that it is open.
+            (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
+                let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
+                Ok(bytes.slice(start..bytes.len().min(start + length as usize)))
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Like [`Self::read`], and returns data that is at least as new as `stat`, up to its size.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_version(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Bytes> {
         self.check_locks(handle)?;
-        let mut pending_end = 0;
         if let Some(file) = &handle.file {
             self.accesses.record_read(file.lin, self.clock.now());
-            if file.is_dirty(&range) {
+            // Only the cluster knows where appends land.
+            if file.has_uncommitted_appends() {
                 self.write_back(file).await?;
+                let stat = self.stat(handle.node).await?;
+                return self.read_range(handle, &stat, offset, length).await;
             }
-            pending_end = file.pending().map_or(0, |pending| pending.end);
+        }
+        self.read_range(handle, stat, offset, length).await
+    }
+
+    async fn read_range(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Bytes> {
+        let range = offset..offset.saturating_add(length.into()).min(stat.attributes.size);
+        if range.is_empty() {
+            return Ok(Bytes::new());
         }
         let previous = handle.read_position.swap(range.end, Ordering::Relaxed);
-        let pattern =
-            if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE { Pattern::Sequential } else { Pattern::Random };
+        let pattern = if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE { Pattern::Sequential } else { Pattern::Random };
+        // Sampled first: whatever leaves the buffers meanwhile is in the extents.
+        let uncommitted = handle.file.as_ref().map(|file| file.read_uncommitted(&range)).unwrap_or_default();
         let mut relists = 0;
-        loop {
-            match self.read_committed(handle.node, range.clone(), pending_end, pattern).await {
+        let committed = loop {
+            let parts = self.extents_of(stat, range.clone()).await?;
+            if pattern == Pattern::Sequential {
+                self.read_ahead(stat, range.end..range.end.saturating_add(range.start.min(READ_AHEAD_MAX)));
+            }
+            match self.read_parts(stat.node, &parts, pattern).await {
                 Err(error) if error.code() == code::NO_BLOCK && relists < RELISTS_MAX => {
-                    self.extents.invalidate(handle.node.lin);
+                    self.extents.remove(stat.node);
                     relists += 1;
                 }
-                result => return Ok(result?),
+                result => break result?,
             }
-        }
-    }
-
-    /// Reads committed data, treating the file as at least `size_min` bytes long.
-    async fn read_committed(
-        self: &Arc<Self>,
-        node: Node,
-        range: Range<u64>,
-        size_min: u64,
-        pattern: Pattern,
-    ) -> Result<Vec<u8>, ClientError> {
-        let (mut parts, mut position, mut end) = (Vec::new(), range.start, range.end);
-        while position < end {
-            let map = self.extent_map(node, position).await?;
-            end = end.min(map.size.max(size_min));
-            parts.extend(overlapping(&map, position..end).filter_map(|extent| extent.clip(position, end)));
-            if pattern == Pattern::Sequential {
-                self.prefetch(node, &map, end..end.saturating_add(range.start.min(READ_AHEAD_MAX)));
-            }
-            position = map.next_offset.map_or(end, |next| next.max(position));
-        }
-        let contents = try_join_all(parts.iter().map(|part| self.read_part(node, part, pattern))).await?;
-        let length = end.saturating_sub(range.start) as usize;
-        let mut data = Vec::with_capacity(length);
-        for (part, bytes) in parts.iter().zip(contents) {
-            data.resize((part.offset() - range.start) as usize, 0);
-            data.extend_from_slice(&bytes);
-        }
-        data.resize(length, 0);
-        Ok(data)
-    }
-
-    async fn extent_map(&self, node: Node, offset: u64) -> Result<Arc<ExtentMap>, ClientError> {
-        let covers =
-            |(start, map): &(u64, Arc<ExtentMap>)| (*start..map.next_offset.unwrap_or(u64::MAX)).contains(&offset);
-        if let Some((_, map)) = self.extents.get(node).filter(covers) {
-            return Ok(map);
-        }
-        let stamp = self.extents.stamp();
-        let map = Arc::new(self.client.extent_map(node.lin, offset, node.snapshot()).await?);
-        self.extents.insert(node, stamp, (offset, Arc::clone(&map)));
-        Ok(map)
-    }
-
-    async fn read_part(&self, node: Node, part: &FileExtent, pattern: Pattern) -> Result<Bytes, ClientError> {
-        let extent = match part {
-            FileExtent::Tail(tail) => return Ok(tail.bytes.clone()),
-            FileExtent::Block(extent) => extent,
         };
-        if pattern == Pattern::Random && !self.blocks.blocks.contains_key(&extent.block) {
-            return self.client.read_extent(node.lin, node.snapshot(), extent.clone()).await;
+        Ok(assemble(range, committed.into_iter().chain(uncommitted).collect()))
+    }
+
+    /// Returns the extents within a range.
+    async fn extents_of(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> Result<Vec<FileExtent>> {
+        let mut parts = Vec::new();
+        let mut position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
+        if position == 0 && Box::pin(self.prefetch_siblings(stat)).await {
+            position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
         }
-        let block = self.load_block(node, extent).await?;
-        let range = extent.block_offset as usize..extent.block_offset as usize + extent.length as usize;
-        if range.end > block.len() {
-            return Err(ClientError::BadExtent { lin: node.lin, offset: extent.offset });
+        while position < range.end {
+            self.drain_changes_to(stat.node.lin).await?;
+            let stamp = self.stamp_extents(stat.node.lin);
+            let page = Box::pin(self.client.extent_map(stat.node.lin, position, stat.node.snapshot())).await?;
+            let end = page.next_offset.filter(|next| *next > position).unwrap_or(u64::MAX);
+            self.extents.learn(stat.node, stat.version, position..end, &page.extents, stamp);
+            parts.extend(page.extents.iter().filter(|extent| extent.end() > position).filter_map(|extent| extent.clip(position, range.end)));
+            position = self.extents.collect(stat.node, stat.version, end.min(range.end)..range.end, &mut parts);
         }
-        Ok(block.slice(range))
+        Ok(parts)
+    }
+
+    /// Returns the stamp for a request for a file's extents, or `None` if the response would lack logged writes.
+    pub(crate) fn stamp_extents(&self, lin: Lin) -> Option<Stamp> {
+        let local = self.local.lock();
+        local.log.pending(lin).is_none().then(|| self.extents.stamp())
+    }
+
+    async fn read_parts(&self, node: Node, parts: &[FileExtent], pattern: Pattern) -> Result<Vec<Piece>, ClientError> {
+        let mut pieces = Vec::with_capacity(parts.len());
+        let mut missing = Vec::new();
+        for part in parts {
+            match part {
+                FileExtent::Tail(tail) => pieces.push(Piece { offset: tail.offset, bytes: tail.bytes.clone() }),
+                FileExtent::Block(extent) => match self.blocks.blocks.get(&extent.block) {
+                    Some(block) => pieces.push(slice(node, extent, &block)?),
+                    None => missing.push(extent),
+                },
+            }
+        }
+        let fetch = |extent: &'_ Extent| Box::pin(self.fetch_part(node, extent.clone(), pattern));
+        let fetches: Vec<_> = missing.into_iter().map(fetch).collect();
+        pieces.extend(try_join_all(fetches).await?);
+        Ok(pieces)
+    }
+
+    async fn fetch_part(&self, node: Node, extent: Extent, pattern: Pattern) -> Result<Piece, ClientError> {
+        if pattern == Pattern::Sequential {
+            return slice(node, &extent, &self.load_block(node, &extent).await?);
+        }
+        let offset = extent.offset;
+        Ok(Piece { offset, bytes: self.client.read_extent(node.lin, node.snapshot(), extent).await? })
     }
 
     /// Returns the whole block behind an extent. Concurrent loads of a block share one request.
     async fn load_block(&self, node: Node, extent: &Extent) -> Result<Bytes, ClientError> {
         let whole = Extent { block_offset: 0, length: extent.block_length, ..extent.clone() };
-        self.blocks
-            .blocks
-            .get_or_insert_async(&extent.block, Box::pin(self.client.read_extent(node.lin, node.snapshot(), whole)))
-            .await
+        let read = async { Box::pin(self.client.read_extent(node.lin, node.snapshot(), whole)).await };
+        self.blocks.blocks.get_or_insert_async(&extent.block, read).await
     }
 
-    fn prefetch(self: &Arc<Self>, node: Node, map: &ExtentMap, range: Range<u64>) {
+    /// Returns one extent for each block in a range that is known but not cached.
+    fn uncached_blocks(&self, node: Node, version: Version, range: Range<u64>) -> Vec<Extent> {
+        let mut parts = Vec::new();
+        self.extents.collect(node, version, range, &mut parts);
+        let mut seen = HashSet::new();
+        let uncached = |part| match part {
+            FileExtent::Block(extent) if seen.insert(extent.block) && !self.blocks.blocks.contains_key(&extent.block) => {
+                Some(extent)
+            }
+            _ => None,
+        };
+        parts.into_iter().filter_map(uncached).collect()
+    }
+
+    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) {
+        let node = stat.node;
+        let uncached = self.uncached_blocks(node, stat.version, range);
         let mut prefetching = self.blocks.prefetching.lock();
-        for extent in overlapping(map, range).take(PREFETCHES_MAX) {
-            let FileExtent::Block(extent) = extent else { continue };
-            if prefetching.len() < PREFETCHES_MAX
-                && !self.blocks.blocks.contains_key(&extent.block)
-                && prefetching.insert(extent.block)
-            {
-                let (vfs, extent) = (Arc::clone(self), extent.clone());
+        for extent in uncached {
+            if prefetching.len() < PREFETCHES_MAX && prefetching.insert(extent.block) {
+                let vfs = Arc::clone(self);
                 let load = async move {
                     // The read that needs the block reports any error.
                     let _ = vfs.load_block(node, &extent).await;
@@ -181,9 +222,85 @@ impl Vfs {
             }
         }
     }
+
+    /// Fetches the extents of a small file together with those of its neighbours, and their blocks in the background. Returns
+    /// whether it did.
+    async fn prefetch_siblings(self: &Arc<Self>, stat: &Stat) -> bool {
+        let Some(files) = self.choose_siblings(stat) else { return false };
+        let lins: Vec<_> = files.iter().map(|file| file.lin).collect();
+        let parts = Parts { xattrs: false, content: true };
+        let Ok(inodes) = self.client.describe_all(&lins, parts, None).await else { return false };
+        let mut blocks = Vec::new();
+        for (file, inode) in files.into_iter().zip(inodes) {
+            let node = Node::head(file.lin);
+            if let Some(content) = inode.ok().and_then(|inode| inode.content) {
+                self.extents.learn_content(node, file.version, &content, Some(file.sent));
+                let uncached = self.uncached_blocks(node, file.version, 0..SIBLING_BYTES_MAX);
+                blocks.extend(uncached.into_iter().map(|extent| (node, extent)));
+            }
+        }
+        let vfs = Arc::clone(self);
+        let load = futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, extent)| {
+            let vfs = Arc::clone(&vfs);
+            async move { drop(vfs.load_block(node, &extent).await) }
+        });
+        self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
+        true
+    }
+
+    fn choose_siblings(&self, stat: &Stat) -> Option<Vec<Sibling>> {
+        let lin = stat.node.writable().ok()?;
+        let mut local = self.leases()?;
+        let parent = local.tree.covered(lin)?.directory;
+        let directory = local.tree.directory_mut(parent)?;
+        directory.extent_misses = directory.extent_misses.saturating_add(1);
+        if directory.extent_misses == 1 {
+            return None;
+        }
+        let sibling = |lin: Lin| {
+            let file = local.tree.attributes(lin).filter(|file| (1..=SIBLING_BYTES_MAX).contains(&file.size))?;
+            let version = self.version(file);
+            let is_wanted = local.log.pending(lin).is_none() && !self.extents.contains(Node::head(lin), version);
+            is_wanted.then(|| Sibling { lin, version, sent: self.extents.stamp() })
+        };
+        let first = sibling(lin)?;
+        let entries = local.tree.directory(parent)?.entries_after(None).take(SIBLINGS_SCANNED_MAX);
+        let files = entries.filter_map(|(_, entry)| match entry {
+            Entry::Present { lin, kind: FileKind::File } => Some(*lin),
+            _ => None,
+        });
+        let following = files.skip_while(|other| *other != lin).skip(1).filter_map(sibling);
+        Some(std::iter::once(first).chain(following.take(SIBLINGS_MAX)).collect())
+    }
 }
 
-fn overlapping(map: &ExtentMap, range: Range<u64>) -> impl Iterator<Item = &FileExtent> {
-    let first = map.extents.partition_point(|extent| extent.end() <= range.start);
-    map.extents.iter().skip(first).take_while(move |extent| extent.offset() < range.end)
+/// A file whose extents are being prefetched.
+struct Sibling {
+    lin: Lin,
+    version: Version,
+    sent: Stamp,
+}
+
+fn slice(node: Node, extent: &Extent, block: &Bytes) -> Result<Piece, ClientError> {
+    let start = extent.block_offset as usize;
+    let end = start + extent.length as usize;
+    if end > block.len() {
+        return Err(ClientError::BadExtent { lin: node.lin, offset: extent.offset });
+    }
+    Ok(Piece { offset: extent.offset, bytes: block.slice(start..end) })
+}
+
+/// Joins pieces that lie within `range`. Later ones replace earlier ones, and gaps are holes.
+fn assemble(range: Range<u64>, pieces: Vec<Piece>) -> Bytes {
+    if let Some(last) = pieces.last().filter(|last| last.range() == range) {
+        return last.bytes.clone();
+    }
+    let mut data = vec![0; (range.end - range.start) as usize];
+    for Piece { offset, bytes } in pieces {
+        let start = (offset - range.start) as usize;
+        if let Some(target) = data.get_mut(start..start + bytes.len()) {
+            target.copy_from_slice(&bytes);
+        }
+    }
+    data.into()
 }

@@ -8,7 +8,7 @@ impl Vfs {
     /// created, `created_in` is its directory.
     #[must_use]
     pub fn open_stateless(&self, node: Node, created_in: Option<Node>) -> FileHandle {
-        let file = node.writable().ok().map(|lin| self.add_handle(lin));
+        let file = node.writable().ok().map(|lin| self.add_handle(lin, false));
         if let (Some(file), Some(directory)) = (&file, created_in) {
             file.writes.lock().created_in = Some(directory.lin);
         }
@@ -24,14 +24,8 @@ impl Vfs {
         self.stat(node).await
     }
 
-    /// Discards the cached attributes of an inode, including the extended ones.
+    /// Discards the cached attributes of an inode.
     pub fn discard_attributes(&self, node: Node) {
-        self.attributes.invalidate(node.lin);
-        self.xattrs.invalidate(node.lin);
-    }
-
-    /// Makes later reads see all committed changes to a file.
-    pub fn discard_extents(&self, node: Node) {
-        self.extents.invalidate(node.lin);
+        self.invalidate_attributes(node.lin);
     }
 }

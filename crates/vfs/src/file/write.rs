@@ -1,32 +1,28 @@
-//! Write-back.
-//!
-//! Each file has one buffer that accepts writes and at most one that is being committed. A buffer commits atomically and in
-//! order, so a crash or a snapshot always sees a prefix of the file's writes.
+//! Accepting writes into a file's buffer. [`super::write_back`] commits them.
 
-use std::mem;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use client::FileUpdate;
-use futures::StreamExt as _;
-use runtime::OnError;
+use bytes::Bytes;
+use client::{Piece, UPDATE_RANGES_MAX};
 use rustix::io::Errno;
-use types::{AttributeChanges, Attributes, SessionId, Timestamp};
+use tokio::time::Instant;
+use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp};
 
-use super::buffer::WriteBuffer;
+use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
+use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
-use crate::{Error, Node, Requester, Result, Vfs};
+use crate::attributes::without_set_id;
+use crate::headroom::Usage;
+use crate::log::queue::combine;
+use crate::{Error, Requester, Result, Vfs};
 
-/// A buffer of this size is committed in the background, in bytes.
-const BUFFER_BYTES_MAX: usize = 16 << 20;
-/// A buffer with this many disjoint ranges is committed in the background.
-const BUFFER_RANGES_MAX: usize = 1024;
+/// A writer waits while this many of its file's batches are being committed.
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// Above this many uncommitted bytes over all files, writers wait for their own file's write-back.
 const DIRTY_BYTES_MAX: usize = 64 << 20;
-const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(1);
-const FILES_IN_FLIGHT: usize = 8;
 
 /// Where a write goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,36 +31,43 @@ pub enum WriteMode {
     At(u64),
     /// At the end of the file (`O_APPEND`). Appends from different clients do not overwrite each other.
     Append,
+    /// Like [`Self::Append`], but the rest of the same system call may follow, and should be committed with it.
+    AppendPart,
 }
 
 #[derive(Default)]
 pub struct WriteState {
-    buffer: WriteBuffer,
+    pub(super) buffer: WriteBuffer,
+    /// When the buffer received its first write, and its latest.
+    pub(super) first_write: Option<Instant>,
+    pub(super) last_write: Option<Instant>,
     /// Whether the buffer holds appends, whose final offset the cluster decides.
-    appending: bool,
+    pub(super) appending: bool,
+    /// Whether the latest write was an [`WriteMode::AppendPart`].
+    pub(super) expects_more: bool,
     /// The requester that made the buffered writes, and in whose name they are committed.
-    writer: Option<Requester>,
+    pub(super) writer: Option<Requester>,
     /// The session whose locks protected the buffered writes. They must not be committed in another.
-    locked_in: Option<SessionId>,
-    /// The span of the buffer that is being committed.
-    in_flight: Option<Range<u64>>,
+    pub(super) locked_in: Option<SessionId>,
+    /// The batches that are being committed, oldest first, and how many have been started.
+    pub(super) in_flight: VecDeque<Arc<Batch>>,
+    pub(super) batches_started: u64,
     /// The time of the latest write or buffered attribute change.
-    changed: Timestamp,
-    /// Mode and times that commit with the buffer, and those that are being committed.
-    attributes: Option<AttributeChanges>,
-    attributes_in_flight: Option<AttributeChanges>,
-    mtime: Timestamp,
+    pub(super) changed: Timestamp,
+    pub(super) mtime: Timestamp,
+    /// Mode and times that commit with the buffer.
+    pub(super) attributes: Option<AttributeChanges>,
     /// The directory in which this client created the file, until the first write-back.
-    pub created_in: Option<types::Lin>,
+    pub(super) created_in: Option<Lin>,
     /// The number of failed write-backs, and the latest error.
-    pub failures: u64,
-    error: Option<Error>,
+    pub(super) failures: u64,
+    pub(super) error: Option<Error>,
 }
 
 /// The effect of uncommitted writes on a file's attributes.
 #[derive(Clone)]
 pub struct Pending {
-    pub end: u64,
+    end: u64,
     mtime: Timestamp,
     ctime: Timestamp,
     attributes: AttributeChanges,
@@ -76,37 +79,55 @@ impl Pending {
         attributes.allocated = attributes.size;
         attributes.mode = self.attributes.mode.unwrap_or(attributes.mode);
         attributes.atime = self.attributes.atime.unwrap_or(attributes.atime);
-        (attributes.mtime, attributes.ctime) = (self.mtime, self.ctime.max(attributes.ctime));
+        attributes.mtime = self.mtime;
+        attributes.ctime = self.ctime.max(attributes.ctime);
     }
 }
 
-/// Returns the mode and times that result from two changes.
-fn merged(earlier: Option<&AttributeChanges>, later: Option<&AttributeChanges>) -> AttributeChanges {
-    let (earlier, later) = (earlier.cloned().unwrap_or_default(), later.cloned().unwrap_or_default());
-    let (mode, atime, mtime) =
-        (later.mode.or(earlier.mode), later.atime.or(earlier.atime), later.mtime.or(earlier.mtime));
-    AttributeChanges { mode, atime, mtime, ..AttributeChanges::default() }
-}
-
 impl WriteState {
+    /// Returns the end of the last uncommitted byte.
+    fn end(&self) -> Option<u64> {
+        let in_flight = self.in_flight.iter().filter_map(|batch| batch.update.ranges.last().map(Piece::range));
+        in_flight.chain(self.buffer.span()).map(|span| span.end).max()
+    }
+
     fn pending(&self) -> Option<Pending> {
-        let end = self.buffer.span().iter().chain(&self.in_flight).map(|span| span.end).max()?;
-        let attributes = merged(self.attributes_in_flight.as_ref(), self.attributes.as_ref());
+        let end = self.end()?;
+        let changes = self.in_flight.iter().map(|batch| &batch.update.attributes).chain([&self.attributes]).flatten();
+        let attributes = changes.fold(AttributeChanges::default(), |earlier, later| combine(&earlier, later));
         Some(Pending { end, mtime: self.mtime, ctime: self.changed, attributes })
     }
 
     /// Returns the error of a write-back that failed since the handle was opened.
-    fn check(&self, handle: &FileHandle) -> Result<()> {
+    pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
     }
 
-    /// Returns whether a write can be committed together with the buffered ones.
-    fn can_combine(&self, appending: bool, writer: Option<&Requester>) -> bool {
-        self.appending == appending && (self.buffer.bytes() == 0 || self.writer.as_ref() == writer)
+    /// Returns whether a write can follow the uncommitted ones.
+    fn can_combine(&self, mode: WriteMode) -> bool {
+        let appending = !matches!(mode, WriteMode::At(_));
+        self.end().is_none() || (self.appending == appending && self.writer == Requester::current())
     }
 
     fn is_full(&self) -> bool {
-        self.buffer.bytes() >= BUFFER_BYTES_MAX || self.buffer.range_count() >= BUFFER_RANGES_MAX
+        let has_many_bytes = self.buffer.bytes() >= BUFFER_BYTES_MAX << u8::from(self.expects_more);
+        has_many_bytes || self.buffer.range_count() >= UPDATE_RANGES_MAX
+    }
+
+    /// Returns the range that a write covers in a file whose committed size is `size`.
+    fn range_of(&self, mode: WriteMode, length: usize, size: u64) -> Result<Range<u64>> {
+        let start = match mode {
+            WriteMode::At(offset) => offset,
+            WriteMode::Append | WriteMode::AppendPart => self.end().unwrap_or(size),
+        };
+        let end = start.saturating_add(length as u64);
+        if end > i64::MAX.unsigned_abs() { Err(Errno::FBIG.into()) } else { Ok(start..end) }
+    }
+
+    /// Returns what a write takes from the pool or from a quota, which counts holes too.
+    fn usage_of(&self, range: &Range<u64>, size: u64) -> Usage {
+        let start = range.start.min(size.max(self.end().unwrap_or(0)));
+        Usage { bytes: (range.end - start).into(), inodes: 0 }
     }
 }
 
@@ -125,192 +146,143 @@ impl OpenFile {
             && !state.appending
             && state.writer == Requester::current();
         if can_buffer {
-            state.attributes = Some(merged(state.attributes.as_ref(), Some(changes)));
-            (state.mtime, state.changed) = (changes.mtime.unwrap_or(state.mtime), now);
+            state.attributes = Some(combine(&state.attributes.take().unwrap_or_default(), changes));
+            state.mtime = changes.mtime.unwrap_or(state.mtime);
+            state.changed = now;
         }
         can_buffer
     }
 
-    /// Returns whether a program has set the modification time since the last write.
-    pub fn has_buffered_mtime(&self) -> bool {
-        self.writes.lock().attributes.as_ref().is_some_and(|changes| changes.mtime.is_some())
+    pub(super) fn has_uncommitted_appends(&self) -> bool {
+        let state = self.writes.lock();
+        state.appending && state.end().is_some()
     }
 
-    /// Returns whether uncommitted writes may affect a range.
-    pub(super) fn is_dirty(&self, range: &Range<u64>) -> bool {
+    /// Returns the uncommitted bytes within a range, oldest first.
+    pub(super) fn read_uncommitted(&self, range: &Range<u64>) -> Vec<Piece> {
         let state = self.writes.lock();
-        let in_flight = state.in_flight.as_ref().is_some_and(|span| span.start < range.end && range.start < span.end);
-        in_flight || state.buffer.overlaps(range) || (state.appending && state.pending().is_some())
+        let mut pieces = Vec::new();
+        for batch in state.in_flight.iter().filter(|batch| !batch.appending) {
+            let ranges = &batch.update.ranges;
+            let first = ranges.partition_point(|piece| piece.range().end <= range.start);
+            for piece in ranges.iter().skip(first).take_while(|piece| piece.offset < range.end) {
+                let offset = piece.offset.max(range.start);
+                let end = piece.range().end.min(range.end);
+                let bytes = piece.bytes.slice((offset - piece.offset) as usize..(end - piece.offset) as usize);
+                pieces.push(Piece { offset, bytes });
+            }
+        }
+        if !state.appending {
+            pieces.extend(state.buffer.read(range));
+        }
+        pieces
     }
 }
 
 impl Vfs {
-    /// Buffers a write. Writes to one file must not be concurrent if any of them appends.
+    /// Buffers a write if that needs no waiting, which saves the caller a copy of the data. Otherwise returns `None`: use
+    /// [`Self::write`]. It does so for any file with set-ID bits.
+    pub fn try_write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Option<Result<()>> {
+        let file = handle.file.as_ref()?;
+        self.check_locks(handle).ok()?;
+        let mut state = file.writes.lock();
+        let inode = self.cached_attributes(handle.node).filter(|inode| without_set_id(inode.mode) == inode.mode)?;
+        let range = state.range_of(mode, data.len(), inode.size).ok()?;
+        let can_proceed = state.can_combine(mode)
+            && !self.must_wait(&state)
+            && self.try_reserve(file.lin, inode.uid, state.usage_of(&range, inode.size));
+        can_proceed.then(|| self.buffer_write(handle, &mut state, mode, range.start, data))
+    }
+
+    /// Writes to a file. Near a quota or a full pool, the write is committed at once; otherwise it is buffered. Writes to one
+    /// file must not be concurrent if any of them appends.
     ///
     /// # Errors
-    /// The error of an earlier write-back, such as `EDQUOT` or `ENOSPC`; `EFBIG` beyond the maximum file size.
+    /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size.
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
         let file = handle.writable()?;
-        let appending = mode == WriteMode::Append;
-        let writer = Requester::current();
-        if !file.writes.lock().can_combine(appending, writer.as_ref()) {
-            let _ = self.write_back(file).await;
-        }
-        let locked_in = Some(self.sessions.id()).filter(|session| file.is_locked_in(*session));
-        self.check_locks(handle)?;
-        let offset = match (mode, file.pending()) {
-            (WriteMode::At(offset), _) => offset,
-            (WriteMode::Append, Some(pending)) => pending.end,
-            (WriteMode::Append, None) => self.stat(handle.node).await?.attributes.size,
-        };
-        if offset.saturating_add(data.len() as u64) > i64::MAX.unsigned_abs() {
-            return Err(Errno::FBIG.into());
-        }
-        let is_full = {
-            let mut state = file.writes.lock();
-            // Checked under the lock, so that no write slips in after a failure or after the final flush.
-            state.check(handle).and(self.sessions.ensure_open())?;
-            state.locked_in = state.locked_in.or(locked_in);
-            let before = state.buffer.bytes();
-            state.buffer.write(offset, data);
-            // A positioned write must never be committed as an append.
-            state.appending = appending && (before == 0 || state.appending);
-            state.writer = writer;
-            state.mtime = self.now();
-            state.changed = state.mtime;
-            if let Some(changes) = &mut state.attributes {
-                changes.mtime = None;
-            }
-            self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::Relaxed);
-            state.is_full()
-        };
-        if self.dirty_bytes.load(Ordering::Relaxed) > DIRTY_BYTES_MAX {
-            return self.flush(handle).await;
-        }
-        if is_full {
-            // Waiting for the previous write-back is what slows a fast writer down.
-            let turn = Arc::clone(&file.write_back).lock_owned().await;
-            let (vfs, file, batch) = (Arc::clone(self), Arc::clone(file), file.take_batch());
-            self.tasks.spawn("write-back", OnError::Log, async move {
-                let _ = vfs.commit_batch(&file, batch).await;
-                drop(turn);
-            });
-        }
-        Ok(())
-    }
-
-    /// Makes all writes to the file durable on a quorum (`fsync(2)`, `close(2)`).
-    ///
-    /// # Errors
-    /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
-    pub async fn flush(&self, handle: &FileHandle) -> Result<()> {
-        if let Some(file) = &handle.file {
-            self.write_back(file).await?;
-        }
-        self.check(handle)
-    }
-
-    fn check(&self, handle: &FileHandle) -> Result<()> {
-        let Some(file) = &handle.file else { return Ok(()) };
-        self.check_locks(handle)?;
-        file.writes.lock().check(handle)
-    }
-
-    /// Commits a file's buffered writes, if it is open. Returns the latest write-back error since it was first opened, which
-    /// its handles report too.
-    pub async fn write_back_node(&self, node: Node) -> Option<Error> {
-        let file = self.open_file(node)?;
-        let _ = self.write_back(&file).await;
-        file.writes.lock().error
-    }
-
-    /// Commits buffered writes before a program reads a file's times, as NFS clients do: git and tar rely on the times not
-    /// changing afterwards. That is unnecessary if a program has already chosen the modification time.
-    pub async fn settle_times(&self, node: Node) {
-        if self.open_file(node).is_some_and(|file| !file.has_buffered_mtime()) {
-            self.write_back_node(node).await;
-        }
-    }
-
-    pub(super) async fn write_back(&self, file: &OpenFile) -> Result<()> {
-        let _turn = file.write_back.lock().await;
-        self.commit_batch(file, file.take_batch()).await
-    }
-
-    /// Commits a batch. If that fails, the data is dropped, as in the Linux page cache, and the error is recorded.
-    async fn commit_batch(&self, file: &OpenFile, batch: Batch) -> Result<()> {
-        let (lin, bytes) = (file.lin, batch.buffer.bytes());
-        if bytes == 0 {
+        if data.is_empty() {
             return Ok(());
         }
-        let Batch { buffer, created_in, mtime, attributes, writer, .. } = batch;
-        let update = &FileUpdate { lin, created_in, ranges: buffer.into_pieces(), mtime, attributes };
-        let commit = |session: client::Session| async move {
-            if batch.locked_in.is_some_and(|id| id != session.id()) {
-                return Ok(Err(Errno::IO.into()));
+        self.make_room(file, mode).await;
+        self.check(handle)?;
+        let inode = self.attributes(handle.node).await?;
+        let (range, usage) = {
+            let state = file.writes.lock();
+            let range = state.range_of(mode, data.len(), inode.size)?;
+            let usage = state.usage_of(&range, inode.size);
+            (range, usage)
+        };
+        // The clients of a stateless server buffer writes themselves, and expect errors when they commit them.
+        let is_stateless = !file.needs_registration.load(Ordering::Relaxed);
+        if is_stateless || self.reserve(file.lin, inode.uid, usage).await {
+            // Another writer may have come first meanwhile.
+            loop {
+                {
+                    let mut state = file.writes.lock();
+                    if state.can_combine(mode) {
+                        let offset = state.range_of(mode, data.len(), range.start)?.start;
+                        return self.buffer_write(handle, &mut state, mode, offset, data);
+                    }
+                }
+                self.write_back(file).await?;
             }
-            match update.ranges.as_slice() {
-                [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(|_| Ok(())),
-                _ => session.update_file(update.clone()).await.map(Ok),
+        }
+        self.flush(handle).await?;
+        let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
+        Box::pin(self.write_through(file, piece, !matches!(mode, WriteMode::At(_)))).await
+    }
+
+    fn must_wait(&self, state: &WriteState) -> bool {
+        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > DIRTY_BYTES_MAX && !state.expects_more;
+        state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget
+    }
+
+    /// Slows a fast writer down. The handle reports any failure.
+    async fn make_room(self: &Arc<Self>, file: &Arc<OpenFile>, mode: WriteMode) {
+        let oldest = {
+            let state = file.writes.lock();
+            match (state.can_combine(mode), state.in_flight.front()) {
+                (true, _) if !self.must_wait(&state) => return,
+                (true, Some(oldest)) => Some(oldest.number),
+                _ => None,
             }
         };
-        let result = Requester::scope_of(writer, self.sessions.run(commit)).await.flatten();
-        // Before `in_flight` is cleared, so that no reader combines stale cache entries with a clean state.
-        self.invalidate(lin);
-        self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        let mut state = file.writes.lock();
-        (state.in_flight, state.attributes_in_flight) = (None, None);
-        if let Err(error) = result {
-            tracing::error!(%lin, bytes, %error, "write-back failed");
-            (state.failures, state.error) = (state.failures + 1, Some(error));
-            // Committing later writes would leave a gap where these belong.
-            self.dirty_bytes.fetch_sub(mem::take(&mut state.buffer).bytes(), Ordering::Relaxed);
-            (state.locked_in, state.attributes) = (None, None);
-        }
-        result
-    }
-
-    pub(crate) async fn flush_all(&self) -> Result<()> {
-        let dirty: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
-        let write_back = |file: Arc<OpenFile>| async move { self.write_back(&file).await };
-        let results: Vec<_> =
-            futures::stream::iter(dirty).map(write_back).buffer_unordered(FILES_IN_FLIGHT).collect().await;
-        results.into_iter().collect()
-    }
-
-    pub(crate) async fn write_back_periodically(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(WRITE_BACK_INTERVAL)).await.is_some() {
-            let _ = self.flush_all().await;
+        match oldest {
+            Some(number) => file.wait_for_batch(number).await,
+            None => drop(self.write_back(file).await),
         }
     }
-}
 
-/// Writes that commit together.
-struct Batch {
-    writer: Option<Requester>,
-    buffer: WriteBuffer,
-    locked_in: Option<SessionId>,
-    appending: bool,
-    mtime: Timestamp,
-    attributes: Option<AttributeChanges>,
-    created_in: Option<types::Lin>,
-}
-
-impl OpenFile {
-    /// Takes the buffer and marks it as in flight. The caller holds the `write_back` lock.
-    fn take_batch(&self) -> Batch {
-        let mut state = self.writes.lock();
-        state.in_flight = state.buffer.span();
-        state.attributes_in_flight = state.attributes.take();
-        Batch {
-            buffer: mem::take(&mut state.buffer),
-            writer: state.writer.clone(),
-            locked_in: state.locked_in.take(),
-            appending: state.appending,
-            mtime: state.mtime,
-            attributes: state.attributes_in_flight.clone(),
-            created_in: if state.in_flight.is_some() { state.created_in.take() } else { None },
+    fn buffer_write(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        state: &mut WriteState,
+        mode: WriteMode,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<()> {
+        let file = handle.writable()?;
+        // Checked under the lock, so that no write slips in after a failure or after the final flush.
+        state.check(handle).and(self.sessions.ensure_open())?;
+        let session = self.sessions.id();
+        state.locked_in = state.locked_in.or_else(|| file.is_locked_in(session).then_some(session));
+        let before = state.buffer.bytes();
+        state.buffer.write(offset, data);
+        self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);
+        state.last_write = Some(self.clock.now());
+        state.first_write = state.first_write.or(state.last_write);
+        state.appending = !matches!(mode, WriteMode::At(_));
+        state.expects_more = mode == WriteMode::AppendPart;
+        state.writer = Requester::current();
+        state.mtime = self.now();
+        state.changed = state.mtime;
+        if let Some(changes) = &mut state.attributes {
+            changes.mtime = None;
         }
+        if state.is_full() {
+            self.start_write_back(file, state, Purpose::MakeRoom);
+        }
+        Ok(())
     }
 }

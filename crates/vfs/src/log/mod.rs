@@ -99,9 +99,14 @@ impl Losses {
 impl Vfs {
     /// Appends a change that has been applied to the leased tree at `time`.
     pub(crate) fn append(&self, local: &mut Local, body: Body, time: Timestamp, affected: Vec<Lin>) {
+        self.append_for(local, Requester::current(), body, time, affected);
+    }
+
+    /// Like [`Self::append`], in the name of another requester than the current one.
+    pub(crate) fn append_for(&self, local: &mut Local, requester: Option<Requester>, body: Body, time: Timestamp, affected: Vec<Lin>) {
         affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
         let was_idle = local.log.age().is_none();
-        let record = Record { sequence: 0, body, time, requester: Requester::current(), affected };
+        let record = Record { sequence: 0, body, time, requester, affected };
         // A create that absorbs a later change happens at the time of that change.
         if let Some(Record { body: Body::Change(Change::Create(create)), .. }) = local.log.push(record, self.clock.now()) {
             local.tree.touch(create.parent, time);

@@ -1,0 +1,243 @@
+//! The extent cache: what is known about where the bytes of each file are.
+//!
+//! A file's map is filled page by page, stays valid while the file's [`Version`] does, and follows the client's own writes.
+//! Data that is still in the change log appears in it as tails.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use client::StoredContent;
+use parking_lot::Mutex;
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use runtime::Clock;
+use types::{FileExtent, Lin, Tail};
+
+use crate::cache::{Invalidations, Stamp};
+use crate::{Node, Version};
+
+const CACHE_BYTES: u64 = 64 << 20;
+/// A larger map starts again, so that one file cannot empty the cache.
+const MAP_BYTES_MAX: usize = 24 << 20;
+/// The approximate sizes of a span in a B-tree and of an empty map, in bytes.
+const SPAN_BYTES: usize = 160;
+const MAP_BYTES: usize = 1400;
+
+/// A known range of a file.
+#[derive(Clone, Debug)]
+enum Span {
+    Data(FileExtent),
+    Hole { end: u64 },
+}
+
+impl Span {
+    const fn end(&self) -> u64 {
+        match self {
+            Self::Data(extent) => extent.end(),
+            Self::Hole { end } => *end,
+        }
+    }
+
+    /// Returns the part within a range that overlaps the span.
+    fn clip(&self, range: Range<u64>) -> Option<Self> {
+        match self {
+            Self::Data(extent) => extent.clip(range.start, range.end).map(Self::Data),
+            Self::Hole { end } => Some(Self::Hole { end: range.end.min(*end) }),
+        }
+    }
+
+    const fn bytes(&self) -> usize {
+        SPAN_BYTES + if let Self::Data(FileExtent::Tail(tail)) = self { tail.bytes.len() } else { 0 }
+    }
+}
+
+/// Disjoint spans by offset. Nothing is known about the gaps between them.
+#[derive(Debug, Default)]
+struct FileMap {
+    spans: BTreeMap<u64, Span>,
+    bytes: usize,
+}
+
+impl FileMap {
+    fn overlapping(&self, range: Range<u64>) -> impl Iterator<Item = (u64, &Span)> {
+        let before = self.spans.range(..=range.start).next_back().filter(|(_, span)| span.end() > range.start);
+        let first = before.map_or(range.start, |(start, _)| *start);
+        self.spans.range(first..range.end.max(first)).map(|(start, span)| (*start, span))
+    }
+
+    fn insert(&mut self, start: u64, span: Option<Span>) {
+        if let Some(span) = span {
+            self.bytes += span.bytes();
+            self.spans.insert(start, span);
+        }
+    }
+
+    /// Replaces the range from `start` to the end of `span`.
+    fn assign(&mut self, start: u64, span: Span) {
+        let end = span.end();
+        if start >= end {
+            return;
+        }
+        let replaced: Vec<_> = self.overlapping(start..end).map(|(start, _)| start).collect();
+        for old_start in replaced {
+            let Some(old) = self.spans.remove(&old_start) else { continue };
+            self.bytes -= old.bytes();
+            if old_start < start {
+                self.insert(old_start, old.clip(old_start..start));
+            }
+            if old.end() > end {
+                self.insert(end, old.clip(end..old.end()));
+            }
+        }
+        self.insert(start, Some(span));
+    }
+
+    fn assign_extents(&mut self, extents: &[FileExtent]) {
+        extents.iter().for_each(|extent| self.assign(extent.offset(), Span::Data(extent.clone())));
+    }
+
+    /// Appends the extents within `range` to `parts`, up to the first unknown byte. Returns where that is.
+    fn collect(&self, range: Range<u64>, parts: &mut Vec<FileExtent>) -> u64 {
+        let mut position = range.start;
+        for (start, span) in self.overlapping(range.clone()) {
+            if start > position {
+                break;
+            }
+            if let Span::Data(extent) = span {
+                parts.extend(extent.clip(range.start, range.end));
+            }
+            position = span.end().min(range.end);
+        }
+        position
+    }
+}
+
+struct Versioned {
+    version: Version,
+    map: FileMap,
+}
+
+#[derive(Clone)]
+struct MapSize;
+
+impl Weighter<Node, Versioned> for MapSize {
+    fn weight(&self, _: &Node, file: &Versioned) -> u64 {
+        (MAP_BYTES + file.map.bytes) as u64
+    }
+}
+
+pub struct ExtentCache {
+    files: Mutex<Cache<Node, Versioned, MapSize>>,
+    invalidations: Invalidations,
+}
+
+impl ExtentCache {
+    pub fn new(clock: &Clock) -> Self {
+        let files = Cache::with_weighter(16_384, CACHE_BYTES, MapSize);
+        Self { files: Mutex::new(files), invalidations: Invalidations::new(clock) }
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        self.invalidations.stamp()
+    }
+
+    pub fn contains(&self, node: Node, version: Version) -> bool {
+        self.files.lock().peek(&node).is_some_and(|file| file.version == version)
+    }
+
+    /// Appends the known extents at the start of `range` to `parts`, and returns the offset up to which they are known.
+    pub fn collect(&self, node: Node, version: Version, range: Range<u64>, parts: &mut Vec<FileExtent>) -> u64 {
+        match self.files.lock().get(&node).filter(|file| file.version == version) {
+            Some(file) => file.map.collect(range, parts),
+            None => range.start,
+        }
+    }
+
+    /// Caches all extents in `range`, unless the file has been written since they were requested at `sent`.
+    pub fn learn(&self, node: Node, version: Version, range: Range<u64>, extents: &[FileExtent], sent: Option<Stamp>) {
+        let mut files = self.files.lock();
+        if sent.is_some_and(|sent| self.invalidations.is_unchanged(node.lin, sent)) {
+            update(&mut files, node, version, |map| {
+                map.assign(range.start, Span::Hole { end: range.end });
+                map.assign_extents(extents);
+            });
+        }
+    }
+
+    /// Like [`Self::learn`], for the content that comes with an inode.
+    pub fn learn_content(&self, node: Node, version: Version, content: &StoredContent, sent: Option<Stamp>) {
+        match content {
+            StoredContent::Inline(bytes) => {
+                self.learn(node, version, 0..u64::MAX, &[FileExtent::Tail(Tail { offset: 0, bytes: bytes.clone() })], sent);
+            }
+            StoredContent::Extents { extents, next_offset, .. } => {
+                self.learn(node, version, 0..next_offset.unwrap_or(u64::MAX), extents, sent);
+            }
+        }
+    }
+
+    /// Records a write that has left the file's version as it was.
+    pub fn write(&self, lin: Lin, version: Version, extents: &[FileExtent]) {
+        let mut files = self.files.lock();
+        self.invalidations.invalidate(lin);
+        update(&mut files, Node::head(lin), version, |map| map.assign_extents(extents));
+    }
+
+    /// Records that a file is empty.
+    pub fn clear(&self, lin: Lin, version: Version) {
+        let mut files = self.files.lock();
+        self.invalidations.invalidate(lin);
+        update(&mut files, Node::head(lin), version, |map| map.assign(0, Span::Hole { end: u64::MAX }));
+    }
+
+    pub fn invalidate(&self, lin: Lin) {
+        self.remove(Node::head(lin));
+    }
+
+    pub fn remove(&self, node: Node) {
+        let mut files = self.files.lock();
+        self.invalidations.invalidate(node.lin);
+        files.remove(&node);
+    }
+}
+
+fn update(files: &mut Cache<Node, Versioned, MapSize>, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
+    let cached = files.remove(&node).map(|(_, file)| file);
+    let usable = cached.filter(|file| file.version == version && file.map.bytes < MAP_BYTES_MAX);
+    let mut map = usable.map(|file| file.map).unwrap_or_default();
+    change(&mut map);
+    files.insert(node, Versioned { version, map });
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn map_matches_a_byte_array(
+            steps in prop::collection::vec((0..100_usize, 1..30_usize, any::<bool>()), 1..20),
+            from in 0..120_usize,
+        ) {
+            let mut map = FileMap::default();
+            let mut model = [None; 160];
+            for ((start, length, is_hole), value) in steps.into_iter().zip(1_u8..) {
+                let data = Span::Data(FileExtent::Tail(Tail { offset: start as u64, bytes: vec![value; length].into() }));
+                map.assign(start as u64, if is_hole { Span::Hole { end: (start + length) as u64 } } else { data });
+                model[start..start + length].fill(Some(if is_hole { 0 } else { value }));
+            }
+            prop_assert_eq!(map.bytes, map.spans.values().map(Span::bytes).sum::<usize>());
+            let expected: Vec<u8> = model[from..from + 40].iter().map_while(|byte| *byte).collect();
+            let mut parts = Vec::new();
+            let known = map.collect(from as u64..from as u64 + 40, &mut parts);
+            let mut actual = vec![0; known as usize - from];
+            for part in parts {
+                let FileExtent::Tail(Tail { offset, bytes }) = part else { unreachable!() };
+                actual[offset as usize - from..][..bytes.len()].copy_from_slice(&bytes);
+            }
+            prop_assert_eq!(actual, expected);
+        }
+    }
+}

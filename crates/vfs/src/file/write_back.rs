@@ -1,0 +1,379 @@
+//! Committing buffered writes.
+//!
+//! A small buffer of a file under an exclusive lease moves to the change log. Any other becomes a *batch*. A file's batches
+//! store their blocks concurrently, and each is published atomically and in order, so a crash or a snapshot always sees a prefix
+//! of the file's writes.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use client::{ClientError, FileUpdate, Piece, Published, Session};
+use runtime::OnError;
+use rustix::io::Errno;
+use tokio::sync::oneshot;
+use types::{Change, FileExtent, SessionId, Tail};
+
+use super::write::WriteState;
+use super::{FileHandle, OpenFile};
+use crate::cache::Stamp;
+use crate::lease::may_lose_privileges;
+use crate::log::queue::Body;
+use crate::{Error, Node, Requester, Result, Vfs};
+
+/// The largest buffer that moves to the change log, in bytes and ranges.
+const LOGGED_BYTES_MAX: usize = 1 << 20;
+const LOGGED_RANGES_MAX: usize = 64;
+/// A buffer is committed once its first write is this old.
+const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
+const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the rest of a partial append may take to arrive.
+const APPEND_PART_DELAY: Duration = Duration::from_millis(100);
+
+/// Why a buffer is written back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// More writes will probably follow.
+    MakeRoom,
+    Flush,
+    /// A program waits for it to be durable.
+    Sync,
+}
+
+/// Writes that commit together.
+pub struct Batch {
+    /// Its position among the file's batches, starting at 1.
+    pub number: u64,
+    pub update: FileUpdate,
+    pub appending: bool,
+    /// Whether the ranges are content-defined chunks.
+    is_chunked: bool,
+    writer: Option<Requester>,
+    locked_in: Option<SessionId>,
+    /// The number of the file's failures before this batch. After another, committing it would leave a gap.
+    failures: u64,
+}
+
+impl Batch {
+    fn bytes(&self) -> usize {
+        self.update.ranges.iter().map(|piece| piece.bytes.len()).sum()
+    }
+}
+
+impl OpenFile {
+    pub(super) async fn wait_for_batch(&self, number: u64) {
+        // The sender is a field of the file, so it cannot have been dropped.
+        let _ = self.batches_ended.subscribe().wait_for(|ended| *ended >= number).await;
+    }
+}
+
+impl Vfs {
+    /// Makes all writes to the file visible to other clients (`close(2)`). Without an exclusive lease, they are then durable.
+    ///
+    /// # Errors
+    /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
+    pub async fn flush(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
+        if let Some(file) = &handle.file {
+            self.write_back(file).await?;
+        }
+        self.check(handle)
+    }
+
+    /// Makes all writes to the file, and all earlier changes of this client, durable on a quorum (`fsync(2)`).
+    ///
+    /// # Errors
+    /// As [`Self::flush`] and [`Self::sync_directory`].
+    pub async fn sync(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
+        let Some(file) = &handle.file else { return Ok(()) };
+        let written = self.write_back_for(file, Purpose::Sync).await;
+        let logged = self.sync_log(file.lin).await;
+        written.and(self.check(handle)).and(logged)
+    }
+
+    /// Makes all earlier changes of this client durable, except writes to files that are still open.
+    ///
+    /// # Errors
+    /// Changes have been discarded since this was last reported, or the cluster is unreachable.
+    pub async fn sync_directory(&self, node: Node) -> Result<()> {
+        self.sync_log(node.lin).await
+    }
+
+    pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
+        let Some(file) = &handle.file else { return Ok(()) };
+        self.check_locks(handle)?;
+        file.writes.lock().check(handle)
+    }
+
+    /// Flushes a file, if it is open. Returns the latest write-back error since it was first opened, which its handles report too.
+    pub async fn write_back_node(self: &Arc<Self>, node: Node) -> Option<Error> {
+        let file = self.open_file(node)?;
+        let _ = self.write_back(&file).await;
+        file.writes.lock().error
+    }
+
+    /// Flushes a file before a program reads its times, as NFS clients do: git and tar rely on the times not changing afterwards.
+    /// That is unnecessary if a program has already chosen the modification time.
+    pub async fn settle_times(self: &Arc<Self>, node: Node) {
+        let needs_flush = |file: &Arc<OpenFile>| {
+            let state = file.writes.lock();
+            !state.expects_more && state.attributes.as_ref().is_none_or(|changes| changes.mtime.is_none())
+        };
+        if let Some(file) = self.open_file(node).filter(needs_flush) {
+            let _ = self.write_back(&file).await;
+        }
+    }
+
+    pub(super) async fn write_back(self: &Arc<Self>, file: &Arc<OpenFile>) -> Result<()> {
+        self.write_back_for(file, Purpose::Flush).await
+    }
+
+    /// Writes the buffer back, and waits for all batches of the file. Cancel-safe.
+    async fn write_back_for(self: &Arc<Self>, file: &Arc<OpenFile>, purpose: Purpose) -> Result<()> {
+        let failures = file.writes.lock().failures;
+        let is_waiting = self.local.lock().log.is_full() && file.writes.lock().buffer.bytes() > 0;
+        if is_waiting {
+            // If this fails, the log is still full, and the batch that the buffer becomes reports the failure.
+            let _ = self.wait_for_room().await;
+        }
+        let last = {
+            let mut state = file.writes.lock();
+            self.start_write_back(file, &mut state, purpose);
+            state.in_flight.back().map(|batch| batch.number)
+        };
+        if let Some(number) = last {
+            file.wait_for_batch(number).await;
+        }
+        let state = file.writes.lock();
+        state.error.filter(|_| state.failures > failures).map_or(Ok(()), Err)
+    }
+
+    /// Moves the buffer to the log, or starts a batch for it.
+    pub(super) fn start_write_back(self: &Arc<Self>, file: &Arc<OpenFile>, state: &mut WriteState, purpose: Purpose) {
+        let bytes = state.buffer.bytes();
+        if bytes == 0 {
+            return;
+        }
+        let is_small = bytes <= LOGGED_BYTES_MAX && state.buffer.range_count() <= LOGGED_RANGES_MAX;
+        let mut update = FileUpdate {
+            lin: file.lin,
+            // Without it, a small update travels in its commit, which then is all that a sync waits for.
+            created_in: state.created_in.take().filter(|_| purpose != Purpose::Sync),
+            ranges: mem::take(&mut state.buffer).into_pieces(),
+            mtime: state.mtime,
+            attributes: state.attributes.take(),
+        };
+        state.first_write = None;
+        if is_small && state.in_flight.is_empty() && self.log_write(state, &mut update, purpose).is_some() {
+            state.locked_in = None;
+            self.dirty_bytes.fetch_sub(bytes, Ordering::SeqCst);
+            return;
+        }
+        let is_chunked = purpose == Purpose::MakeRoom && self.keep_unfinished_chunk(state, &mut update);
+        let locked_in = if state.buffer.bytes() > 0 { state.locked_in } else { state.locked_in.take() };
+        state.batches_started += 1;
+        let batch = Batch {
+            number: state.batches_started,
+            update,
+            appending: state.appending,
+            is_chunked,
+            writer: state.writer.clone(),
+            locked_in,
+            failures: state.failures,
+        };
+        self.start_batch(file, state, batch, None);
+    }
+
+    /// Returns the last, unfinished chunk of a sequential write to the buffer, so that the file is cut into the same blocks as
+    /// any other copy of it. Returns whether it did.
+    fn keep_unfinished_chunk(&self, state: &mut WriteState, update: &mut FileUpdate) -> bool {
+        let [piece] = update.ranges.as_slice() else { return false };
+        if state.appending || update.attributes.is_some() {
+            return false;
+        }
+        let chunks = self.sessions.current().complete_chunks(piece.clone());
+        let Some(end) = chunks.last().map(|last| last.range().end) else { return false };
+        state.buffer.write(end, &piece.bytes.slice((end - piece.offset) as usize..));
+        state.first_write = state.last_write;
+        update.ranges = chunks;
+        true
+    }
+
+    /// Applies an update to the leased tree and appends it to the log, if it can be. Otherwise leaves it unchanged.
+    fn log_write(&self, state: &WriteState, update: &mut FileUpdate, purpose: Purpose) -> Option<()> {
+        let lin = update.lin;
+        let is_lock_lost = state.locked_in.is_some_and(|session| session != self.sessions.id());
+        let mut local = self.leases().filter(|local| !local.log.is_full() && !is_lock_lost)?;
+        let file = local.tree.owned(lin).filter(|file| !may_lose_privileges(file))?;
+        if let Some(writer) = &state.writer {
+            let export = local.attachment.as_ref().filter(|export| !export.read_only)?;
+            let who = export.effective(writer.credentials.clone());
+            who.may_access_data(file, None, types::Permissions::WRITE).then_some(())?;
+        }
+        let version = self.version(file);
+        let size = file.size;
+        if let (true, [piece]) = (state.appending, update.ranges.as_mut_slice()) {
+            piece.offset = size;
+        }
+        update.created_in = local.tree.covered(lin).map(|file| file.directory).filter(|_| size == 0 && purpose != Purpose::Sync);
+        let written: Vec<_> = update.ranges.iter().map(Piece::range).collect();
+        let time = state.changed;
+        local.tree.write(lin, &written, update.mtime, time)?;
+        let tail = |piece: &Piece| FileExtent::Tail(Tail { offset: piece.offset, bytes: piece.bytes.clone() });
+        self.extents.write(lin, version, &update.ranges.iter().map(tail).collect::<Vec<_>>());
+        let write = Body::Write(FileUpdate { attributes: None, ..update.clone() });
+        self.append_for(&mut local, state.writer.clone(), write, time, vec![lin]);
+        if let Some(changes) = update.attributes.take() {
+            let change = Change::SetAttributes { lin, changes };
+            local.tree.apply(&change, time);
+            self.append_for(&mut local, state.writer.clone(), Body::Change(change), time, vec![lin]);
+        }
+        Some(())
+    }
+
+    /// Commits a single write. Its failure loses nothing that has been acknowledged, so it does not affect the file's handles.
+    pub(super) async fn write_through(self: &Arc<Self>, file: &Arc<OpenFile>, piece: Piece, appending: bool) -> Result<()> {
+        let (sender, result) = oneshot::channel();
+        {
+            let mut state = file.writes.lock();
+            self.sessions.ensure_open()?;
+            self.dirty_bytes.fetch_add(piece.bytes.len(), Ordering::SeqCst);
+            let session = self.sessions.id();
+            state.mtime = self.now();
+            state.changed = state.mtime;
+            state.batches_started += 1;
+            let created_in = state.created_in.take();
+            let batch = Batch {
+                number: state.batches_started,
+                update: FileUpdate { lin: file.lin, created_in, ranges: vec![piece], mtime: state.mtime, attributes: None },
+                appending,
+                is_chunked: false,
+                writer: Requester::current(),
+                locked_in: file.is_locked_in(session).then_some(session),
+                failures: state.failures,
+            };
+            self.start_batch(file, &mut state, batch, Some(sender));
+        }
+        result.await.unwrap_or(Err(Errno::IO.into()))
+    }
+
+    /// Commits a batch in the background. If that fails and nobody takes the result, the data is dropped, as in the Linux page
+    /// cache, and the error is recorded.
+    fn start_batch(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        state: &mut WriteState,
+        batch: Batch,
+        report: Option<oneshot::Sender<Result<()>>>,
+    ) {
+        let batch = Arc::new(batch);
+        state.in_flight.push_back(Arc::clone(&batch));
+        let vfs = Arc::clone(self);
+        let file = Arc::clone(file);
+        self.tasks.spawn("write-back", OnError::Log, async move {
+            let started = vfs.attributes.stamp();
+            let result = Requester::scope_of(batch.writer.clone(), Box::pin(vfs.commit_batch(&file, &batch))).await;
+            file.wait_for_batch(batch.number - 1).await;
+            let mut state = file.writes.lock();
+            // Before the batch leaves `in_flight`, so that no reader combines stale cache entries with a clean state.
+            let is_cached = matches!(&result, Ok(Some(published)) if vfs.learn_write(&batch, published, started).is_some());
+            if !is_cached {
+                vfs.invalidate(file.lin);
+            }
+            state.in_flight.pop_front();
+            vfs.dirty_bytes.fetch_sub(batch.bytes(), Ordering::SeqCst);
+            match (result.map(drop), report) {
+                (result, Some(report)) => drop(report.send(result)),
+                (Err(error), None) if state.failures == batch.failures => {
+                    tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
+                    vfs.fail_writes(&mut state, error);
+                    vfs.discard_cached_data();
+                }
+                _ => {}
+            }
+            file.batches_ended.send_replace(batch.number);
+        });
+    }
+
+    /// Records that writes to a file have been lost.
+    pub(crate) fn fail_writes(&self, state: &mut WriteState, error: Error) {
+        state.failures += 1;
+        state.error = Some(error);
+        // Committing later writes would leave a gap where the lost ones belong.
+        self.dirty_bytes.fetch_sub(mem::take(&mut state.buffer).bytes(), Ordering::SeqCst);
+        state.first_write = None;
+        state.locked_in = None;
+        state.attributes = None;
+    }
+
+    /// Returns `None` for an append, whose extents are unknown.
+    async fn commit_batch(&self, file: &OpenFile, batch: &Batch) -> Result<Option<Published>> {
+        // The log may create the file, or hold earlier writes to it.
+        self.drain_log().await?;
+        let commit = |session: Session| async move {
+            if batch.locked_in.is_some_and(|id| id != session.id()) {
+                return Ok(Err(Errno::IO.into()));
+            }
+            let update = batch.update.clone();
+            let staged = match (batch.appending, batch.is_chunked) {
+                (true, _) => None,
+                (false, true) => Some(session.stage_chunks(update).await?),
+                (false, false) => session.stage(vec![update]).await?.pop(),
+            };
+            file.wait_for_batch(batch.number - 1).await;
+            if file.writes.lock().failures > batch.failures {
+                return Ok(Err(Errno::IO.into()));
+            }
+            let Some(staged) = staged else {
+                for piece in &batch.update.ranges {
+                    session.append(file.lin, piece.bytes.clone()).await?;
+                }
+                return Ok(Ok(None));
+            };
+            let published = session.publish_update(staged).await?;
+            if !batch.is_chunked {
+                self.fragments.record(&batch.update, batch.writer.as_ref(), self.clock.now());
+            }
+            Ok::<_, ClientError>(Ok(Some(published)))
+        };
+        self.sessions.run(commit).await.flatten()
+    }
+
+    /// Updates the caches after a write, if a lease has kept other clients from changing the file since `started`.
+    fn learn_write(&self, batch: &Batch, published: &Published, started: Stamp) -> Option<()> {
+        let lin = batch.update.lin;
+        let mut local = self.local.lock();
+        if batch.update.attributes.is_some() || started.precedes(local.tree.covering(lin)?.since) {
+            return None;
+        }
+        let written: Vec<_> = batch.update.ranges.iter().map(Piece::range).collect();
+        local.tree.write(lin, &written, published.attributes.mtime, published.attributes.ctime)?;
+        self.attributes.invalidate(lin);
+        self.extents.write(lin, self.version(local.tree.attributes(lin)?), &published.extents);
+        Some(())
+    }
+
+    /// Commits the buffers of all files, and the log.
+    pub(crate) async fn flush_all(self: &Arc<Self>) -> Result<()> {
+        let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
+        let written = futures::future::join_all(files.iter().map(|file| self.write_back(file)).collect::<Vec<_>>()).await;
+        let drained = self.drain_log().await;
+        written.into_iter().collect::<Result<()>>().and(drained)
+    }
+
+    pub(crate) async fn write_back_periodically(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(WRITE_BACK_INTERVAL)).await.is_some() {
+            let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+            let now = self.clock.now();
+            for file in files {
+                let mut state = file.writes.lock();
+                let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
+                let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
+                if is_old && !is_partial && state.in_flight.is_empty() {
+                    self.start_write_back(&file, &mut state, Purpose::Flush);
+                }
+            }
+        }
+    }
+}
