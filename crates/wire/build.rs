@@ -20,6 +20,7 @@ const PUBLIC: &[&str] = &[
     "exports",
     "files",
     "labels",
+    "leases",
     "namespace",
     "nodes",
     "placement",

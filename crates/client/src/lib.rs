@@ -39,5 +39,6 @@ pub use namespace::inode::{Entry, ExtentPage, Inode, StatFs, StoredContent};
 pub use namespace::locks::NamedLock;
 pub use namespace::path::{FilePath, LastLink, printable};
 pub use placement::PlacementKey;
+pub use session::directory_leases::Recalls;
 pub use session::{CHANGES_MAX, ChangeResult, Session};
 pub use sheet::Sheet;

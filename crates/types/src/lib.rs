@@ -49,11 +49,17 @@ pub use error::detail::{
 };
 pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
-pub use fs::attributes::{AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN};
+pub use fs::attributes::{
+    AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN, without_set_id,
+};
 pub use fs::change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
 pub use fs::extent::{
     BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FileExtent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent,
     ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
+};
+pub use fs::lease::{
+    ACQUIRED_LEASES_MAX, Headroom, LEASE_VALIDITY, LEASED_LINKS_MAX, LEASES_MAX, LeaseConflict, LeaseMode,
+    LeaseOperation, LogPosition, LoggedChange, Recall,
 };
 pub use fs::lock::{HeldLock, LOCK_LEASE, Lock, LockKind, LockMode, LockRange};
 pub use fs::name::{

@@ -31,6 +31,26 @@ pub struct Request {
     pub operation: Operation,
 }
 
+impl Request {
+    /// Returns whether the request can be proposed again after an unknown outcome.
+    #[must_use]
+    pub const fn is_idempotent(&self) -> bool {
+        self.key.is_some() || matches!(self.operation, Operation::Logged(_) | Operation::Lease(_))
+    }
+}
+
+impl Operation {
+    /// Returns the file system mutation, if the operation is one.
+    #[must_use]
+    pub fn change(&self) -> Option<&Change> {
+        match self {
+            Self::Change(change) | Self::ChangeAs { change, .. } => Some(change),
+            Self::Logged(logged) => Some(&logged.change),
+            _ => None,
+        }
+    }
+}
+
 /// Identifies a request, so that a retry returns the original result (rule P3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
@@ -115,6 +135,10 @@ pub enum Operation {
     /// Moves up to 1,024 blocks and frees their old replicas. No file changes. Returns [`Outcome::Remaining`] with the
     /// number of moves that were skipped.
     Relocate(Vec<crate::Relocation>),
+    /// A change from the log of a lease holder. Returns [`Outcome::Done`] if it has been applied before.
+    Logged(Box<crate::LoggedChange>),
+    /// An operation on directory leases.
+    Lease(crate::LeaseOperation),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.
@@ -345,4 +369,8 @@ pub enum Outcome {
     Policy(Policy),
     /// The job after the operation.
     Job(Job),
+    /// The directories whose leases were granted.
+    Leases(Vec<crate::Lin>),
+    /// The current epoch of a session's leases.
+    LeaseEpoch(u64),
 }

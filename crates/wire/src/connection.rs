@@ -46,6 +46,8 @@ clients! {
     nodes: v1::nodes_client::NodesClient,
     /// Returns a client of the service Namespace.
     namespace: v1::namespace_client::NamespaceClient,
+    /// Returns a client of the service Leases.
+    leases: v1::leases_client::LeasesClient,
     /// Returns a client of the service Blocks.
     blocks: v1::blocks_client::BlocksClient,
     /// Returns a client of the service Snapshots.

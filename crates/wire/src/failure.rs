@@ -26,6 +26,10 @@ pub mod code {
     pub const NODE_REMOVED: &str = "node_removed";
     /// The session has expired or never existed.
     pub const NO_SESSION: &str = "no_session";
+    /// The session's leases were revoked, so the rest of its change log is void.
+    pub const FENCED: &str = "log_fenced";
+    /// Another client is still draining its change log. The wait is bounded, so the request should be repeated.
+    pub const LEASED: &str = "leased";
     /// The block's session has ended, or the block is below the session's block mark.
     pub const STALE_BLOCK: &str = "stale_block";
     /// Older blocks of the session must be published or abandoned first.
@@ -221,6 +225,11 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::NoReplica { pg, node } => details!("no_replica", pg, node),
         OperationError::HasReplica { pg, node } => details!("has_replica", pg, node),
         OperationError::NoQuota { account } => details!("no_quota", account),
+        OperationError::Leased(_) => details!(code::LEASED),
+        OperationError::Deferred => details!("deferred"),
+        OperationError::LogFenced { session, given, current } => details!(code::FENCED, session, given, current),
+        OperationError::LogGap { session, given, next } => details!("log_gap", session, given, next),
+        OperationError::LinNotReserved { lin } => details!("lin_not_reserved", lin),
         OperationError::WrongCommit { job, part, .. } => details!("wrong_commit", job, part = part.name()),
     }
 }

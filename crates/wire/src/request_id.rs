@@ -93,6 +93,7 @@ fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {
     if let Some(requester) = Requester::current() {
         requester.attach(request.metadata_mut())?;
     }
+    crate::reading_session::attach(request.metadata_mut());
     Ok(request)
 }
 

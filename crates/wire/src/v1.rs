@@ -2,6 +2,7 @@
 #![allow(
     missing_docs,
     unused_qualifications,
+    clippy::large_enum_variant,
     clippy::large_futures,
     clippy::too_many_lines,
     clippy::wildcard_imports,

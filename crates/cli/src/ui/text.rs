@@ -200,6 +200,8 @@ mod tests {
                 atime: Timestamp::default(),
                 mtime: Timestamp::default(),
                 ctime: Timestamp::default(),
+                revision: types::Revision(0),
+                xattrs: 0,
             })
         };
         assert_eq!(with(FileKind::File, 0o4755), "-rwsr-xr-x");

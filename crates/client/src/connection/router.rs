@@ -35,6 +35,10 @@ const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Allows a node to probe a site and have all other nodes do the same.
 const LONG_MAX: Duration = Duration::from_secs(180);
 
+/// How often a request is repeated while another client drains its change log. A node waits 12 seconds each time, and the
+/// cluster revokes a lease after a minute at most.
+const LEASE_WAITS_MAX: u32 = 10;
+
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutClass {
@@ -85,6 +89,8 @@ pub struct Router {
     watchdog: Watchdog,
     /// Applies to requests that are made outside any [`Requester::scope`].
     pub requester: OnceLock<Requester>,
+    /// The session whose leases the reads do not recall.
+    pub reading_session: Mutex<Option<types::SessionId>>,
 }
 
 /// Counts failovers, so that concurrent failures of one endpoint cause only one.
@@ -102,7 +108,16 @@ impl Router {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
         let watchdog = Watchdog::new(clock.clone());
         let endpoints = Mutex::new(Arc::new(endpoints));
-        Self { endpoints, limits, clock, seed, current, watchdog, requester: OnceLock::new() }
+        Self {
+            endpoints,
+            limits,
+            clock,
+            seed,
+            current,
+            watchdog,
+            requester: OnceLock::new(),
+            reading_session: Mutex::default(),
+        }
     }
 
     fn endpoints(&self) -> Arc<Vec<Endpoint>> {
@@ -227,7 +242,15 @@ impl Router {
     /// Returns the retry state for a caller that runs its own retry loop.
     pub fn retries(&self, action: &'static str) -> Retries<'_> {
         let deadline = self.clock.now() + self.limits.retry_timeout;
-        Retries { router: self, action, failovers: self.failovers(), deadline, backoff: BACKOFF_MIN, number: 0 }
+        Retries {
+            router: self,
+            action,
+            failovers: self.failovers(),
+            deadline,
+            backoff: BACKOFF_MIN,
+            number: 0,
+            lease_waits: 0,
+        }
     }
 
     /// Sends a request at most once, to the first reachable endpoint.
@@ -274,7 +297,8 @@ impl Router {
                 }
             }
         };
-        Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|limit| {
+        let session = *self.reading_session.lock();
+        Requester::scope_of(self.current_requester(), wire::read_as(session, sent)).await.unwrap_or_else(|limit| {
             let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })
@@ -339,6 +363,7 @@ pub struct Retries<'a> {
     deadline: Instant,
     backoff: Duration,
     number: u32,
+    lease_waits: u32,
 }
 
 impl Retries<'_> {
@@ -352,6 +377,12 @@ impl Retries<'_> {
     /// # Errors
     /// Returns `error` if it is permanent or the retry timeout has expired.
     pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
+        // The node is healthy, so this neither fails over nor counts against the retry timeout.
+        if error.code() == wire::code::LEASED && self.lease_waits < LEASE_WAITS_MAX {
+            self.lease_waits += 1;
+            self.deadline = self.router.clock.now() + self.router.limits.retry_timeout;
+            return Ok(());
+        }
         let has_others = (self.number as usize + 1) < self.router.endpoints().len();
         let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }

@@ -396,6 +396,8 @@ mod tests {
             atime: types::Timestamp::default(),
             mtime: types::Timestamp::default(),
             ctime: types::Timestamp::default(),
+            revision: types::Revision(0),
+            xattrs: 0,
         }
     }
 

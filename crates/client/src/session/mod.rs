@@ -5,6 +5,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod block_ids;
+pub(crate) mod directory_leases;
 pub(crate) mod lease;
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{Attributes, Device, Epoch, FileKind, Lin, SetId, Timestamp};
+use types::{Attributes, Device, Epoch, FileKind, Lin, Revision, SetId, Timestamp};
 
 use super::{ObjectNumber, Row, Table, Version};
 
@@ -53,11 +53,13 @@ impl InodeRecord {
     /// The `nlink` of a directory that may have entries outside the backup set. Its `size` counts those too.
     pub const UNCOUNTED: u32 = 1;
 
-    /// Returns the attributes that `stat` shows.
+    /// Returns the attributes that `stat` shows. Backups do not record revisions.
     #[must_use]
-    pub const fn attributes(&self, lin: Lin) -> Attributes {
+    pub fn attributes(&self, lin: Lin) -> Attributes {
         let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = *self;
-        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime }
+        let revision = Revision::default();
+        let xattrs = u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX);
+        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime, revision, xattrs }
     }
 
     /// Returns the number of a device; `None` for other types, or if it is malformed.

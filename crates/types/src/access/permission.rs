@@ -254,7 +254,21 @@ mod tests {
     /// Returns a file of user 1 and group 10.
     fn file(mode: u32) -> Attributes {
         let (lin, kind, (atime, mtime, ctime)) = (Lin(2), FileKind::File, (NOW, NOW, NOW));
-        Attributes { lin, kind, mode, uid: 1, gid: 10, nlink: 1, size: 0, allocated: 0, atime, mtime, ctime }
+        Attributes {
+            lin,
+            kind,
+            mode,
+            uid: 1,
+            gid: 10,
+            nlink: 1,
+            size: 0,
+            allocated: 0,
+            atime,
+            mtime,
+            ctime,
+            revision: crate::Revision(2),
+            xattrs: 0,
+        }
     }
 
     fn errno(result: Result) -> Option<Errno> {

@@ -134,6 +134,10 @@ numbered! {
     WholeLockStart = 23, "partial_lock", "start offset of the whole-file lock";
     /// An inode number in a backup.
     Lin = 24, "bad_lin", "inode number";
+    /// The number of LINs in one reservation of a session.
+    ReservedLins = 25, "bad_number_of_lins", "number of inode numbers to reserve";
+    /// The number of leases of one session.
+    Leases = 26, "too_many_leases", "number of leases of the session";
 }
 
 impl Quantity {
@@ -150,7 +154,7 @@ impl Quantity {
             Self::Nanoseconds => "carry whole seconds into the seconds field",
             Self::Snapshots => "delete some first",
             Self::BaseRevision => "choose an older base",
-            Self::XattrNameLength | Self::Roots | Self::Replicas | Self::PlacementGroups => {
+            Self::XattrNameLength | Self::Roots | Self::Replicas | Self::PlacementGroups | Self::ReservedLins => {
                 "it must be between 1 and the limit"
             }
             Self::Groups => "send fewer groups per request",
@@ -159,6 +163,7 @@ impl Quantity {
             Self::BlockNumber => "open a new session",
             Self::LockStart => "lock at least one byte",
             Self::WholeLockStart => "lock the whole file",
+            Self::Leases => "release some first",
             Self::Lin => "run `holdfast repo check` on the repository",
         }
     }

@@ -121,6 +121,11 @@ impl OperationError {
             | Self::TailFull { .. }
             | Self::RangeChanged { .. }
             | Self::Fenced { .. }
+            | Self::Leased(_)
+            | Self::Deferred
+            | Self::LogFenced { .. }
+            | Self::LogGap { .. }
+            | Self::LinNotReserved { .. }
             | Self::WrongPhase { .. }
             | Self::WrongCommit { .. }
             | Self::NoRecoveryKit { .. }
@@ -157,6 +162,8 @@ impl Quantity {
             | Self::ReplicasOfGroup
             | Self::Blocks
             | Self::Lin
+            | Self::ReservedLins
+            | Self::Leases
             | Self::BlockNumber => return None,
         })
     }

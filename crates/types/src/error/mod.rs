@@ -14,7 +14,8 @@ use thiserror::Error;
 use self::detail::or_none;
 use crate::{
     Account, BlockId, CloneFault, CommitPart, ConditionFault, ErrorKind, ExtentFault, Fence, FileKind, HeldLock, JobId,
-    JobStep, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId, UseKind,
+    JobStep, LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource,
+    SessionId, UseKind,
 };
 
 /// The reason why the state machine rejected an operation.
@@ -466,6 +467,38 @@ pub enum OperationError {
         /// The block's placement group.
         pg: PgId,
     },
+    /// Another session has a conflicting lease. Not cached: the node recalls the lease and proposes the request again.
+    #[error("another client has not yet returned its lease on a directory: see `holdfast fs leases`, and retry")]
+    Leased(LeaseConflict),
+    /// The request directly follows one that has to wait for a lease. Not cached: the node proposes it again.
+    #[error("an earlier change is waiting for another client's lease: retry")]
+    Deferred,
+    /// The session's leases were revoked, so the rest of its change log is void.
+    #[error("session {session} has lost its leases: epoch {given} of its change log was superseded by {current}")]
+    LogFenced {
+        /// The session.
+        session: SessionId,
+        /// The epoch of the change.
+        given: u64,
+        /// The current epoch.
+        current: u64,
+    },
+    /// An earlier change in the session's log has not been applied.
+    #[error("change {given} in the log of session {session} is out of order: send change {next} first")]
+    LogGap {
+        /// The session.
+        session: SessionId,
+        /// The index of the change.
+        given: u64,
+        /// The expected index.
+        next: u64,
+    },
+    /// The session has not reserved the LIN, or has already used it or a higher one.
+    #[error("inode number {lin} is not reserved: reserve more, and use them in ascending order")]
+    LinNotReserved {
+        /// The LIN.
+        lin: Lin,
+    },
 }
 
 impl OperationError {
@@ -498,6 +531,7 @@ impl OperationError {
             | Self::DirectoryLink { .. }
             | Self::NotCloneable { .. }
             | Self::NotInBlocks { .. }
+            | Self::LinNotReserved { .. }
             | Self::MalformedExtents { .. } => ErrorKind::InvalidRequest,
             Self::NotEmpty { .. }
             | Self::NoSession { .. }
@@ -508,6 +542,8 @@ impl OperationError {
             | Self::TooFewReplicas { .. }
             | Self::InUse { .. }
             | Self::Fenced { .. }
+            | Self::LogFenced { .. }
+            | Self::LogGap { .. }
             | Self::NoRecoveryKit { .. }
             | Self::TimeNotAccepted { .. }
             | Self::CrossesQuota { .. }
@@ -529,7 +565,7 @@ impl OperationError {
                 ConditionFault::Modified => ErrorKind::Conflict,
             },
             Self::AccessDenied { .. } | Self::NotPermitted { .. } | Self::ReadOnlyExport => ErrorKind::Denied,
-            Self::SessionFull { .. } => ErrorKind::Unavailable,
+            Self::SessionFull { .. } | Self::Leased(_) | Self::Deferred => ErrorKind::Unavailable,
             Self::OverQuota { .. } => ErrorKind::OverQuota,
         }
     }

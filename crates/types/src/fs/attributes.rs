@@ -6,10 +6,16 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{Lin, Timestamp};
+use crate::{Lin, Revision, Timestamp};
 
 /// Files of up to this many bytes are reported as fully allocated, which saves a scan of their extents.
 pub const SPARSE_SIZE_MIN: u64 = 64 << 10;
+
+/// Returns a mode without the set-user-ID and set-group-ID bits. `S_ISGID` means set-group-ID only together with `S_IXGRP`.
+#[must_use]
+pub const fn without_set_id(mode: u32) -> u32 {
+    mode & if mode & 0o0010 == 0 { !0o4000 } else { !0o6000 }
+}
 
 /// The type of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -106,14 +112,18 @@ pub struct Attributes {
     pub atime: Timestamp,
     /// The modification time.
     pub mtime: Timestamp,
-    /// The status change time, in state time.
+    /// The status change time: state time, or the client's time for a logged change.
     pub ctime: Timestamp,
+    /// The revision of the last change to the inode or its content.
+    pub revision: Revision,
+    /// The number of extended attributes.
+    pub xattrs: u32,
 }
 
 /// Attributes to set; `None` leaves an attribute unchanged.
 ///
-/// Like a write, a change of size or owner removes [`crate::XATTR_CAPABILITY`] and, unless `mode` is also given, clears
-/// the set-id bits.
+/// Like a write, a change of size or owner removes [`crate::XATTR_CAPABILITY`]. Unless `mode` is also given, a change of
+/// owner clears the set-id bits, and so does a change of size by an unprivileged caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttributeChanges {
     /// Permission, set-id and sticky bits.

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::range::{Append, Clearing, CloneRange, Rewrite};
 use crate::{
-    AttributeChanges, Device, FileKind, FreedReplica, Lin, Lock, LockKind, LockRange, Name, NewExtent, NodeId,
-    SnapshotId, Timestamp,
+    AttributeChanges, Device, FileKind, FreedReplica, LeaseMode, Lin, Lock, LockKind, LockRange, Name, NewExtent,
+    NodeId, Recall, SnapshotId, Timestamp,
 };
 
 /// A file system mutation.
@@ -171,6 +171,26 @@ pub enum Change {
         /// The new modification time; defaults to state time.
         mtime: Option<Timestamp>,
     },
+    /// Reserves consecutive LINs for [`Create::lin`]. A session keeps its last four reservations. Returns
+    /// [`crate::Outcome::Lin`] with the first LIN.
+    ReserveLins {
+        /// The number of LINs, from 1 to 65,536.
+        count: u32,
+    },
+    /// Acquires or upgrades those leases that are available without a recall. Returns [`crate::Outcome::Leases`], and is
+    /// never rejected.
+    AcquireLeases {
+        /// The directories. Only the first [`crate::ACQUIRED_LEASES_MAX`] are considered.
+        directories: Vec<Lin>,
+        /// The mode.
+        mode: LeaseMode,
+    },
+    /// Releases or downgrades leases, and clears the recalls that this satisfies. Returns [`crate::Outcome::Done`], and is
+    /// never rejected.
+    ReleaseLeases {
+        /// The leases, whether or not they have been recalled.
+        recalls: Vec<Recall>,
+    },
     /// Records the time of a file's last read, without changing its attributes. Returns [`crate::Outcome::Done`].
     MarkRead {
         /// The file.
@@ -204,13 +224,16 @@ pub struct Create {
     pub replace: bool,
     /// Whether to open a handle in the same operation; see [`Change::OpenHandle`].
     pub open: bool,
+    /// A LIN that the session has reserved, above all that it has used. With one, the session also gets an exclusive lease
+    /// on a new directory. By default the LIN is the revision of the operation.
+    pub lin: Option<Lin>,
 }
 
 impl Create {
     /// Returns an exclusive create that opens no handle.
     #[must_use]
     pub const fn new(parent: Lin, name: Name, inode: NewInode) -> Self {
-        Self { parent, name, inode, replace: false, open: false }
+        Self { parent, name, inode, replace: false, open: false, lin: None }
     }
 }
 

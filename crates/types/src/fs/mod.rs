@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(crate) mod change;
 pub(crate) mod extent;
+pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod name;
 pub(crate) mod quota;

@@ -1,4 +1,4 @@
-use types::{AttributeChanges, Attributes, Device, FileKind, Lin};
+use types::{AttributeChanges, Attributes, Device, FileKind, Lin, Revision};
 
 use super::enumeration::Numbered;
 use crate::invalid::{optional_time, time};
@@ -30,6 +30,8 @@ impl From<Attributes> for v1::Attributes {
             atime: Some(attributes.atime.into()),
             mtime: Some(attributes.mtime.into()),
             ctime: Some(attributes.ctime.into()),
+            revision: attributes.revision.0,
+            xattrs: attributes.xattrs,
         }
     }
 }
@@ -50,6 +52,8 @@ impl TryFrom<v1::Attributes> for Attributes {
             atime: time("atime", attributes.atime)?,
             mtime: time("mtime", attributes.mtime)?,
             ctime: time("ctime", attributes.ctime)?,
+            revision: Revision(attributes.revision),
+            xattrs: attributes.xattrs,
         })
     }
 }

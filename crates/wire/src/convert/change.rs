@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use types::{
-    Append, AttributeChanges, Change, Clearing, CloneRange, Content, Create, FileKind, Lin, LockKind, NewInode,
-    Removal, Rename, RenameMode, Revision, Rewrite, SnapshotId, XattrMode,
+    Append, AttributeChanges, Change, Clearing, CloneRange, Content, Create, FileKind, LeaseMode, Lin, LockKind,
+    NewInode, Recall, Removal, Rename, RenameMode, Revision, Rewrite, SnapshotId, XattrMode,
 };
 
 use super::enumeration::Numbered;
@@ -56,6 +56,14 @@ impl TryFrom<Change> for v1::Change {
                 Kind::PinSnapshot(v1::PinSnapshot { snapshot: snapshot.get(), label })
             }
             Change::UnpinSnapshot { snapshot } => Kind::UnpinSnapshot(v1::UnpinSnapshot { snapshot: snapshot.get() }),
+            Change::ReserveLins { count } => Kind::ReserveLins(v1::ReserveLins { count }),
+            Change::AcquireLeases { directories, mode } => Kind::AcquireLeases(v1::AcquireLeases {
+                directories: directories.into_iter().map(Lin::get).collect(),
+                mode: mode.number(),
+            }),
+            Change::ReleaseLeases { recalls } => {
+                Kind::ReleaseLeases(v1::ReleaseLeases { recalls: recalls.into_iter().map(Into::into).collect() })
+            }
             Change::CreateSnapshot { .. } => return Err(unrepresentable("CreateSnapshot")),
             Change::DeleteSnapshot { .. } => return Err(unrepresentable("DeleteSnapshot")),
             Change::DropStep { .. } => return Err(unrepresentable("DropStep")),
@@ -119,6 +127,14 @@ impl TryFrom<v1::Change> for Change {
             Kind::Rewrite(rewrite) => Self::Rewrite(rewrite.try_into()?),
             Kind::PinSnapshot(pin) => Self::PinSnapshot { snapshot: SnapshotId(pin.snapshot), label: pin.label },
             Kind::UnpinSnapshot(unpin) => Self::UnpinSnapshot { snapshot: SnapshotId(unpin.snapshot) },
+            Kind::ReserveLins(reserve) => Self::ReserveLins { count: reserve.count },
+            Kind::AcquireLeases(acquire) => Self::AcquireLeases {
+                directories: acquire.directories.into_iter().map(Lin).collect(),
+                mode: LeaseMode::from_number("acquire_leases.mode", acquire.mode)?,
+            },
+            Kind::ReleaseLeases(release) => {
+                Self::ReleaseLeases { recalls: release.recalls.into_iter().map(Into::into).collect() }
+            }
             Kind::Lock(take) => Self::Lock { lin: Lin(take.lin), lock: required("lock.lock", take.lock)?.try_into()? },
             Kind::Unlock(unlock) => Self::Unlock {
                 lin: Lin(unlock.lin),
@@ -138,6 +154,7 @@ impl From<Create> for v1::Create {
             inode: Some(create.inode.into()),
             replace: create.replace,
             open: create.open,
+            lin: create.lin.map(Lin::get),
         }
     }
 }
@@ -152,7 +169,20 @@ impl TryFrom<v1::Create> for Create {
             inode: required("create.inode", create.inode)?.try_into()?,
             replace: create.replace,
             open: create.open,
+            lin: create.lin.map(Lin),
         })
+    }
+}
+
+impl From<Recall> for v1::Recall {
+    fn from(recall: Recall) -> Self {
+        Self { directory: recall.directory.map(Lin::get), keep_shared: recall.keep_shared }
+    }
+}
+
+impl From<v1::Recall> for Recall {
+    fn from(recall: v1::Recall) -> Self {
+        Self { directory: recall.directory.map(Lin), keep_shared: recall.keep_shared }
     }
 }
 

@@ -45,6 +45,7 @@ numbered!(XattrMode: Any, Create, Replace);
 numbered!(QuotaState: Counting, Enforced);
 numbered!(LockKind: Range, Whole);
 numbered!(LockMode: Shared, Exclusive);
+numbered!(LeaseMode: Shared, Exclusive);
 numbered!(
     ErrorKind: InvalidRequest, NotFound, AlreadyExists, Conflict, Denied, NotLeader, Unavailable, NoSpace, Corrupt,
     Unsupported, Internal, OverQuota

@@ -1,4 +1,4 @@
-use types::{OperationError, Outcome};
+use types::{Lin, OperationError, Outcome};
 
 use crate::invalid::required;
 use crate::v1::change_result::Result as WireResult;
@@ -14,8 +14,12 @@ impl TryFrom<Outcome> for v1::Outcome {
             Outcome::Inode(attributes) => Kind::Inode(attributes.into()),
             Outcome::Snapshot(snapshot) => Kind::Snapshot(snapshot.into()),
             Outcome::Remaining(rows) => Kind::Remaining(rows),
+            Outcome::Lin(lin) => Kind::Lin(lin.0),
+            Outcome::Leases(granted) => {
+                Kind::Leases(v1::GrantedLeases { directories: granted.into_iter().map(Lin::get).collect() })
+            }
             Outcome::Session(_) => return Err(InvalidMessage::Unrepresentable { what: "Session" }),
-            Outcome::Lin(_) => return Err(InvalidMessage::Unrepresentable { what: "Lin" }),
+            Outcome::LeaseEpoch(_) => return Err(InvalidMessage::Unrepresentable { what: "LeaseEpoch" }),
             Outcome::Node(_) => return Err(InvalidMessage::Unrepresentable { what: "Node" }),
             Outcome::Incarnation(_) => return Err(InvalidMessage::Unrepresentable { what: "Incarnation" }),
             Outcome::Site(_) => return Err(InvalidMessage::Unrepresentable { what: "Site" }),
@@ -35,6 +39,8 @@ impl TryFrom<v1::Outcome> for Outcome {
             Kind::Inode(attributes) => Self::Inode(attributes.try_into()?),
             Kind::Snapshot(snapshot) => Self::Snapshot(snapshot.try_into()?),
             Kind::Remaining(rows) => Self::Remaining(rows),
+            Kind::Lin(lin) => Self::Lin(Lin(lin)),
+            Kind::Leases(granted) => Self::Leases(granted.directories.into_iter().map(Lin).collect()),
         })
     }
 }

@@ -46,6 +46,8 @@ fn attributes() -> Attributes {
         atime: time(-1),
         mtime: time(i64::MIN),
         ctime: time(i64::MAX),
+        revision: Revision(6),
+        xattrs: 7,
     }
 }
 
@@ -103,6 +105,10 @@ fn client_changes_round_trip() {
     let as_of = Revision(u64::MAX);
     changes.push(Change::WriteInline { lin, bytes: "data".into(), mtime: None });
     changes.push(Change::MarkRead { lin });
+    changes.push(Change::ReserveLins { count: 7 });
+    changes.push(Change::AcquireLeases { directories: vec![lin, parent], mode: types::LeaseMode::Exclusive });
+    let recalls = [None, Some(lin)].map(|directory| types::Recall { directory, keep_shared: directory.is_some() });
+    changes.push(Change::ReleaseLeases { recalls: recalls.into() });
     changes.push(Change::Rewrite(Rewrite { lin, offset: 1 << 40, length: 4096, as_of, extents: vec![new] }));
     changes.extend([RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange].map(|mode| {
         let (from_name, to_name) = (name("from"), name("to"));

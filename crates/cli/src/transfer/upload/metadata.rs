@@ -62,6 +62,8 @@ mod tests {
             atime: Timestamp::default(),
             mtime: Timestamp::default(),
             ctime: Timestamp::default(),
+            revision: types::Revision(0),
+            xattrs: 0,
         };
         Inode {
             attributes,

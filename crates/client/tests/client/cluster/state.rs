@@ -342,5 +342,7 @@ pub fn attributes(file: &File) -> Attributes {
         atime: time,
         mtime: time,
         ctime: time,
+        revision: types::Revision(file.changed),
+        xattrs: 0,
     }
 }

@@ -1,0 +1,132 @@
+//! Directory leases: the change log, recalls and headroom.
+//!
+//! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
+//! another client's lease, while that client waits for this one's log.
+
+use types::{Change, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
+use wire::{Connection, InvalidMessage, code, v1};
+
+use crate::error::check_count;
+use crate::{ChangeResult, Client, ClientError, Session};
+
+/// The answer to [`Session::poll_recalls`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recalls {
+    /// The current epoch of the session's leases. All leases of earlier epochs are lost.
+    pub epoch: u64,
+    /// Up to 1,024 outstanding recalls. Each is reported until its release has been applied.
+    pub recalls: Vec<Recall>,
+}
+
+impl Session {
+    /// Applies the changes of the session's log that start at `position`, in one request of at most 1,024 changes and 4 MiB.
+    /// Each comes with the time at which it was made.
+    ///
+    /// Returns the results up to and including the first rejection, whose position remains free. A change that has been
+    /// applied before, as after a lost response, yields [`types::Outcome::Done`] instead of its outcome.
+    ///
+    /// # Errors
+    /// Fails if the session has expired, or if no node responds, in which case any prefix may have been applied.
+    pub async fn apply_logged(
+        &self,
+        position: LogPosition,
+        changes: Vec<(Timestamp, Change)>,
+    ) -> Result<Vec<ChangeResult>, ClientError> {
+        let action = "apply logged changes";
+        let invalid = |source| ClientError::InvalidResponse { action, source };
+        let timed = |(time, change): (Timestamp, Change)| {
+            Ok(v1::TimedChange { time: Some(time.into()), change: Some(change.try_into()?) })
+        };
+        let changes = changes.into_iter().map(timed).collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
+        let request =
+            v1::ApplyLogRequest { session: self.id().0, epoch: position.epoch, index: position.index, changes };
+        let send = |to: Connection| {
+            let request = request.clone();
+            async move { to.leases().apply_log(request).await }
+        };
+        let sent = self.shared.lease.now();
+        let response = self.client().router().call(action, send).await.map_err(|error| self.or_expired(error))?;
+        let results = response.results.into_iter().map(ChangeResult::try_from);
+        let results = results.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        let rejected = results.iter().position(Result::is_err);
+        let count = request.changes.len();
+        check_count(action, results.len(), rejected.map_or(count, |index| count.min(index + 1)))?;
+        match results.last() {
+            Some(Err(failure)) if failure.code == code::NO_SESSION => {
+                return Err(ClientError::SessionExpired { action, session: self.id() });
+            }
+            Some(Ok(_)) => self.shared.lease.renew(sent),
+            _ => {}
+        }
+        Ok(results)
+    }
+
+    /// Gives up all leases and ends `epoch`, unless it has already ended. Returns the current epoch; the log of a new one
+    /// starts at index 0.
+    ///
+    /// # Errors
+    /// Fails if the session has expired or no node responds.
+    pub async fn reset_leases(&self, epoch: u64) -> Result<u64, ClientError> {
+        let request = v1::ResetLeasesRequest { session: self.id().0, epoch };
+        let send = |to: Connection| async move { to.leases().reset(request).await };
+        let response = self.client().router().call("give up the leases", send).await;
+        Ok(response.map_err(|error| self.or_expired(error))?.epoch)
+    }
+
+    /// Returns the outstanding recalls, waiting up to a second for one. The answer is no older than the call.
+    ///
+    /// # Errors
+    /// Fails if the session has expired or no node responds.
+    pub async fn poll_recalls(&self) -> Result<Recalls, ClientError> {
+        let request = v1::PollRecallsRequest { session: self.id().0 };
+        let send = |to: Connection| async move { to.leases().poll_recalls(request).await };
+        let response = self.client().router().call("poll for recalls", send).await;
+        let v1::PollRecallsResponse { epoch, recalls } = response.map_err(|error| self.or_expired(error))?;
+        Ok(Recalls { epoch, recalls: recalls.into_iter().map(Into::into).collect() })
+    }
+
+    fn or_expired(&self, error: ClientError) -> ClientError {
+        match error {
+            ClientError::Rejected { action, failure } if failure.code == code::NO_SESSION => {
+                ClientError::SessionExpired { action, session: self.id() }
+            }
+            other => other,
+        }
+    }
+}
+
+impl Client {
+    /// Makes later reads of this client and its clones on behalf of `session`, so that they do not recall its leases.
+    pub fn read_as(&self, session: SessionId) {
+        *self.router().reading_session.lock() = Some(session);
+    }
+
+    /// Returns what the owner `uid` can still write at a file or directory, within all quotas and the pool's free space. It
+    /// is zero while the node refuses new metadata, and while the usage of a new quota is being counted.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist.
+    pub async fn headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, ClientError> {
+        let request = v1::HeadroomRequest { lin: lin.0, uid };
+        let send = |to: Connection| async move { to.leases().headroom(request).await };
+        let v1::HeadroomResponse { bytes, inodes } = self.router().call("get the free space", send).await?;
+        Ok(Headroom { bytes, inodes })
+    }
+
+    /// Lists all directory leases, without recalling any.
+    ///
+    /// # Errors
+    /// `Denied` unless the client is an administrator.
+    pub async fn leases(&self) -> Result<Vec<v1::Lease>, ClientError> {
+        let mut leases: Vec<v1::Lease> = Vec::new();
+        loop {
+            let request = v1::ListLeasesRequest { after: leases.last().map_or(0, |lease| lease.directory) };
+            let send = |to: Connection| async move { to.leases().list(request).await };
+            let page = self.router().call("list the leases", send).await?.leases;
+            if page.last().is_none_or(|lease| lease.directory <= request.after) {
+                return Ok(leases);
+            }
+            leases.extend(page);
+        }
+    }
+}
