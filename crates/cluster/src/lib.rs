@@ -7,6 +7,7 @@
 //! | [`recovery`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
+//! | [`leases`] | recall and revocation of directory leases |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
 //! | [`membership`] | node states, failure detection, voters and removal |
 //! | [`rules`] | the placement rules of directories, and moving data to obey them |
@@ -26,6 +27,7 @@ mod error;
 pub mod fuzzing;
 pub mod gc;
 pub mod health;
+pub mod leases;
 pub mod maintenance;
 pub mod membership;
 pub mod net;

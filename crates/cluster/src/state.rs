@@ -1,7 +1,8 @@
 //! Reads from and proposals to the replicated state.
 
-use namespace::View;
-use runtime::blocking;
+use namespace::{LeaseCounts, View};
+use runtime::{Clock, blocking};
+use tokio::sync::watch;
 use types::{Author, NodeId, Operation, Outcome, Principal, Request};
 use wire::RequestId;
 
@@ -14,9 +15,18 @@ pub struct ReplicatedState {
     pub node: NodeId,
     /// The Raft group.
     pub consensus: consensus::Handle,
+    pub(crate) clock: Clock,
+    /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
+    pub(crate) lease_counts: watch::Sender<LeaseCounts>,
 }
 
 impl ReplicatedState {
+    /// Creates the handle of a node.
+    #[must_use]
+    pub fn new(node: NodeId, consensus: consensus::Handle, clock: Clock) -> Self {
+        Self { node, consensus, clock, lease_counts: watch::Sender::default() }
+    }
+
     /// Proposes an operation on this node's own behalf.
     ///
     /// # Errors
@@ -35,7 +45,7 @@ impl ReplicatedState {
     pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id });
-        let results = self.consensus.propose(vec![Request { key: None, author, operation }]).await?;
+        let results = self.propose_all(vec![Request { key: None, author, operation }]).await?;
         let result = results.into_iter().next().ok_or_else(|| ClusterError::InvalidResponse {
             peer: "the leader".to_owned(),
             reason: "no result for the request".to_owned(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::{ClusterError, ReplicatedState};
 use futures::{Stream, StreamExt as _};
-use namespace::Need;
+use namespace::{Accessor, Need};
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Credentials, FileKind, Lin, Name, Permissions, Removal, RenameMode, Subject};
 use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
@@ -134,6 +134,7 @@ impl Access {
     /// Writes to a regular file, durably if `is_stable`. Returns the earlier attributes and the write verifier.
     pub async fn write(&self, node: Node, offset: u64, data: &[u8], is_stable: bool) -> Result<(Stat, u64)> {
         let before = self.writable_file(node).await?;
+        self.clear_set_id(&before).await?;
         Ok((before, self.files.write(node, offset, data, is_stable).await?))
     }
 
@@ -149,7 +150,7 @@ impl Access {
         mut offset: u64,
         mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<(), E> {
-        self.writable_file(node).await?;
+        self.clear_set_id(&self.writable_file(node).await?).await?;
         let (vfs, handle) = (&self.files.vfs, self.vfs().open_stateless(node, None));
         let write = async {
             while let Some(chunk) = chunks.next().await.transpose()? {
@@ -195,6 +196,17 @@ impl Access {
         self.as_caller(self.vfs().rename(from, to, RenameMode::Replace)).await
     }
 
+    /// Clears the set-ID bits before an unprivileged caller writes. The gateway commits buffered writes under its own authority,
+    /// which would keep them.
+    async fn clear_set_id(&self, file: &Stat) -> Result<()> {
+        let mode = types::without_set_id(file.attributes.mode);
+        if mode != file.attributes.mode && !self.credentials().is_root() {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            Box::pin(self.vfs().set_attributes(file.node, changes)).await?;
+        }
+        Ok(())
+    }
+
     /// Commits other callers' writes under their own authority, and discards cached modes and ACLs that a change builds on.
     async fn before_change(&self, node: Node) {
         self.vfs().write_back_node(node).await;
@@ -228,18 +240,24 @@ impl Access {
     }
 
     /// Reads the version of the file system that `node` belongs to. The local state was current when the request began, but
-    /// on a follower it may lack an inode that the request has created since.
+    /// on a follower it may lack an inode that the request has created since. An exclusive lease on the inode is recalled.
     async fn read_state<T: Send + 'static>(
         &self,
         node: Node,
-        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Clone + Send + 'static,
+        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Clone + Send + Sync + 'static,
     ) -> Result<T> {
+        let reader = Accessor { session: None, root: self.subject().map(|subject| subject.root) };
         let read = move |view: namespace::View| match node.view {
             View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
-            View::Head | View::SnapshotList => Ok(Some(read(view)?)),
+            View::Head | View::SnapshotList => {
+                view.check_leases(reader, [node.lin])?;
+                Ok(Some(read(view)?))
+            }
         };
         let result = match self.state.read_local(read.clone()).await.map_err(errno) {
-            Err(Error(Errno::STALE)) => self.state.read_leased(read).await.map_err(errno),
+            Err(Error(Errno::STALE | Errno::AGAIN)) => {
+                Box::pin(self.state.recalling(|| self.state.read_leased(read.clone()))).await.map_err(errno)
+            }
             result => result,
         };
         Ok(result?.ok_or(Errno::STALE)?)

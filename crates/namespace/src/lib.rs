@@ -10,14 +10,14 @@
 //! | --- | --- |
 //! | `schema` | column families, keys and rows |
 //! | `storage` | RocksDB access, versioned reads, the apply transaction and its budget |
-//! | `session` | client sessions, open handles, advisory locks |
+//! | `session` | client sessions, open handles, advisory locks, directory leases, change logs |
 //! | `quota` | usage accounting and quota enforcement |
 //! | `snapshot` | snapshots, pins, the change index |
 //! | `blocks` | block publication, garbage collection, missing replicas |
 //! | `rules` | the placement rules of directories |
 //! | `topology` | nodes, placement groups, backfill |
 //! | `fs` | file system operations |
-//! | `access` | permission checks for the clients of exports |
+//! | `access` | permission checks for the clients of exports; conflicts with leases |
 //! | `backup` | sites, policies, schedules, jobs |
 //! | `audit` | the audit log |
 //! | `check` | the invariant checker (fsck) |
@@ -54,7 +54,7 @@ mod storage;
 mod topology;
 mod view;
 
-pub use access::Need;
+pub use access::{Accessor, Need};
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
@@ -62,7 +62,7 @@ pub use error::{DatabaseFault, Failure, StoreError};
 pub use rules::InheritedRule;
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
-pub use schema::rows::{LastConsistencyCheck, Usage};
+pub use schema::rows::{HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{TIME_SLACK, TimeJump};
 pub use session::LEASE_TICKS;
 pub use storage::budget::is_quick;
@@ -70,8 +70,9 @@ pub use storage::budget::is_quick;
 pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, MisplacedBlock, NamedLock,
-    PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage, UsageWalk, View,
+    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, Lease, MisplacedBlock, NamedLock,
+    OutstandingRecall, PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage,
+    UsageWalk, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -2,9 +2,10 @@
 //!
 //! A path is a list of [`Name`]s, which excludes `.`, `..` and `/`. Each is looked up among the stored entries of a directory,
 //! so symbolic links are not followed and `.snapshot` does not exist. One view serves all lookups, so no rename comes between.
+//! What a mount may have changed without telling the cluster yet fails with [`OperationError::Leased`], for the caller to recall.
 
 use bytes::Bytes;
-use namespace::{Failure, File, Need, View};
+use namespace::{Accessor, Failure, File, Need, View};
 use types::{Acl, Attributes, FileKind, Lin, Name, NameError, OperationError, Permissions, Subject};
 
 use crate::link::unless_rejected;
@@ -58,9 +59,11 @@ impl<'a> Reader<'a> {
     pub fn resolve(&self, root: Lin, path: &[Name]) -> Result<File, Failure> {
         let mut lin = root;
         for name in path {
+            self.check_leases([lin])?;
             self.view.authorize_entry(&self.subject, lin, Need::Search)?;
             lin = self.view.lookup(lin, name)?.lin;
         }
+        self.check_leases([lin])?;
         let file = self.view.file(lin)?;
         self.check_readable(&file.attributes)?;
         Ok(file)
@@ -72,6 +75,7 @@ impl<'a> Reader<'a> {
         let has_more = page.len() > PAGE_ENTRIES;
         page.truncate(PAGE_ENTRIES);
         let next = page.last().filter(|_| has_more).map(|entry| entry.name.clone());
+        self.check_leases(page.iter().filter(|entry| entry.kind == FileKind::File).map(|entry| entry.lin))?;
         let mut entries = Vec::new();
         for entry in page {
             let attributes = self.view.attributes(entry.lin)?;
@@ -80,6 +84,10 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(Listing { entries, next })
+    }
+
+    fn check_leases(&self, lins: impl IntoIterator<Item = Lin>) -> Result<(), Failure> {
+        self.view.check_leases(Accessor { session: None, root: Some(self.subject.root) }, lins)
     }
 
     /// Stricter than [`Need::Read`], which also admits whoever owns or may execute a file, as NFS requires.

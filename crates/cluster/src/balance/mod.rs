@@ -12,6 +12,6 @@ mod pools;
 
 pub use backfiller::Backfiller;
 pub use balancer::Balancer;
-pub use observe::observe;
+pub use observe::{observe, pool_space};
 pub(crate) use observe::{read_topology, with_space};
 pub use pools::{check_drain, ensure_pool, list_pools, recovery_settings, update_pool};

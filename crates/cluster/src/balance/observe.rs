@@ -3,7 +3,7 @@
 use namespace::View;
 use placement::{Space, Topology, Volume};
 use serde::{Deserialize, Serialize};
-use types::Record;
+use types::{Lin, Record};
 use wire::v1;
 
 use crate::membership::NodeStates;
@@ -32,6 +32,22 @@ impl Record for Balanced {
 pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topology, ClusterError> {
     let nodes = survey.nodes().await?;
     Ok(with_space(state.read(|view| read_topology(&view)).await?, &nodes))
+}
+
+/// Returns the usable space of the pool for the blocks of a file, or of a directory's new files. It uses what the other nodes
+/// last reported, so it does not wait for one that is silent.
+///
+/// # Errors
+/// The state store failed.
+pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> Result<Space, ClusterError> {
+    let nodes = survey.last_known().await?;
+    let read = move |view: View| {
+        let topology = with_space(read_topology(&view)?, &nodes);
+        let id = view.pool_for(lin)?;
+        let pool = topology.pools.iter().find(|pool| pool.id == id);
+        Ok::<_, ClusterError>(pool.map(|pool| topology.usable_space(pool)).unwrap_or_default())
+    };
+    state.read_local(read).await
 }
 
 /// Returns the topology as far as the replicated state knows it: all volumes appear to be offline.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
-use types::{Change, JobOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
+use types::{Change, JobOperation, LeaseOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
 
 use crate::{ClusterError, ReplicatedState, Task};
 
@@ -32,6 +32,7 @@ impl Task for Housekeeper {
             self.delete_job_objects().await?,
             self.count_quota_usage().await?,
             self.release_session_handles().await?,
+            self.delete_lease_cooldowns().await?,
             self.acknowledge_for_replaced_node().await?,
         ];
         self.run_deferred_cleanup().await?;
@@ -82,6 +83,15 @@ impl Housekeeper {
             return Ok(false);
         };
         self.state.propose(Operation::CloseSession { session }).await?;
+        Ok(true)
+    }
+
+    async fn delete_lease_cooldowns(&self) -> Result<bool, ClusterError> {
+        let directories = self.state.read_local(|view| view.finished_cooldowns(ROWS_PER_STEP as usize)).await?;
+        if directories.is_empty() {
+            return Ok(false);
+        }
+        self.state.propose(Operation::Lease(LeaseOperation::EndCooldowns(directories))).await?;
         Ok(true)
     }
 

@@ -59,11 +59,11 @@ impl MetadataSpace {
 
 /// Returns whether requests of this kind can grow the state without bound.
 ///
-/// Snapshot pins are allowed: they are small, limited per session, and needed for restores. Hole punches and rewrites
+/// Snapshot pins and leases are allowed: they are small and limited per session. Hole punches and rewrites
 /// can add extents, and are not needed to free space.
 fn grows(request: &types::Request) -> bool {
-    match &request.operation {
-        types::Operation::Change(change) | types::Operation::ChangeAs { change, .. } => match change {
+    match request.operation.change() {
+        Some(change) => match change {
             Change::Create(_)
             | Change::Link { .. }
             | Change::SetXattr { .. }
@@ -83,13 +83,16 @@ fn grows(request: &types::Request) -> bool {
             | Change::RemoveXattr { .. }
             | Change::CloseHandle { .. }
             | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
             | Change::PinSnapshot { .. }
             | Change::UnpinSnapshot { .. }
             | Change::DeleteSnapshot { .. }
             | Change::DropStep { .. }
             | Change::AcknowledgeFreed { .. } => false,
         },
-        _ => false,
+        None => false,
     }
 }
 

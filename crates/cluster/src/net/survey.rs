@@ -1,10 +1,12 @@
 //! Collects the status that each node reports about itself.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Vote;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use types::{Node, NodeId, VolumeId};
 use wire::v1;
 
@@ -26,13 +28,15 @@ pub struct Survey {
     state: ReplicatedState,
     peers: Peers,
     local: Arc<dyn LocalStatus>,
+    /// The last answer of each peer that has been queried, or its unreachable status if it has never answered.
+    last_known: Arc<Mutex<BTreeMap<NodeId, v1::NodeStatus>>>,
 }
 
 impl Survey {
     /// Creates a survey that reads this node's status from `local`.
     #[must_use]
     pub fn new(state: ReplicatedState, peers: Peers, local: Arc<dyn LocalStatus>) -> Self {
-        Self { state, peers, local }
+        Self { state, peers, local, last_known: Arc::default() }
     }
 
     /// Returns the status of every registered node, ordered by ID. Works without a leader.
@@ -41,6 +45,21 @@ impl Survey {
     /// The local state or keystore cannot be read.
     pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
         self.query(&self.state.read_local(|view| view.nodes()).await?).await
+    }
+
+    /// Returns this node's status, and the last that each peer reported. The health monitor queries them every few seconds,
+    /// so only a node that has just joined is waited for.
+    pub(crate) async fn last_known(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+        let nodes = self.state.read_local(|view| view.nodes()).await?;
+        let status = |node| async move {
+            let node: &Node = node;
+            let known = self.last_known.lock().get(&node.id).cloned();
+            match known {
+                Some(status) => Ok(status),
+                None => self.query_one(node).await,
+            }
+        };
+        join_all(nodes.iter().map(status)).await.into_iter().collect()
     }
 
     pub(crate) async fn query(&self, nodes: &[Node]) -> Result<Vec<v1::NodeStatus>, ClusterError> {
@@ -65,6 +84,10 @@ impl Survey {
         }
         let unreachable = || v1::NodeStatus { node: Some(node.clone().into()), ..Default::default() };
         let status = self.query_peer(node).await.unwrap_or_else(unreachable);
+        let mut last_known = self.last_known.lock();
+        if status.reachable || !last_known.contains_key(&node.id) {
+            last_known.insert(node.id, status.clone());
+        }
         Ok(v1::NodeStatus { role: self.role(node.id).into(), ..status })
     }
 

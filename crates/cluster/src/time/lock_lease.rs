@@ -1,8 +1,8 @@
 //! Evicts clients that hold locks and have stopped sending requests.
 //!
 //! A session's lease is long, so that a suspended laptop keeps its open files, but other clients cannot wait that long
-//! for a lock. The leader therefore closes a session with locks once its low-water mark has not advanced for
-//! [`LOCK_LEASE`].
+//! for a lock. The leader therefore closes a session with locks once neither its low-water mark nor its change log
+//! has advanced for [`LOCK_LEASE`].
 //!
 //! Idleness is counted in consecutive linearizable reads rather than in time. A period without a quorum, in which
 //! clients cannot renew, does not count, and a new leader starts from zero.
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use namespace::SessionState;
 use runtime::Clock;
-use types::{LOCK_LEASE, Operation, SessionId};
+use types::{LOCK_LEASE, LogPosition, Operation, SessionId};
 
 use crate::{ClusterError, ReplicatedState, Task};
 
@@ -23,8 +23,8 @@ const PAGE: usize = 1000;
 /// The task that enforces the lock lease.
 pub struct LockLeaseMonitor {
     state: ReplicatedState,
-    /// For each session with locks: its low-water mark, and for how many polls that has not advanced.
-    idle: BTreeMap<SessionId, (u64, u32)>,
+    /// For each session with locks: its low-water mark and log position, and for how many polls they have not advanced.
+    idle: BTreeMap<SessionId, ((u64, LogPosition), u32)>,
 }
 
 impl LockLeaseMonitor {
@@ -43,10 +43,11 @@ impl Task for LockLeaseMonitor {
         // The local read spares an idle cluster the quorum round.
         if self.state.consensus.is_leader() && !self.state.read_local(lock_holders).await?.is_empty() {
             for session in self.state.read(lock_holders).await? {
-                let unchanged = previous.get(&session.id).filter(|(low_water, _)| *low_water == session.low_water);
+                let progress = (session.low_water, session.log);
+                let unchanged = previous.get(&session.id).filter(|(earlier, _)| *earlier == progress);
                 let polls = unchanged.map_or(0, |(_, polls)| polls + 1);
                 if polls < POLLS_PER_LEASE {
-                    idle.insert(session.id, (session.low_water, polls));
+                    idle.insert(session.id, (progress, polls));
                 } else {
                     self.state.propose(Operation::CloseSession { session: session.id }).await?;
                     tracing::warn!(session = %session.id, label = %session.label, "evicted unresponsive lock holder");

@@ -42,7 +42,7 @@ impl Handle {
     /// The requests are applied consecutively, unless the entry exceeds its apply budget ([`namespace::Results`]);
     /// other requests may then be applied before a slow one. A follower forwards them to the leader. Without a leader
     /// the call waits up to [`crate::Timing::request_deadline`]. Requests known not to have been proposed are retried.
-    /// Those with an unknown outcome are retried only if all have keys, which make them idempotent.
+    /// Those with an unknown outcome are retried only if all are [idempotent](Request::is_idempotent).
     ///
     /// # Errors
     /// [`ConsensusError::maybe_applied`] reports whether the requests may have been applied.

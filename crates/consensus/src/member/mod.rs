@@ -70,8 +70,7 @@ impl LocalMember {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        let keyed = requests.iter().all(|request| request.key.is_some());
-        let retry = if keyed { Retry::Idempotent } else { Retry::AtMostOnce };
+        let retry = if requests.iter().all(Request::is_idempotent) { Retry::Idempotent } else { Retry::AtMostOnce };
         let request = LeaderRequest::Propose(EncodedRequests::new(&requests));
         match self.run_on_leader(&request, retry).await? {
             LeaderResponse::Results(results) if results.len() == requests.len() => Ok(results),

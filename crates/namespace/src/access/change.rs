@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use types::{
-    Append, Attributes, Change, CloneRange, Create, FileKind, Lin, Name, OperationError, Permissions, Rename, Revision,
-    Rewrite, Subject, Timestamp,
+    ACQUIRED_LEASES_MAX, Append, Attributes, Change, CloneRange, Create, FileKind, LeaseMode, Lin, Name,
+    OperationError, Permissions, Rename, Revision, Rewrite, Subject, Timestamp,
 };
 
 use super::{Guard, Need, Protected};
@@ -18,7 +18,8 @@ use crate::storage::tree;
 /// Checks a change, and returns it with the owner, mode and times that the subject is entitled to set.
 pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Change, Failure> {
     let (mut change, cost) = (change.clone(), Cell::new(0));
-    let result = Guard::new(&*tx, ReadPoint::Head, subject, &cost)?.change(&mut change, tx.leader_clock);
+    let now = tx.client_time.unwrap_or(tx.leader_clock);
+    let result = Guard::new(&*tx, ReadPoint::Head, subject, &cost)?.change(&mut change, now);
     tx.budget.charge(cost.get());
     result?;
     // Another session's unpublished block holds data that the subject has no right to read.
@@ -63,8 +64,13 @@ impl<R: Rows> Guard<'_, R> {
                     false => Err(OperationError::NoInode { lin: *lin }.into()),
                 }
             }
-            // These release only what the calling session holds.
-            Change::CloseHandle { .. } | Change::Unlock { .. } | Change::UnpinSnapshot { .. } => Ok(()),
+            Change::AcquireLeases { directories, mode } => self.retain_leasable(directories, *mode),
+            // These affect only what the calling session holds.
+            Change::ReserveLins { .. }
+            | Change::ReleaseLeases { .. }
+            | Change::CloseHandle { .. }
+            | Change::Unlock { .. }
+            | Change::UnpinSnapshot { .. } => Ok(()),
             // A pin would let a client block the deletion of a snapshot.
             Change::PinSnapshot { .. }
             | Change::CreateSnapshot { .. }
@@ -72,6 +78,20 @@ impl<R: Rows> Guard<'_, R> {
             | Change::DropStep { .. }
             | Change::AcknowledgeFreed { .. } => Err(OperationError::NotPermitted { lin: self.subject.root }.into()),
         }
+    }
+
+    /// Removes the directories that the subject may not search or, for an exclusive lease, change.
+    fn retain_leasable(&self, directories: &mut Vec<Lin>, mode: LeaseMode) -> Result<(), Failure> {
+        for lin in std::mem::take(directories).into_iter().take(ACQUIRED_LEASES_MAX) {
+            match self.authorize(lin, Need::Search) {
+                Ok(directory) if mode == LeaseMode::Shared || self.change_entry(&directory, None).is_ok() => {
+                    directories.push(lin);
+                }
+                Ok(_) | Err(Failure::Rejected(_)) => {}
+                Err(failed) => return Err(failed),
+            }
+        }
+        Ok(())
     }
 
     fn create(&self, create: &mut Create) -> Result<(), Failure> {
@@ -158,7 +178,7 @@ impl<R: Rows> Guard<'_, R> {
         Ok(())
     }
 
-    /// A rewrite keeps the set-ID bits and capabilities that a write drops, and nothing verifies that it keeps the bytes. It
+    /// A rewrite keeps the set-ID bits and capabilities that a write would drop, and nothing verifies that it keeps the bytes. It
     /// must therefore not let a subject choose the contents of a program that runs with someone else's privileges.
     fn rewrite(&self, lin: Lin) -> Result<(), Failure> {
         let file = self.authorize(lin, Need::Write)?.attributes;

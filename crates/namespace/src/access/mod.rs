@@ -7,16 +7,19 @@
 //! between the check and the change, and a retry returns the first result.
 
 mod change;
+mod conflicts;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 pub use change::authorize_change;
+pub use conflicts::{Accessor, check_targets};
 use types::{Acl, Attributes, FileKind, Lin, OperationError, Permissions, RecordKind, SnapshotId, Subject};
 
 use crate::error::{Failure, StoreError, no_record};
 use crate::schema::keys::{Key as _, KeyRange, XattrKey};
+use crate::schema::rows::Stamped;
 use crate::schema::tables::{Opens, Sessions, Snapshots, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
@@ -104,9 +107,9 @@ impl<'a, R: Rows> Guard<'a, R> {
     /// Loads an inode without any check.
     pub fn inode(&self, lin: Lin) -> Result<Protected, Failure> {
         self.cost.set(self.cost.get() + 2);
-        let row = tree::inode(self.rows, self.point, lin)?.row;
+        let Stamped { revision, row } = tree::inode(self.rows, self.point, lin)?;
         let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
-        Ok(Protected { attributes: row.attributes(lin), acl: acl.and_then(|value| Acl::decode(&value)) })
+        Ok(Protected { attributes: row.attributes(lin, revision), acl: acl.and_then(|value| Acl::decode(&value)) })
     }
 
     fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>, StoreError> {

@@ -16,6 +16,7 @@ use crate::quota::enforcement::Enforcement;
 use crate::record;
 use crate::schema::rows::LastConsistencyCheck;
 use crate::schema::validate::check_label;
+use crate::session::leases;
 use crate::snapshot;
 use crate::storage::transaction::Transaction;
 use crate::topology::{backfill, pools, registry};
@@ -29,8 +30,13 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         }
         Operation::CloseSession { session } => close_session(tx, *session),
         Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
-        Operation::Change(change) => perform_change(tx, change),
-        Operation::ChangeAs { subject, change } => perform_change_as(tx, subject, change),
+        Operation::Change(change) => perform_change_as(tx, None, change),
+        Operation::ChangeAs { subject, change } => perform_change_as(tx, Some(subject), change),
+        Operation::Logged(logged) => match tx.admit_logged(logged)? {
+            true => perform_change_as(tx, logged.subject.as_ref(), &logged.change),
+            false => Ok(Outcome::Done),
+        },
+        Operation::Lease(operation) => leases::perform(tx, operation),
         Operation::Register(registration) => perform_registration(tx, registration),
         Operation::Job(operation) => job::perform(tx, operation),
         Operation::Import(import) => import::perform(tx, import),
@@ -64,7 +70,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
     }
 }
 
-fn perform_change_as(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Outcome, Failure> {
+fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change: &Change) -> Result<Outcome, Failure> {
+    tx.check_leases(subject, change)?;
+    let Some(subject) = subject else { return perform_change(tx, change) };
+    tx.is_unprivileged = !subject.credentials.is_root();
     let change = authorize_change(tx, subject, change)?;
     let outcome = perform_change(tx, &change)?;
     let opens = matches!(change, Change::OpenHandle { .. } | Change::Create(Create { open: true, .. }));
@@ -108,6 +117,11 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::Unlock { lin, kind, owner, range } => tx.unlock(*lin, *kind, *owner, *range),
         Change::PinSnapshot { snapshot, label } => tx.pin_snapshot(*snapshot, label),
         Change::UnpinSnapshot { snapshot } => tx.unpin_snapshot(*snapshot),
+        Change::ReserveLins { count } => tx.reserve_lins(*count).map(Outcome::Lin),
+        // The holder would buffer changes that are then rejected.
+        Change::AcquireLeases { .. } if import::is_recovering(tx)? => Ok(Outcome::Leases(Vec::new())),
+        Change::AcquireLeases { directories, mode } => tx.acquire_leases(directories, *mode).map(Outcome::Leases),
+        Change::ReleaseLeases { recalls } => tx.release_leases(recalls).map(|()| Outcome::Done),
     }?;
     tx.check_pools(change)?;
     tx.settle_accounts(Enforcement::Enforced)?;

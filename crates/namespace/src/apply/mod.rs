@@ -5,6 +5,9 @@
 //! unit. Its result and its audit record go into the same write batch, so a retry always finds the original result
 //! (rule P3). An entry that exhausts its [budget](crate::storage::budget) stops early.
 //!
+//! A request that conflicts with a directory lease has no effect, and neither have those of the same origin that directly
+//! follow it. Their rejections are not cached, so that the node can propose them again after a recall.
+//!
 //! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
 //! releases that word an error differently must still produce identical rows.
 
@@ -15,7 +18,7 @@ mod store;
 pub use consistency::PendingCheck;
 pub use store::{Applied, Entry, MembershipChange, Results, Store};
 
-use types::{AuditEvent, Batch, Operation, OperationError, Outcome, Request};
+use types::{AuditEvent, Batch, Operation, OperationError, Outcome, Request, SessionId};
 
 use crate::audit::audit_event;
 use crate::error::{Failure, StoreError};
@@ -79,6 +82,23 @@ fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) 
     Ok(())
 }
 
+/// A source of consecutive requests that depend on their order. Logged changes enforce theirs by their positions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin<'a> {
+    Session(SessionId),
+    /// A restore job, by the name of its lock.
+    Import(&'a str),
+}
+
+impl<'a> Origin<'a> {
+    fn of(request: &'a Request) -> Option<Self> {
+        match &request.operation {
+            Operation::Import(import) => Some(Self::Import(&import.lock)),
+            _ => request.key.map(|key| Self::Session(key.session)),
+        }
+    }
+}
+
 fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, StoreError> {
     match tx.revision() {
         GENESIS => tx.progress.time.reset(batch.proposed_at),
@@ -86,11 +106,21 @@ fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, Store
     }
     tx.leader_clock = batch.proposed_at;
     let mut results = Vec::with_capacity(batch.requests.len());
+    // The origin of the preceding request, if that has to wait for a lease.
+    let mut waiting = None;
     for request in &batch.requests {
+        let origin = Origin::of(request);
+        // Regardless of the budget: a later entry would not know that they must not overtake it.
+        if origin.is_some() && origin == waiting {
+            results.push(Err(OperationError::Deferred));
+            continue;
+        }
         if tx.budget.remaining() == 0 && !is_quick(&request.operation) {
             break;
         }
-        results.push(apply_request(tx, request)?);
+        let result = apply_request(tx, request)?;
+        waiting = origin.filter(|_| matches!(result, Err(OperationError::Leased(_))));
+        results.push(result);
     }
     dispatch::run_deferred_work(tx)?;
     tx.commit();
@@ -98,7 +128,10 @@ fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, Store
 }
 
 fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
-    tx.begin(request.key.map(|key| key.session));
+    tx.begin(match &request.operation {
+        Operation::Logged(logged) => Some(logged.session),
+        _ => request.key.map(|key| key.session),
+    });
     let Some(key) = request.key else { return execute(tx, request) };
     match atomically(tx, |tx| tx.admit(key))? {
         Ok(None) => {}
@@ -106,6 +139,9 @@ fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
         Err(rejection) => return Ok(Err(rejection)),
     }
     let result = execute(tx, request)?;
+    if matches!(result, Err(OperationError::Leased(_))) {
+        return Ok(result);
+    }
     atomically(tx, |tx| tx.cache_result(key, &result))?.map_or_else(|rejection| Ok(Err(rejection)), |()| Ok(result))
 }
 

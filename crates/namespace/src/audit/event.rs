@@ -53,6 +53,8 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::RaiseBlockMark { .. }
         | Operation::Change(_)
         | Operation::ChangeAs { .. }
+        | Operation::Logged(_)
+        | Operation::Lease(_)
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
         | Operation::Replicas(_)

@@ -27,7 +27,7 @@ pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> 
         if let Some(set) = last_set {
             policy::drop_bases(tx, id)?;
             let count = set.0.saturating_sub(tx.revision().0);
-            crate::fs::import::reserve(tx, count)?;
+            tx.skip_revisions(count)?;
         }
         site = site::existing(tx, id)?;
         (site.generation, site.state.epoch) = (*generation, site.state.epoch.max(*epoch));

@@ -11,6 +11,7 @@ mod flags;
 mod handles;
 mod history;
 mod inode_versions;
+mod leases;
 mod locations;
 mod locks;
 mod pins;
@@ -123,6 +124,7 @@ fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
     checker.sessions()?;
     checker.handles()?;
     checker.locks()?;
+    checker.leases()?;
     checker.pins()?;
     checker.cached_results()?;
     checker.claimed()?;

@@ -34,10 +34,16 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
     if new.kind == FileKind::Directory {
         tx.walk_up(create.parent, |_| Ok(()))?;
     }
-    let lin = Lin(tx.revision().0);
+    let lin = create.lin.unwrap_or(Lin(tx.revision().0));
+    if create.lin.is_some() {
+        tx.use_reserved_lin(lin)?;
+    }
     let row = store_content(tx, lin, new, body)?;
     tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
     let created = tx.insert_inode(lin, tx.scope_in(create.parent)?, row)?;
+    if create.lin.is_some() && new.kind == FileKind::Directory {
+        tx.lease_new_directory(lin)?;
+    }
     if create.open {
         tx.open_handle(lin)?;
     }
@@ -77,9 +83,9 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         nlink: if new.kind == FileKind::Directory { 2 } else { 1 },
         size,
         xattrs: 0,
-        atime: new.atime.unwrap_or(tx.now()),
-        mtime: new.mtime.unwrap_or(tx.now()),
-        ctime: tx.now(),
+        atime: new.atime.unwrap_or(tx.file_time()),
+        mtime: new.mtime.unwrap_or(tx.file_time()),
+        ctime: tx.file_time(),
         // Set by `insert_inode`.
         changed: GENESIS,
         body,

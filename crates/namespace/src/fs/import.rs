@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::{
     Anchor, Change, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, Name, NewExtent, NewInode,
-    OperationError, Outcome, Quantity, Record as _, RecordKind, Revision, SessionId, Timestamp, UseKind,
+    OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
 };
 
 use super::create::{body, store_content};
@@ -25,18 +25,16 @@ use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// The bits above these hold the Raft group. Half of the range stays free for ordinary operations.
-const RESERVED_REVISION_MAX: u64 = 1 << 55;
-
 /// Applies a step, if its job is still running.
 pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import) -> Result<Outcome, Failure> {
     if !has_lock(tx, lock)? {
         let (kind, name) = (ImportLock::KIND.to_owned(), lock.clone());
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
+    tx.check_leases_for_import(step)?;
     tx.imported.extend(tiered.iter().cloned());
     match step {
-        ImportStep::ReserveLins { count } => return reserve(tx, *count),
+        ImportStep::ReserveLins { count } => return Ok(Outcome::Lin(tx.skip_revisions(*count)?)),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
         ImportStep::SetBase { policy, taken } => policy::set_base(tx, policy, *taken),
         ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
@@ -64,32 +62,28 @@ pub const fn modifies_files(change: &Change) -> bool {
             | Change::CloseHandle { .. }
             | Change::Lock { .. }
             | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
     )
 }
 
 /// Fails during a cluster recovery. Its snapshots become the bases of incremental backups, so a client's change in one
 /// of them would never be backed up.
 pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
-    if !has_lock(tx, ImportLock::RECOVERY)? {
+    if !is_recovering(tx)? {
         return Ok(());
     }
     let (what, by) = (RecordKind::File, UseKind::Recovery);
     Err(OperationError::InUse { what, name: "/".to_owned(), by, user: String::new() }.into())
 }
 
-fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
-    Ok(tx.row::<Records>(&RecordKey { kind: ImportLock::KIND.to_owned(), name: name.to_owned() })?.is_some())
+pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, StoreError> {
+    has_lock(tx, ImportLock::RECOVERY)
 }
 
-/// Skips revisions, and returns the one just before them as a LIN.
-pub fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
-    let before = tx.revision().0;
-    let (value, limit) = (before.saturating_add(count), RESERVED_REVISION_MAX);
-    if value > limit {
-        return Err(OperationError::OutOfRange { what: Quantity::Lin, value, limit }.into());
-    }
-    tx.progress.revision = Revision(value);
-    Ok(Outcome::Lin(Lin(before)))
+fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
+    Ok(tx.row::<Records>(&RecordKey { kind: ImportLock::KIND.to_owned(), name: name.to_owned() })?.is_some())
 }
 
 fn create(
@@ -122,9 +116,6 @@ fn create(
             open_handle(tx, lin, *session)?;
         }
     }
-    // `CREATED` covers only rows whose revision is the LIN.
-    let flags = ChangeFlags::ATTRIBUTES | ChangeFlags::CONTENT | ChangeFlags::LINKS | ChangeFlags::XATTRS;
-    tx.index_change(lin, tx.revision(), flags)?;
     Ok(())
 }
 

@@ -18,42 +18,39 @@ use crate::storage::tree;
 /// Maximum hard links per file, as in ext4.
 pub const LINKS_MAX: u32 = 65_000;
 
-/// `S_ISUID`.
-const SET_UID: u32 = 0o4000;
-/// `S_ISGID`. Means set-group-ID only together with `S_IXGRP`.
-const SET_GID: u32 = 0o2000;
-/// `S_IXGRP`.
-const GROUP_EXECUTE: u32 = 0o0010;
-
-impl InodeRow {
-    /// Clears the set-user-ID and set-group-ID bits.
-    const fn drop_set_id(&mut self) {
-        self.mode &= if self.mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
-    }
+/// Why a file loses its privileges.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// Its data changes. A privileged caller keeps the set-ID bits; an unconfined mount clears them for its unprivileged
+    /// processes.
+    Write,
+    /// Its owner or group changes.
+    Chown,
 }
 
 impl Transaction<'_> {
     /// Updates `ctime`, writes the inode and records the change.
     pub fn save(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
-        inode.row.ctime = self.now();
+        inode.row.ctime = self.file_time();
         self.save_without_ctime(inode, flags)
     }
 
     /// Saves a file whose data changed, updating `mtime` and dropping privileges.
     pub fn save_written(&mut self, mut inode: Inode, mtime: Option<Timestamp>) -> Result<Attributes, StoreError> {
-        inode.row.mtime = mtime.unwrap_or(self.now());
-        let flags = self.drop_privileges(&mut inode)?;
+        inode.row.mtime = mtime.unwrap_or(self.file_time());
+        let flags = self.drop_privileges(&mut inode, Cause::Write)?;
         self.save(inode, ChangeFlags::CONTENT | flags)
     }
 
     /// Clears the set-ID bits and file capabilities, as [write(2)](https://man7.org/linux/man-pages/man2/write.2.html)
-    /// and [chown(2)](https://man7.org/linux/man-pages/man2/chown.2.html) do. The state machine does not know whether
-    /// the client is privileged, and POSIX permits clearing them regardless. Returns the change flags.
-    pub fn drop_privileges(&mut self, inode: &mut Inode) -> Result<ChangeFlags, StoreError> {
+    /// and [chown(2)](https://man7.org/linux/man-pages/man2/chown.2.html) do. Returns the change flags.
+    pub fn drop_privileges(&mut self, inode: &mut Inode, cause: Cause) -> Result<ChangeFlags, StoreError> {
         if inode.row.kind == FileKind::Directory {
             return Ok(ChangeFlags::ATTRIBUTES);
         }
-        inode.row.drop_set_id();
+        if cause == Cause::Chown || self.is_unprivileged {
+            inode.row.mode = types::without_set_id(inode.row.mode);
+        }
         let key = XattrKey { lin: inode.lin, name: Bytes::from_static(XATTR_CAPABILITY.as_bytes()) };
         if inode.row.xattrs == 0 || version::<Xattrs>(self, ReadPoint::Head, &key)?.is_none() {
             return Ok(ChangeFlags::ATTRIBUTES);
@@ -66,7 +63,7 @@ impl Transaction<'_> {
     /// Saves an inode without updating `ctime`, for changes invisible to readers.
     pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
-        let attributes = inode.attributes();
+        let attributes = inode.row.attributes(inode.lin, self.revision());
         let (before, now) = (inode.charged, inode.row.charge());
         self.adjust_total_bytes(before.bytes, now.bytes);
         self.recount_inode(inode.lin, before, now)?;
@@ -80,7 +77,7 @@ impl Transaction<'_> {
         self.progress.usage.inodes += 1;
         self.adjust_total_bytes(0, row.charge().bytes);
         self.enter_scope(lin, row.charge(), scope)?;
-        let attributes = row.attributes(lin);
+        let attributes = row.attributes(lin, self.revision());
         self.put_version::<Inodes>(&lin, row)?;
         Ok(attributes)
     }
@@ -139,7 +136,7 @@ impl Transaction<'_> {
         parent.row.size += 1;
         let nlink = parent.row.nlink.checked_add(subdirectory_links(entry.kind));
         parent.row.nlink = nlink.ok_or(OperationError::TooManyLinks { lin: key.parent })?;
-        parent.row.mtime = self.now();
+        parent.row.mtime = self.file_time();
         self.save(parent, ChangeFlags::ATTRIBUTES)?;
         self.put_version::<Entries>(key, entry)?;
         Ok(self.put_version::<Links>(&link_key(key, entry.lin), Present)?)
@@ -150,7 +147,7 @@ impl Transaction<'_> {
         let mut parent = self.directory(key.parent)?;
         parent.row.size = parent.row.size.saturating_sub(1);
         parent.row.nlink = parent.row.nlink.saturating_sub(subdirectory_links(entry.kind));
-        parent.row.mtime = self.now();
+        parent.row.mtime = self.file_time();
         self.save(parent, ChangeFlags::ATTRIBUTES)?;
         self.delete_version::<Entries>(key)?;
         self.delete_version::<Links>(&link_key(key, entry.lin))?;
@@ -166,6 +163,7 @@ impl Transaction<'_> {
         }
         if is_directory {
             self.end_quota(entry.lin)?;
+            self.drop_leases_on(entry.lin)?;
         }
         self.remove_entry(key, entry)?;
         let is_last = is_directory || inode.row.nlink == 1;

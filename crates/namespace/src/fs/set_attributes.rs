@@ -2,6 +2,7 @@
 
 use types::{AttributeChanges, FileKind, Lin, OperationError, Outcome};
 
+use super::inode::Cause;
 use super::write::truncated_inline;
 use crate::blocks::publish::check_length;
 use crate::error::Failure;
@@ -23,11 +24,11 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
     let mut flags = ChangeFlags::ATTRIBUTES;
     if let Some(size) = changes.size {
         resize(tx, &mut inode, size)?;
-        inode.row.mtime = tx.now();
-        flags = flags | ChangeFlags::CONTENT;
+        inode.row.mtime = tx.file_time();
+        flags = flags | ChangeFlags::CONTENT | tx.drop_privileges(&mut inode, Cause::Write)?;
     }
-    if changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some() {
-        flags = flags | tx.drop_privileges(&mut inode)?;
+    if changes.uid.is_some() || changes.gid.is_some() {
+        flags = flags | tx.drop_privileges(&mut inode, Cause::Chown)?;
     }
     let row = &mut inode.row;
     row.mode = changes.mode.map_or(row.mode, |mode| mode & 0o7777);

@@ -108,11 +108,19 @@ pub enum Family {
     Tiered = 57,
     /// PG, block → length: the live blocks by placement group.
     GroupBlock = 60,
+    /// Directory → the holders of leases on it.
+    Lease = 61,
+    /// Session, directory: leases by session.
+    SessionLease = 62,
+    /// Session, directory → outstanding recall.
+    Recall = 63,
+    /// Directory → when it can be leased again after a recall.
+    Cooldown = 64,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 56] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -165,6 +173,10 @@ impl Family {
         Self::Location,
         Self::Tiered,
         Self::GroupBlock,
+        Self::Lease,
+        Self::SessionLease,
+        Self::Recall,
+        Self::Cooldown,
     ];
 
     /// Returns the RocksDB column family name.
@@ -223,6 +235,10 @@ impl Family {
             Self::Accessed => "accessed",
             Self::Location => "location",
             Self::Tiered => "tiered",
+            Self::Lease => "lease",
+            Self::SessionLease => "session_lease",
+            Self::Recall => "recall",
+            Self::Cooldown => "cooldown",
         }
     }
 

@@ -10,13 +10,13 @@ use types::{
 use crate::schema::family::Family;
 use crate::schema::keys::{
     CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey,
-    LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey,
-    RepairKey, SessionHandleKey, UnderReplicatedKey, XattrKey,
+    LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecallKey,
+    RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
-    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow, LockRow,
-    MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
-    SnapshotRow,
+    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, ExtentRow, FreedRow, InodeRow,
+    LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecallRow, RecordRow, RecountRow,
+    SearchRow, SessionRow, SnapshotRow,
 };
 
 /// A column family with typed keys and rows.
@@ -108,4 +108,8 @@ tables! {
     Accesses: Accessed, Lin => types::Timestamp;
     Locations: Location, BlockId => types::BlockLocation;
     Tiered: Tiered, SiteId => types::TieredUsage;
+    Leases: Lease, Lin => LeaseRow;
+    SessionLease: SessionLease, SessionLeaseKey => Present;
+    Recalls: Recall, RecallKey => RecallRow;
+    Cooldowns: Cooldown, Lin => CooldownRow;
 }

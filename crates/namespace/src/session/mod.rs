@@ -1,4 +1,4 @@
-//! Client sessions, with their open [`handles`] and advisory [`locks`].
+//! Client sessions, with their open [`handles`], advisory [`locks`], directory [`leases`] and [`change_log`].
 //!
 //! Sessions provide exactly-once semantics: a retried request returns its cached result (rule P3), and a block id can
 //! be published only once (rule P10).
@@ -7,7 +7,9 @@
 //! per tick. Expiry is final: an expired session cannot be renewed and all its requests are rejected, so it is safe to
 //! close a session that appears expired in a stale view.
 
+pub mod change_log;
 pub mod handles;
+pub mod leases;
 pub mod locks;
 
 use std::ops::Range;
@@ -17,7 +19,7 @@ use types::{BlockId, OperationError, Outcome, Principal, Quantity, RequestKey, S
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{CachedResultKey, Key as _, KeyRange};
-use crate::schema::rows::{CachedResultRow, SessionRow};
+use crate::schema::rows::{CachedResultRow, SessionLeases, SessionRow};
 use crate::schema::tables::{CachedResult, Sessions};
 use crate::storage::database::{Direction, Rows as _};
 use crate::storage::read::{Read as _, decode_key};
@@ -61,7 +63,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Ends a session and drops its results, pins, locks and handles. Locks and handles are dropped in batches, so this
+    /// Ends a session and drops its results, pins, leases, locks and handles. Locks and handles are dropped in batches, so this
     /// is repeated until none remain.
     pub fn close_session(&mut self, id: SessionId) -> Result<(), Failure> {
         if let Some(row) = self.row::<Sessions>(&id)? {
@@ -69,6 +71,7 @@ impl Transaction<'_> {
             let first = CachedResultKey { session: id, sequence: row.low_water };
             self.delete_results(id, KeyRange::prefix(id.encode()).from(&first))?;
             self.unpin_all(id)?;
+            self.drop_leases_of(id)?;
             self.delete::<Sessions>(&id);
             self.opened_sessions -= 1;
             self.last_results.remove(&id);
@@ -187,7 +190,7 @@ impl Transaction<'_> {
 }
 
 impl SessionRow {
-    const fn new(label: String, opened: Timestamp, ticks: u64) -> Self {
+    fn new(label: String, opened: Timestamp, ticks: u64) -> Self {
         Self {
             label,
             opened,
@@ -200,6 +203,7 @@ impl SessionRow {
             pins: Vec::new(),
             published: Vec::new(),
             owner: None,
+            leases: SessionLeases::default(),
         }
     }
 

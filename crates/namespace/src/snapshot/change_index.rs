@@ -19,7 +19,10 @@ use crate::storage::transaction::Transaction;
 impl Transaction<'_> {
     /// Indexes a new LIN and returns its row's revision.
     pub fn index_new(&mut self, lin: Lin) -> Revision {
-        self.put_changed(self.revision(), lin, ChangeFlags::CREATED);
+        // `CREATED` covers only rows whose revision is the LIN, and a reserved LIN is older.
+        let is_reserved = lin.0 != self.revision().0;
+        let flags = if is_reserved { ChangeFlags::ALL.without(ChangeFlags::REMOVED) } else { ChangeFlags::CREATED };
+        self.put_changed(self.revision(), lin, flags);
         self.revision()
     }
 
@@ -45,7 +48,7 @@ impl Transaction<'_> {
     pub fn index_removal(&mut self, lin: Lin, row: Revision) -> Result<(), StoreError> {
         let revision = self.index_change(lin, row, ChangeFlags::REMOVED)?;
         let key = ChangedKey { revision, lin };
-        // A LIN equals its creation revision.
+        // A LIN is at most its creation revision. A tombstone that no snapshot needs is ignored by diffs.
         let birth = Revision(lin.0);
         match self.newest_snapshot()? {
             Some(newest) if birth.0 <= newest.0 => {

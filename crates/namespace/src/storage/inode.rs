@@ -1,9 +1,9 @@
 //! Loads inodes for modification.
 
-use types::{Attributes, Lin, OperationError};
+use types::{Attributes, FileKind, Lin, OperationError, Revision};
 
 use crate::error::Failure;
-use crate::schema::rows::{Charge, InodeRow};
+use crate::schema::rows::{Charge, InodeRow, Stamped};
 use crate::storage::history::ReadPoint;
 use crate::storage::transaction::Transaction;
 use crate::storage::tree;
@@ -14,26 +14,29 @@ pub struct Inode {
     pub row: InodeRow,
     /// The quota charge when the inode was loaded.
     pub charged: Charge,
+    /// The revision that wrote the loaded row.
+    revision: Revision,
 }
 
 impl Inode {
-    fn loaded(lin: Lin, row: InodeRow) -> Self {
+    fn loaded(lin: Lin, Stamped { revision, row }: Stamped<InodeRow>) -> Self {
         let charged = row.charge();
-        Self { lin, row, charged }
+        Self { lin, row, charged, revision }
     }
 
     pub const fn attributes(&self) -> Attributes {
-        self.row.attributes(self.lin)
+        self.row.attributes(self.lin, self.revision)
     }
 }
 
 impl Transaction<'_> {
     pub fn inode(&self, lin: Lin) -> Result<Inode, Failure> {
-        Ok(Inode::loaded(lin, tree::inode(self, ReadPoint::Head, lin)?.row))
+        Ok(Inode::loaded(lin, tree::inode(self, ReadPoint::Head, lin)?))
     }
 
     pub fn directory(&self, lin: Lin) -> Result<Inode, Failure> {
-        Ok(Inode::loaded(lin, tree::directory(self, ReadPoint::Head, lin)?))
+        let inode = self.inode(lin)?;
+        if inode.row.kind == FileKind::Directory { Ok(inode) } else { Err(OperationError::NotDirectory { lin }.into()) }
     }
 
     /// Loads a directory that is still linked. A removed directory kept alive by a handle accepts neither entries nor a
@@ -44,6 +47,7 @@ impl Transaction<'_> {
     }
 
     pub fn file(&self, lin: Lin) -> Result<Inode, Failure> {
-        Ok(Inode::loaded(lin, tree::file(self, ReadPoint::Head, lin)?))
+        let inode = self.inode(lin)?;
+        Ok(Inode { row: inode.row.expect_file(lin)?, ..inode })
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use blake3::Hasher;
 use rocksdb::WriteBatch;
-use types::{Account, Lin, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
+use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
 
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
 use crate::schema::rows::{
-    AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, Present, ProgressRow, QuotaCounts, Stamped, Usage,
-    encode, revision_and_rest, with_revision,
+    AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
+    Stamped, Usage, encode, revision_and_rest, with_revision,
 };
 use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
@@ -27,6 +27,8 @@ use crate::storage::read::Read as _;
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.
 const BYTES_MAX: usize = 32 << 20;
+/// The bits above these hold the Raft group. Half of the range stays free for ordinary operations.
+const SKIPPED_REVISION_MAX: u64 = 1 << 55;
 
 /// Progress and caches carried from one batch to the next.
 #[derive(Debug)]
@@ -78,6 +80,10 @@ pub struct Transaction<'a> {
     pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
     /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
+    /// Whether an export confines the caller, and it is not the superuser.
+    pub is_unprivileged: bool,
+    /// The client's time, if the operation is a logged change.
+    pub client_time: Option<Timestamp>,
     /// The operation's quota charges, until they are settled.
     pub accounts: BTreeMap<Account, PendingUsage>,
     /// The last consistency check requested in this batch.
@@ -111,6 +117,8 @@ impl<'a> Transaction<'a> {
             released: BTreeMap::new(),
             imported: BTreeMap::new(),
             caller: None,
+            is_unprivileged: false,
+            client_time: None,
             accounts: BTreeMap::new(),
             consistency_check: None,
             budget: Budget::default(),
@@ -130,12 +138,30 @@ impl<'a> Transaction<'a> {
         self.progress.time.now
     }
 
+    /// Returns the time for the timestamps of inodes. A lease holder has already shown its own to programs.
+    pub fn file_time(&self) -> Timestamp {
+        self.client_time.unwrap_or(self.now())
+    }
+
     /// Starts an operation. It consumes a revision even if it is rejected (rule P1).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
+        self.is_unprivileged = false;
+        self.client_time = None;
         self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();
+    }
+
+    /// Skips revisions, so that they can be used as LINs. Returns the one just before them as a LIN.
+    pub fn skip_revisions(&mut self, count: u64) -> Result<Lin, OperationError> {
+        let before = self.revision().0;
+        let value = before.saturating_add(count);
+        if value > SKIPPED_REVISION_MAX {
+            return Err(OperationError::OutOfRange { what: Quantity::Lin, value, limit: SKIPPED_REVISION_MAX });
+        }
+        self.progress.revision = Revision(value);
+        Ok(Lin(before))
     }
 
     /// Replaces the budget, adding what was spent to the batch's total.
@@ -296,18 +322,20 @@ struct Counts {
     searches: u64,
     quotas: QuotaCounts,
     last_ids: LastIds,
+    leases: LeaseCounts,
 }
 
 impl Counts {
     const fn of(progress: &ProgressRow) -> Self {
-        let &ProgressRow { usage, orphans, searches, quotas, last_ids, .. } = progress;
-        Self { usage, orphans, searches, quotas, last_ids }
+        let &ProgressRow { usage, orphans, searches, quotas, last_ids, leases, .. } = progress;
+        Self { usage, orphans, searches, quotas, last_ids, leases }
     }
 
     const fn restore(self, progress: &mut ProgressRow) {
-        let Self { usage, orphans, searches, quotas, last_ids } = self;
+        let Self { usage, orphans, searches, quotas, last_ids, leases } = self;
         (progress.usage, progress.orphans, progress.searches, progress.quotas) = (usage, orphans, searches, quotas);
         progress.last_ids = last_ids;
+        progress.leases = leases;
     }
 }
 

@@ -5,6 +5,7 @@ mod audit;
 mod blocks;
 mod changes;
 mod labels;
+mod leases;
 mod locations;
 mod locks;
 mod paths;
@@ -19,6 +20,7 @@ mod tree;
 mod usage;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
+pub use leases::{Lease, OutstandingRecall};
 pub use locations::TieredPage;
 pub use locks::NamedLock;
 pub use paths::PathChange;

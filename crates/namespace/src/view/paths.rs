@@ -64,7 +64,7 @@ impl View {
     /// Returns whether more has changed than a rename or link would change.
     fn differs_beyond_links(&self, newer: &Self, before: &Attributes, after: &Attributes) -> Result<bool, Failure> {
         let lin = before.lin;
-        if *after != (Attributes { nlink: after.nlink, ctime: after.ctime, ..before.clone() })
+        if *after != (Attributes { nlink: after.nlink, ctime: after.ctime, revision: after.revision, ..before.clone() })
             || self.content(lin)? != newer.content(lin)?
             || self.xattrs(lin)? != newer.xattrs(lin)?
         {

@@ -1,6 +1,6 @@
 //! Quota queries.
 
-use types::{Account, Lin, Quota, QuotaState};
+use types::{Account, Headroom, Lin, Quota, QuotaState};
 
 use super::View;
 use crate::error::{Failure, StoreError};
@@ -20,8 +20,7 @@ impl View {
     /// # Errors
     /// Fails if the account has no quota, or if the store cannot be read.
     pub fn quota(&self, account: Account) -> Result<Quota, Failure> {
-        let row = self.rows.row::<Quotas>(&account)?.ok_or_else(|| no_quota(account))?;
-        Ok(self.with_usage(account, row)?)
+        Ok(self.find_quota(account)?.ok_or_else(|| no_quota(account))?)
     }
 
     /// Returns up to `limit` quotas after `after`: directories first, then users, each in id order.
@@ -49,21 +48,42 @@ impl View {
     /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn tightest_quota(&self, directory: Lin) -> Result<Option<Quota>, Failure> {
         tree::directory(&*self.rows, ReadPoint::Head, directory)?;
-        let mut tightest: Option<Quota> = None;
-        let mut next = Some(directory);
+        let limiting = self.quotas_over(directory)?.into_iter().filter(|quota| quota.state == QuotaState::Enforced);
+        Ok(limiting.filter(|quota| quota.limits.bytes.is_some()).min_by_key(Quota::free_bytes))
+    }
+
+    /// Returns what the quotas leave for the owner `uid` at a file or in a directory. One whose usage is still being counted
+    /// leaves nothing, since it may turn out to be exhausted.
+    ///
+    /// # Errors
+    /// Fails if the inode does not exist, or if the store cannot be read.
+    pub fn quota_headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, Failure> {
+        tree::inode(&*self.rows, ReadPoint::Head, lin)?;
+        let mut quotas = self.quotas_over(lin)?;
+        quotas.extend(self.find_quota(Account::User(uid))?);
+        if quotas.iter().any(|quota| quota.state == QuotaState::Counting) {
+            return Ok(Headroom::default());
+        }
+        let free_inodes = |quota: &Quota| Some(quota.limits.inodes?.saturating_sub(quota.used_inodes));
+        Ok(Headroom {
+            bytes: quotas.iter().filter_map(Quota::free_bytes).min().unwrap_or(u64::MAX),
+            inodes: quotas.iter().filter_map(free_inodes).min().unwrap_or(u64::MAX),
+        })
+    }
+
+    /// Returns the quotas on an inode and on the directories above it, innermost first.
+    fn quotas_over(&self, lin: Lin) -> Result<Vec<Quota>, StoreError> {
+        let mut quotas = Vec::new();
+        let mut next = Some(lin);
         while let Some(lin) = next {
-            let account = Account::Directory(lin);
-            if let Some(row) = self.rows.row::<Quotas>(&account)? {
-                let quota = self.with_usage(account, row)?;
-                let free = |quota: &Quota| quota.free_bytes().unwrap_or(u64::MAX);
-                let limits = quota.state == QuotaState::Enforced && quota.limits.bytes.is_some();
-                if limits && tightest.is_none_or(|tightest| free(&quota) < free(&tightest)) {
-                    tightest = Some(quota);
-                }
-            }
+            quotas.extend(self.find_quota(Account::Directory(lin))?);
             next = self.rows.row::<Scopes>(&lin)?;
         }
-        Ok(tightest)
+        Ok(quotas)
+    }
+
+    fn find_quota(&self, account: Account) -> Result<Option<Quota>, StoreError> {
+        self.rows.row::<Quotas>(&account)?.map(|row| self.with_usage(account, row)).transpose()
     }
 
     /// Returns whether a quota recount is in progress.

@@ -32,7 +32,9 @@ pub struct SessionState {
     pub locks: u64,
     /// State time when the session was opened.
     pub opened: Timestamp,
-    /// State time when `low_water` last advanced.
+    /// The position of its next logged change.
+    pub log: types::LogPosition,
+    /// State time when `low_water` or `log` last advanced.
     pub used: Timestamp,
     /// Whether the lease has expired. Expiry is final, so the session can be closed.
     pub has_expired: bool,
@@ -43,8 +45,8 @@ pub struct SessionState {
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
         let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, .. } = row;
-        Self { id, label, low_water, block_mark, locks, opened, used, has_expired, owner }
+        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, .. } = row;
+        Self { id, label, low_water, block_mark, locks, opened, log: leases.next, used, has_expired, owner }
     }
 }
 

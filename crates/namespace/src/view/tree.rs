@@ -97,7 +97,8 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn attributes(&self, lin: Lin) -> Result<Attributes, Failure> {
-        Ok(tree::inode(&*self.rows, self.point, lin)?.row.attributes(lin))
+        let version = tree::inode(&*self.rows, self.point, lin)?;
+        Ok(version.row.attributes(lin, version.revision))
     }
 
     /// Like [`Self::attributes`], but subtracts the holes among a file's first extents from its allocated size.
@@ -133,7 +134,7 @@ impl View {
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn file(&self, lin: Lin) -> Result<File, Failure> {
         let version = tree::inode(&*self.rows, self.point, lin)?;
-        let attributes = version.row.attributes(lin);
+        let attributes = version.row.attributes(lin, version.revision);
         Ok(File { attributes, changed: version.revision, content: version.row.body.into() })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use runtime::metrics::{Family, Gauge, Labels};
+use runtime::metrics::{Counter, Family, Gauge, Labels};
 use runtime::{Clock, Metrics, Seed};
 use tokio::sync::watch;
 use wire::RequestId;
@@ -22,6 +22,8 @@ struct Shared {
     next_number: AtomicU64,
     state: watch::Sender<State>,
     gauges: Family<Labels, Gauge>,
+    /// Only for the methods of the protocol, since anyone can send any path.
+    counters: BTreeMap<&'static str, Counter>,
 }
 
 #[derive(Default)]
@@ -42,8 +44,16 @@ impl RequestTracker {
     /// Creates a tracker that admits requests.
     pub fn new(metrics: &Metrics, seed: &Seed) -> Self {
         let gauges = metrics.gauges("grpc_requests_in_flight", "Requests being handled, by listener");
-        let shared =
-            Shared { prefix: seed.u64(), next_number: AtomicU64::new(1), state: watch::Sender::default(), gauges };
+        let family = metrics.counters("grpc_requests", "Requests received, by method");
+        let counter = |method: &str| family.get_or_create(&vec![("method", method.to_owned())]).clone();
+        let counters = auth::RolePolicy::rules().map(|rule| (rule.method, counter(rule.method))).collect();
+        let shared = Shared {
+            prefix: seed.u64(),
+            next_number: AtomicU64::new(1),
+            state: watch::Sender::default(),
+            gauges,
+            counters,
+        };
         Self { shared: Arc::new(shared) }
     }
 
@@ -60,6 +70,9 @@ impl RequestTracker {
 
     /// Starts tracking a request, or returns `None` after [`Self::close`].
     pub fn admit(&self, number: u64, method: &str, gauge: &Gauge) -> Option<RequestGuard> {
+        if let Some(counter) = self.shared.counters.get(method) {
+            counter.inc();
+        }
         let mut admitted = false;
         // Do not notify: `drain` only waits for the set to become empty.
         self.shared.state.send_if_modified(|state| {

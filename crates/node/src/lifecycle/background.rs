@@ -7,6 +7,7 @@ use cluster::TaskRunner;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
+use cluster::leases::{RecallWatcher, Revoker};
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
@@ -65,6 +66,8 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
         "health",
         HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
     );
+    runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
+    runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
     let samples = Arc::clone(&member.state_samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));

@@ -113,8 +113,8 @@ async fn start_raft(
     transport: Arc<PeerTransport>,
 ) -> Result<ReplicatedState, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
-    let context = Context { tasks, clock, files, metrics, transport };
-    Ok(ReplicatedState { node, consensus: consensus::start(raft_options(daemon, node), context).await? })
+    let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
+    Ok(ReplicatedState::new(node, consensus::start(raft_options(daemon, node), context).await?, clock))
 }
 
 /// Publishes the member to the RPC handlers, serves the TLS port, and starts the background tasks.

@@ -26,6 +26,7 @@ const BULK: &[&str] = &[
     "/holdfast.peer.v1.Probes/Run",
     "/holdfast.peer.v1.Replicas/Put",
     "/holdfast.v1.Namespace/Execute",
+    "/holdfast.v1.Leases/ApplyLog",
     "/holdfast.v1.Files/Write",
     "/holdfast.peer.v1.Work/Pull",
     "/holdfast.peer.v1.Work/Report",

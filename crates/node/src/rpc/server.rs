@@ -24,7 +24,7 @@ use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
     SchedulesService, SitesService, SnapshotsService, TieringService, UsersService, VerificationService,
 };
-use super::fs::{BlocksService, FilesService, NamespaceService};
+use super::fs::{BlocksService, FilesService, LeasesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
 use super::peer::{
@@ -200,6 +200,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::console_server::ConsoleServer(daemon().console.clone()),
         v1::nodes_server::NodesServer(super::admin::NodesService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
+        v1::leases_server::LeasesServer(LeasesService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),
         v1::shares_server::SharesServer(super::admin::SharesService::new(daemon())),

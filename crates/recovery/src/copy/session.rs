@@ -175,7 +175,7 @@ impl<'a> Session<'a> {
         // Renews the lease. It comes last, so that its failure explains those of the steps.
         operations.push(Operation::RaiseBlockMark { session: self.id, mark: 0 });
         let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
-        let mut results = self.context.state.consensus.propose(requests).await?;
+        let mut results = self.context.state.propose_all(requests).await?;
         results.pop().transpose()?;
         for (index, result) in indices.into_iter().zip(results) {
             match (result, rejections.get_mut(index)) {

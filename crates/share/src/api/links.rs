@@ -66,7 +66,7 @@ impl Shares {
                 .audited(Action::CreateShare, resource(&id, &link));
             Ok((update, message(view, now, &actor, &id, &link)?))
         };
-        let (update, share) = self.read(prepare).await?;
+        let (update, share) = self.state.recalling(|| self.read(prepare.clone())).await?;
         self.state.propose_for(principal, update.into()).await?;
         Ok(v1::CreateShareResponse { share: Some(share), url: base + &token.path() })
     }
@@ -145,6 +145,7 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, C
     let error = match reader.resolve(reader.export_root(), path) {
         Ok(file) => return Ok(file.attributes),
         Err(namespace::Failure::Store(error)) => return Err(error.into()),
+        Err(namespace::Failure::Rejected(leased @ OperationError::Leased(_))) => return Err(leased.into()),
         Err(namespace::Failure::Rejected(error)) => error,
     };
     let reason = match &error {

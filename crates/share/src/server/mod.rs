@@ -116,7 +116,8 @@ impl Server {
     /// Finds what a visit asks for, in the current state.
     async fn find(&self, visit: &Arc<Visit>) -> Result<Option<Found>, ClusterError> {
         let (visit, clock) = (Arc::clone(visit), self.clock.clone());
-        self.state.read(move |view| visit.find(&view, current_time(&view, &clock))).await
+        let find = move |view| visit.find(&view, current_time(&view, &clock));
+        self.state.recalling(|| self.state.read(find.clone())).await
     }
 
     fn count(&self, visit: &Visit, counts: Counts) {

@@ -1,8 +1,8 @@
 //! What a URL asks for, and what it leads to.
 
 use axum::http::Uri;
-use namespace::{Failure, File, StoreError, View};
-use types::{Attributes, FileKind, Name, Timestamp};
+use namespace::{Accessor, Failure, File, View};
+use types::{Attributes, FileKind, Name, OperationError, Timestamp};
 
 use crate::link::{Link, unless_rejected};
 use crate::reader::{self, Listing, Reader};
@@ -44,12 +44,17 @@ impl Visit {
     }
 
     /// Returns `None` if there is nothing that the visitor may see.
-    pub fn find(&self, view: &View, now: Timestamp) -> Result<Option<Found>, StoreError> {
+    pub fn find(&self, view: &View, now: Timestamp) -> Result<Option<Found>, Failure> {
         // The time that this comparison takes can reveal only a hash, which does not help to find its token.
         let link = view.record::<Link>(&self.token.id())?.filter(|link| link.value.hash == self.token.hash());
         let Some(link) = link.map(|link| link.value) else { return Ok(None) };
+        // Buffered changes may decide whether the link is active.
+        view.check_leases(Accessor::default(), link.ended(now).is_none().then_some(link.root))?;
         let Ok(reader) = link.open(view, now)? else { return Ok(None) };
-        Ok(unless_rejected(self.content(&link, &reader))?.map(|content| Found { link, content, now }))
+        match self.content(&link, &reader) {
+            Err(leased @ Failure::Rejected(OperationError::Leased(_))) => Err(leased),
+            content => Ok(unless_rejected(content)?.map(|content| Found { link, content, now })),
+        }
     }
 
     fn content(&self, link: &Link, reader: &Reader<'_>) -> Result<Content, Failure> {

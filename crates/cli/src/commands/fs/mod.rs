@@ -7,6 +7,7 @@ mod clone;
 mod destination;
 mod df;
 mod get;
+mod leases;
 mod link;
 mod list;
 mod locks;
@@ -87,6 +88,12 @@ pub enum Command {
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
     Locks(locks::Arguments),
+    /// Show which mounts hold leases on directories
+    ///
+    /// A shared lease lets a mount cache a directory; an exclusive one also lets it buffer changes. Another client's access
+    /// recalls the lease. This command recalls nothing, and so does not follow symbolic links.
+    #[command(after_help = examples(&["holdfast fs leases", "holdfast fs leases /projects"]))]
+    Leases(leases::Arguments),
     /// Free the replicas of backed-up files; they are then read from the site
     ///
     /// Each block is verified at the site first. The nodes need the site's private key to read it, which this command
@@ -127,6 +134,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ln(arguments) => link::run(arguments, invocation).await,
         Command::Df(arguments) => df::run(arguments, invocation).await,
         Command::Locks(arguments) => locks::run(arguments, invocation).await,
+        Command::Leases(arguments) => leases::run(arguments, invocation).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,
         Command::Recall(arguments) => Box::pin(tier::recall(arguments, invocation)).await,
         Command::Pin(arguments) => tier::set_pin(arguments, true, invocation).await,

@@ -5,6 +5,7 @@
 
 mod account;
 mod handle;
+mod lease;
 mod lock;
 mod mapping;
 mod pin;
@@ -22,6 +23,7 @@ use types::{
 use crate::schema::family::Family;
 
 pub use handle::{OpenKey, SessionHandleKey};
+pub use lease::{RecallKey, SessionLeaseKey};
 pub use lock::{LockKey, LockOwner, LockedKey, locks_of_file};
 pub use mapping::MappingKey;
 pub use pin::PinKey;

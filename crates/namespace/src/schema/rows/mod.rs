@@ -2,8 +2,10 @@
 //!
 //! Field and variant order are part of the on-disk format.
 
+mod lease;
 mod quota;
 
+pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
 pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow};
 
 use bytes::Bytes;
@@ -122,7 +124,8 @@ impl InodeRow {
         }
     }
 
-    pub const fn attributes(&self, lin: Lin) -> Attributes {
+    /// Returns the attributes of the version that `revision` wrote.
+    pub const fn attributes(&self, lin: Lin, revision: Revision) -> Attributes {
         Attributes {
             lin,
             kind: self.kind,
@@ -135,6 +138,8 @@ impl InodeRow {
             atime: self.atime,
             mtime: self.mtime,
             ctime: self.ctime,
+            revision,
+            xattrs: self.xattrs,
         }
     }
 }
@@ -294,7 +299,7 @@ pub struct SessionRow {
     pub label: String,
     /// State time when the session was opened.
     pub opened: Timestamp,
-    /// State time when `low_water` last advanced.
+    /// State time when `low_water` or the change log last advanced.
     pub used: Timestamp,
     /// The tick of the last lease renewal.
     pub renewed: u64,
@@ -312,6 +317,7 @@ pub struct SessionRow {
     pub published: Vec<(u64, u64)>,
     /// Who opened the session.
     pub owner: Option<types::Principal>,
+    pub leases: SessionLeases,
 }
 
 /// A result cached for retries.
@@ -376,6 +382,7 @@ pub struct ProgressRow {
     pub quotas: QuotaCounts,
     pub audit: AuditCounts,
     pub last_ids: LastIds,
+    pub leases: LeaseCounts,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

@@ -56,6 +56,7 @@ impl Backups for BackupsService {
         if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
             return Err(Failure::new(ErrorKind::Conflict, "too_few_sites", reason).into());
         }
+        member.state.flush_holders().await?;
         let start = JobOperation::Start { policy, coordinator, shrinkage, full };
         key.scope(self.propose_job(principal, "Start", start)).await
     }

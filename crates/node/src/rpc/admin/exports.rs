@@ -27,6 +27,7 @@ impl Exports for ExportsService {
         check_name("export", &name).and(check_path(&path))?;
         let (id, root, clients) = (member.platform.seed.u64(), Lin(root), networks(&clients)?);
         let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash };
+        member.state.flush_holders().await?;
         let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
@@ -46,7 +47,10 @@ impl Exports for ExportsService {
             ..old
         };
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(stored.modified));
+        // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
+        member.state.flush_holders().await?;
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
+        member.state.flush_holders().await?;
         show(member, export.name).await
     }
 
@@ -68,6 +72,8 @@ impl Exports for ExportsService {
         let (principal, name) = (principal(&request)?, request.into_inner().name);
         check_name("export", &name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
+        // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
+        self.daemon.member()?.state.flush_holders().await?;
         self.daemon.member()?.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
         Ok(Response::new(v1::DeleteExportResponse {}))
     }

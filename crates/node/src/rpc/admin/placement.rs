@@ -40,7 +40,9 @@ impl Placement for PlacementService {
         let v1::SetRuleRequest { directory, constraint } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
+        member.state.flush_holders().await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint).await?;
+        member.state.flush_holders().await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, "no_rule", "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
@@ -52,6 +54,7 @@ impl Placement for PlacementService {
     ) -> Result<Response<v1::UnsetRuleResponse>, Status> {
         let (member, principal) = (self.daemon.member()?, principal(&request)?);
         rules::unset(&member.state, principal, Lin(request.into_inner().directory)).await?;
+        member.state.flush_holders().await?;
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }
 
@@ -62,6 +65,7 @@ impl Placement for PlacementService {
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::Explanation>, Status> {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
+        self.daemon.member()?.state.flush_holders().await?;
         Ok(Response::new(rules::explain(&self.daemon.member()?.state, Lin(lin), snapshot.map(SnapshotId)).await?))
     }
 

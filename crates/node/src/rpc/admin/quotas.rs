@@ -16,7 +16,9 @@ const QUOTAS_MAX: u32 = 1024;
 service!(QuotasService);
 
 impl QuotasService {
+    /// Returns a quota with its current usage. Lease holders also learn of changed limits by the flush request.
     async fn get(&self, account: Account) -> Result<Response<v1::Quota>, Status> {
+        self.daemon.member()?.state.flush_holders().await?;
         let read =
             move |view: View| view.quota(account).map_err(ClusterError::from).and_then(|quota| with_path(&view, quota));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
@@ -31,7 +33,10 @@ impl Quotas for QuotasService {
         let account = account_of(account)?;
         let limits = Limits::from(limits.ok_or(InvalidMessage::Missing { field: "limits" })?);
         let set = QuotaOperation::Set { account, limits };
-        self.daemon.member()?.state.propose_for(principal, Operation::Quota(set)).await?;
+        let state = &self.daemon.member()?.state;
+        // Changes that were buffered under the old limits must not be rejected under the new ones.
+        state.flush_holders().await?;
+        state.propose_for(principal, Operation::Quota(set)).await?;
         self.get(account).await
     }
 
@@ -47,6 +52,7 @@ impl Quotas for QuotasService {
             let quotas = view.quotas(after, limit)?;
             quotas.into_iter().map(|quota| with_path(&view, quota)).collect::<Result<Vec<_>, ClusterError>>()
         };
+        self.daemon.member()?.state.flush_holders().await?;
         let quotas = self.daemon.member()?.state.read(read).await?;
         Ok(Response::new(v1::ListQuotasResponse { quotas }))
     }
@@ -62,6 +68,7 @@ impl Quotas for QuotasService {
             .state
             .propose_for(principal, Operation::Quota(QuotaOperation::Remove { account }))
             .await?;
+        self.daemon.member()?.state.flush_holders().await?;
         Ok(Response::new(v1::RemoveQuotaResponse {}))
     }
 }

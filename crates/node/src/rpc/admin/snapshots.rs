@@ -29,6 +29,7 @@ impl Snapshots for SnapshotsService {
                 invalid_setting(format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX)).into()
             );
         }
+        self.daemon.member()?.state.flush_holders().await?;
         let change = Change::CreateSnapshot { name };
         match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Change(change))).await? {
             Outcome::Snapshot(snapshot) => Ok(Response::new(snapshot.into())),

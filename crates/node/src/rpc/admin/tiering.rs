@@ -98,6 +98,7 @@ impl TieringService {
     ) -> Result<Response<ProgressStream>, Status> {
         let member = self.daemon.member()?;
         let (root, snapshot, tiering) = (Lin(request.lin), request.snapshot.map(SnapshotId), member.tiering());
+        member.state.flush_holders().await?;
         member.state.read(move |head| at(&head, snapshot)?.attributes(root).map_err(ClusterError::from)).await?;
         let (sender, messages) = mpsc::channel(QUEUE);
         spawn_until_closed(member, "move files", sender.clone(), async move {

@@ -104,6 +104,7 @@ impl Verification for VerificationService {
     ) -> Result<Response<v1::DescribePathResponse>, Status> {
         let path = components(&request.get_ref().path)?;
         let now = self.daemon.platform.wall();
+        self.daemon.member()?.state.flush_holders().await?;
         let read = move |view| verify::describe_path(&view, &path, now).map_err(|error| failed(error.kind(), &error));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
@@ -115,6 +116,7 @@ impl Verification for VerificationService {
         let member = self.daemon.member()?;
         let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
         let (names, verifier) = (components(&path)?, verifier(member)?);
+        member.state.flush_holders().await?;
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
             verify::resolve(&view, &names).map(|root| (root, view))

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use auth::Caller;
 use cluster::ClusterError;
-use namespace::{Need, View};
+use namespace::{Accessor, Need, View};
 use tonic::Request;
 use types::{
     Credentials, Errno, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole,
@@ -27,6 +27,8 @@ pub struct Admission {
     pub subject: Option<Subject>,
     /// The caller's record, if it has the client role.
     pub client: Option<User>,
+    /// The session whose own leases a read does not recall.
+    pub reading_session: Option<SessionId>,
 }
 
 /// What a request asks for, and who sent it.
@@ -44,11 +46,13 @@ pub fn admit<'a, T>(
     request: &Request<T>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let claim = Claim::of(request);
+    let reading_session = wire::reading_session(request.metadata());
     async move {
-        match claim? {
-            Some(claim) => Box::pin(check(member, move |view| claim.admit(view))).await,
-            None => Ok(Admission::default()),
-        }
+        let admission = match claim? {
+            Some(claim) => Box::pin(check(member, move |view| claim.admit(view))).await?,
+            None => Admission::default(),
+        };
+        Ok(Admission { reading_session, ..admission })
     }
 }
 
@@ -97,7 +101,7 @@ impl Claim {
         }
         // A node's sessions serve the clients of all exports, so their handles vouch for nobody.
         subject.principal = Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)));
-        Ok(Admission { export: Some(export), subject: Some(subject), client })
+        Ok(Admission { export: Some(export), subject: Some(subject), client, reading_session: None })
     }
 
     fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export, ClusterError> {
@@ -122,6 +126,18 @@ impl Admission {
     /// Checks an access to an inode, if the request is confined.
     pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
         Ok(self.subject.as_ref().map_or(Ok(()), |subject| view.authorize(subject, lin, need))?)
+    }
+
+    /// Fails with [`OperationError::Leased`] if another session may have buffered changes to these inodes.
+    pub fn check_leases(&self, view: &View, lins: impl IntoIterator<Item = Lin>) -> Result<(), ClusterError> {
+        let root = self.subject.as_ref().map(|subject| subject.root);
+        Ok(view.check_leases(Accessor { session: self.reading_session, root }, lins)?)
+    }
+
+    /// Checks the leases on an inode that is to be read, and then the access, which buffered changes may grant or deny.
+    pub fn authorize_read(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
+        self.check_leases(view, [lin])?;
+        self.authorize(view, lin, need)
     }
 
     /// Checks that a client opened the session that it names.

@@ -5,9 +5,11 @@ pub mod blocks;
 #[cfg(debug_assertions)]
 mod early_ack;
 mod files;
+mod leases;
 mod namespace;
 mod reads;
 
 pub use self::blocks::BlocksService;
 pub use self::files::FilesService;
+pub use self::leases::LeasesService;
 pub use self::namespace::NamespaceService;

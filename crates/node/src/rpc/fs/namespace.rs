@@ -17,7 +17,7 @@ use crate::daemon::Member;
 use crate::rpc::{principal, service, too_many};
 
 /// Changes per request; together they fit in one log entry.
-const CHANGES_MAX: usize = 1024;
+pub const CHANGES_MAX: usize = 1024;
 /// LINs or names per request.
 const LINS_MAX: usize = 1024;
 /// Directory entries or extents per response.
@@ -39,27 +39,30 @@ impl NamespaceService {
     async fn read_attributes_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
-        read: impl FnOnce(View) -> Result<T, ClusterError> + Send + 'static,
+        read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
+        let state = &self.member()?.state;
         match snapshot {
             Some(snapshot) => self.read_at(Some(snapshot), read).await,
-            None => Ok(self.member()?.state.read_leased(read).await?),
+            None => Ok(state.recalling(|| state.read_leased(read.clone())).await?),
         }
     }
 
-    /// Reads the head linearizably, or a snapshot. Snapshots are immutable, so the local state suffices if it has the
-    /// snapshot; otherwise this node catches up first.
+    /// Reads a snapshot, or the head linearizably after recalling the leases that `read` reports. Snapshots are immutable,
+    /// so the local state suffices if it has the snapshot; otherwise this node catches up first.
     async fn read_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
-        read: impl FnOnce(View) -> Result<T, ClusterError> + Send + 'static,
+        read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
-        let member = self.member()?;
-        let Some(snapshot) = snapshot.map(SnapshotId) else { return Ok(member.state.read(read).await?) };
-        let local = member.state.read_local(move |view| Ok::<_, ClusterError>(view.at(snapshot).ok())).await?;
+        let state = &self.member()?.state;
+        let Some(snapshot) = snapshot.map(SnapshotId) else {
+            return Ok(state.recalling(|| state.read(read.clone())).await?);
+        };
+        let local = state.read_local(move |view| Ok::<_, ClusterError>(view.at(snapshot).ok())).await?;
         let view = match local {
             Some(view) => view,
-            None => member.state.read(move |view| view.at(snapshot)).await?,
+            None => state.read(move |view| view.at(snapshot)).await?,
         };
         Ok(blocking(move || read(view)).await?)
     }
@@ -139,20 +142,12 @@ impl Namespace for NamespaceService {
             }
             checked => checked?,
         }
-        if admission.client.is_some() {
-            Box::pin(member.acknowledgements.verify(
-                own_extents(&mut requests, session),
-                &member.state,
-                &member.reader,
-            ))
-            .await?;
-        }
-        member.metadata_space.check(&requests)?;
+        check_changes(member, &admission, session, &mut requests).await?;
         #[cfg(debug_assertions)]
         if let Some(response) = super::early_ack::execute(member, &requests) {
             return Ok(Response::new(response));
         }
-        let results = member.state.consensus.propose(requests).await.map_err(ClusterError::from)?;
+        let results = member.state.propose_all(requests).await?;
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 
@@ -160,11 +155,8 @@ impl Namespace for NamespaceService {
         let admission = self.admit(&request).await?;
         let v1::LookupRequest { start, names, snapshot } = request.into_inner();
         let names = names_of("names", names)?;
-        let steps = self
-            .read_attributes_at(snapshot, move |view| {
-                reads::walk(&view, admission.subject.as_ref(), Lin(start), &names)
-            })
-            .await?;
+        let steps =
+            self.read_attributes_at(snapshot, move |view| reads::walk(&view, &admission, Lin(start), &names)).await?;
         Ok(Response::new(v1::LookupResponse { steps }))
     }
 
@@ -174,8 +166,11 @@ impl Namespace for NamespaceService {
         if request.lins.len() > LINS_MAX {
             return Err(too_many("lins", request.lins.len()).into());
         }
-        let (snapshot, read) =
-            (request.snapshot, move |view| reads::describe(&view, admission.subject.as_ref(), &request));
+        let snapshot = request.snapshot;
+        let read = move |view| {
+            admission.check_leases(&view, request.lins.iter().copied().map(Lin))?;
+            reads::describe(&view, admission.subject.as_ref(), &request)
+        };
         Ok(Response::new(self.read_attributes_at(snapshot, read).await?))
     }
 
@@ -190,10 +185,7 @@ impl Namespace for NamespaceService {
             false => names_of("after", vec![request.after.clone()])?.pop(),
         };
         let (limit, snapshot) = (request.limit.clamp(1, PAGE_MAX) as usize, request.snapshot);
-        let read = move |view: View| {
-            admission.authorize(&view, Lin(request.lin), Need::List)?;
-            reads::directory(&view, &request, after.as_ref(), limit)
-        };
+        let read = move |view: View| reads::directory(&view, &admission, &request, after.as_ref(), limit);
         Ok(Response::new(self.read_at(snapshot, read).await?))
     }
 
@@ -205,7 +197,7 @@ impl Namespace for NamespaceService {
         let v1::ListExtentsRequest { lin, offset, limit, snapshot } = request.into_inner();
         let limit = limit.clamp(1, PAGE_MAX) as usize;
         let read = move |view: View| {
-            admission.authorize(&view, Lin(lin), Need::Read)?;
+            admission.authorize_read(&view, Lin(lin), Need::Read)?;
             Ok(view.list_extents(Lin(lin), offset, limit)?)
         };
         let FileExtents { extents, next, changed, size, since } = self.read_at(snapshot, read).await?;
@@ -219,7 +211,7 @@ impl Namespace for NamespaceService {
         let v1::SeekFileRequest { lin, offset, what, snapshot } = request.into_inner();
         let what = Seek::from_number("what", what)?;
         let read = move |view: View| {
-            admission.authorize(&view, Lin(lin), Need::Read)?;
+            admission.authorize_read(&view, Lin(lin), Need::Read)?;
             Ok(view.seek(Lin(lin), offset, what, PAGE_MAX as usize)?)
         };
         let found = match self.read_at(snapshot, read).await? {
@@ -233,12 +225,13 @@ impl Namespace for NamespaceService {
     async fn test_lock(&self, request: Request<v1::TestLockRequest>) -> Result<Response<v1::TestLockResponse>, Status> {
         let admission = self.admit(&request).await?;
         let v1::TestLockRequest { lin, session, lock } = request.into_inner();
+        let admission = Admission { reading_session: Some(SessionId(session)), ..admission };
         let wanted = Lock::try_from(lock.ok_or(InvalidMessage::Missing { field: "lock" })?)?;
         let read = move |view: View| {
-            admission.authorize(&view, Lin(lin), Need::Open)?;
+            admission.authorize_read(&view, Lin(lin), Need::Open)?;
             Ok::<_, ClusterError>(view.conflicting_lock(Lin(lin), SessionId(session), &wanted)?)
         };
-        let taken = self.member()?.state.read(read).await?;
+        let taken = self.read_at(None, read).await?;
         Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into) }))
     }
 
@@ -249,10 +242,10 @@ impl Namespace for NamespaceService {
         let admission = self.admit(&request).await?;
         let (lin, hides_labels) = (Lin(request.into_inner().lin), admission.client.is_some());
         let read = move |view: View| {
-            admission.authorize(&view, lin, Need::Open)?;
+            admission.authorize_read(&view, lin, Need::Open)?;
             Ok::<_, ClusterError>(view.locks(lin)?)
         };
-        let locks = self.member()?.state.read(read).await?;
+        let locks = self.read_at(None, read).await?;
         // Labels name the hosts and processes of other clients.
         let named = |NamedLock { held, label }| v1::HeldLock {
             label: if hides_labels { String::new() } else { label },
@@ -267,8 +260,11 @@ impl Namespace for NamespaceService {
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
         let admission = self.admit(&request).await?;
         let v1::ListLinksRequest { lin, snapshot } = request.into_inner();
-        let links =
-            self.read_at(snapshot, move |view| reads::links(&view, admission.subject.as_ref(), Lin(lin))).await?;
+        let read = move |view| {
+            admission.check_leases(&view, [Lin(lin)])?;
+            reads::links(&view, admission.subject.as_ref(), Lin(lin))
+        };
+        let links = self.read_at(snapshot, read).await?;
         let entry = |(parent, name): (Lin, Name)| v1::LinkEntry { parent: parent.0, name: name.to_bytes() };
         Ok(Response::new(v1::ListLinksResponse { links: links.into_iter().map(entry).collect() }))
     }
@@ -283,12 +279,8 @@ impl Namespace for NamespaceService {
         {
             return Ok(Response::new(stats));
         }
-        let topology = cluster::balance::observe(&member.state, &member.survey).await?;
-        let read =
-            move |view: View| Ok::<_, ClusterError>((view.usage(), view.pool_for(directory.unwrap_or(Lin::ROOT))?));
-        let (usage, pool) = member.state.read_local(read).await?;
-        let pool = topology.pools.iter().find(|known| known.id == pool);
-        let space = pool.map(|pool| topology.usable_space(pool)).unwrap_or_default();
+        let space = cluster::balance::pool_space(&member.state, &member.survey, directory.unwrap_or(Lin::ROOT)).await?;
+        let usage = member.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
         let (capacity_bytes, available_bytes) = (space.capacity_bytes, space.free_bytes);
         // The size and number of the files in other exports are not a client's business.
         let (used_bytes, inodes) = match root {
@@ -333,10 +325,25 @@ fn keyed_requests(
     request.changes.into_iter().map(keyed).collect()
 }
 
+/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted client claims about replicas,
+/// and refuses growth while metadata space is low.
+pub async fn check_changes(
+    member: &Member,
+    admission: &Admission,
+    session: SessionId,
+    requests: &mut [types::Request],
+) -> Result<(), ClusterError> {
+    if admission.client.is_some() {
+        Box::pin(member.acknowledgements.verify(own_extents(requests, session), &member.state, &member.reader)).await?;
+    }
+    member.metadata_space.check(requests)
+}
+
 /// Returns the new extents whose blocks belong to `session`. The state machine rejects all others.
 fn own_extents(requests: &mut [types::Request], session: SessionId) -> Vec<&mut types::NewExtent> {
     let changes = requests.iter_mut().filter_map(|request| match &mut request.operation {
         Operation::ChangeAs { change, .. } => Some(change),
+        Operation::Logged(logged) => Some(&mut logged.change),
         _ => None,
     });
     changes.flat_map(Change::new_extents).filter(|new| new.extent.block.session == session).collect()

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::{FileExtents, Need, StoredContent, View};
 use prost::Message as _;
-use types::{Account, FileKind, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject};
+use types::{Account, Attributes, FileKind, LEASED_LINKS_MAX, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject};
 use wire::{Failure, v1};
 
 use super::admission::Admission;
@@ -17,11 +17,12 @@ const RESPONSE_BYTES: usize = 4 << 20;
 /// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
 pub fn walk(
     view: &View,
-    subject: Option<&Subject>,
+    admission: &Admission,
     start: Lin,
     names: &[Name],
 ) -> Result<Vec<v1::Attributes>, ClusterError> {
-    subject.map_or(Ok(()), |subject| view.authorize(subject, start, Need::Attributes))?;
+    let subject = admission.subject.as_ref();
+    admission.authorize_read(view, start, Need::Attributes)?;
     let mut at = view.stat(start)?;
     let mut steps = Vec::with_capacity(names.len() + 1);
     for name in names {
@@ -30,11 +31,18 @@ pub fn walk(
         if kind != FileKind::Directory {
             return Ok(steps);
         }
+        admission.check_leases(view, (lin != start).then_some(lin))?;
         subject.map_or(Ok(()), |subject| view.authorize_entry(subject, lin, Need::Search))?;
         at = view.stat(view.lookup(lin, name)?.lin)?;
     }
+    admission.check_leases(view, has_other_leased_link(&at).then_some(at.lin))?;
     steps.push(at.into());
     Ok(steps)
+}
+
+/// Returns whether leases on another directory than the one in which an inode was found may cover it.
+fn has_other_leased_link(inode: &Attributes) -> bool {
+    inode.kind != FileKind::Directory && (2..=LEASED_LINKS_MAX).contains(&inode.nlink)
 }
 
 /// Returns the links of an inode. A subject sees only those in directories that it may list.
@@ -165,23 +173,26 @@ fn inline(bytes: Bytes) -> v1::StoredContent {
 /// Returns a page of directory entries.
 pub fn directory(
     view: &View,
+    admission: &Admission,
     request: &v1::ReadDirectoryRequest,
     after: Option<&Name>,
     limit: usize,
 ) -> Result<v1::ReadDirectoryResponse, ClusterError> {
+    admission.authorize_read(view, Lin(request.lin), Need::List)?;
     // Read one extra entry to learn whether more follow.
     let mut found = view.read_directory(Lin(request.lin), after, limit + 1)?;
     let more = found.len() > limit;
     found.truncate(limit);
+    let mut linked_elsewhere = Vec::new();
     let entry = |entry: namespace::DirectoryEntry| {
-        let attributes = match request.with_attributes {
-            true => Some(view.stat(entry.lin)?.into()),
-            false => None,
-        };
+        let attributes = request.with_attributes.then(|| view.stat(entry.lin)).transpose()?;
+        linked_elsewhere.extend(attributes.as_ref().is_some_and(has_other_leased_link).then_some(entry.lin));
+        let attributes = attributes.map(Into::into);
         let kind = wire::Numbered::number(entry.kind);
         Ok(v1::DirectoryEntry { name: entry.name.to_bytes(), lin: entry.lin.0, kind, attributes })
     };
     let entries = found.into_iter().map(entry).collect::<Result<_, ClusterError>>()?;
+    admission.check_leases(view, linked_elsewhere)?;
     Ok(v1::ReadDirectoryResponse { entries, more })
 }
 

@@ -108,7 +108,7 @@ fn directory_pages_are_bounded() {
     let request = v1::ReadDirectoryRequest { lin: Lin::ROOT.0, with_attributes: true, ..Default::default() };
     let (mut after, mut names) = (None, Vec::new());
     loop {
-        let page = directory(&view, &request, after.as_ref(), 1024).unwrap();
+        let page = directory(&view, &Admission::default(), &request, after.as_ref(), 1024).unwrap();
         assert!(page.entries.len() <= 1024 && page.encoded_len() < 512 << 10, "{} bytes", page.encoded_len());
         names.extend(page.entries.into_iter().map(|entry| entry.name));
         after = names.last().map(|name| Name::new(name.clone()).unwrap());

@@ -1,0 +1,11 @@
+//! The nodes' part in directory leases.
+//!
+//! The node that serves a conflicting request recalls the lease, waits and tries again (`recall`). Holders learn of recalls by
+//! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]).
+
+mod recall;
+mod revoker;
+mod watcher;
+
+pub use self::revoker::Revoker;
+pub use self::watcher::RecallWatcher;

@@ -1,0 +1,174 @@
+//! Finds the directory leases that a change or a read conflicts with.
+//!
+//! This precedes all other checks, because their outcome may depend on changes that a holder has not sent yet.
+
+use std::cell::Cell;
+
+use types::{
+    Anchor, Append, Change, CloneRange, Create, FileKind, ImportStep, LEASED_LINKS_MAX, LeaseConflict, Lin, Name,
+    OperationError, Rename, SessionId, Subject,
+};
+
+use super::has_path;
+use crate::error::Failure;
+use crate::schema::keys::EntryKey;
+use crate::schema::tables::{Inodes, Leases, Sessions};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+use crate::storage::tree;
+
+/// Who makes a request, as far as leases are concerned.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Accessor {
+    /// The session whose own leases do not conflict.
+    pub session: Option<SessionId>,
+    /// The root of the export that confines the request. It cannot cause recalls by naming inodes outside.
+    pub root: Option<Lin>,
+}
+
+/// An inode that a request names and, for a directory, the entry whose inode it affects too.
+pub type Target<'a> = (Lin, Option<&'a Name>);
+
+/// Fails with [`OperationError::Leased`] if another session's lease covers a target. `keep_shared` denotes a read. Adds the
+/// rows that it reads to `cost`.
+pub fn check_targets<'a>(
+    rows: &impl Rows,
+    accessor: Accessor,
+    targets: impl IntoIterator<Item = Target<'a>>,
+    keep_shared: bool,
+    cost: &Cell<usize>,
+) -> Result<(), Failure> {
+    let mut directories = Vec::new();
+    for (lin, name) in targets {
+        let entry = name.map(|name| tree::entry(rows, ReadPoint::Head, &EntryKey { parent: lin, name: name.clone() }));
+        let mut covering = covering_directories(rows, lin)?;
+        if let Some(entry) = entry.transpose()?.flatten() {
+            covering.extend(covering_directories(rows, entry.lin)?);
+        }
+        cost.set(cost.get() + 1 + 2 * covering.len());
+        let mut leased = Vec::new();
+        for directory in covering {
+            let lease = rows.row::<Leases>(&directory)?;
+            if lease.is_some_and(|lease| lease.conflicting(accessor.session, keep_shared).next().is_some()) {
+                leased.push(directory);
+            }
+        }
+        // Authorization rejects a request that names an inode outside its export.
+        let is_inside = |root| has_path(rows, ReadPoint::Head, (lin, root), cost, &|_| Ok(true));
+        if !leased.is_empty() && accessor.root.map_or(Ok(true), is_inside)? {
+            directories.extend(leased);
+        }
+    }
+    if directories.is_empty() {
+        return Ok(());
+    }
+    directories.sort_unstable();
+    directories.dedup();
+    Err(OperationError::Leased(LeaseConflict { directories, keep_shared, requester: accessor.session }).into())
+}
+
+/// Returns the directories whose leases cover an inode.
+fn covering_directories(rows: &impl Rows, lin: Lin) -> Result<Vec<Lin>, Failure> {
+    match version::<Inodes>(rows, ReadPoint::Head, &lin)?.map(|inode| inode.row) {
+        Some(inode) if inode.kind == FileKind::Directory => Ok(vec![lin]),
+        Some(inode) if inode.nlink <= LEASED_LINKS_MAX => {
+            tree::links(rows, ReadPoint::Head, lin).take(inode.nlink as usize).map(|link| Ok(link?.0)).collect()
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+impl Transaction<'_> {
+    /// Fails if a change has to wait for another session's lease.
+    pub fn check_leases(&mut self, subject: Option<&Subject>, change: &Change) -> Result<(), Failure> {
+        if !self.others_have_leases()? {
+            return Ok(());
+        }
+        let accessor = Accessor { session: self.caller, root: subject.map(|subject| subject.root) };
+        self.check_targets(accessor, modified_by(change), false)?;
+        let read = match *change {
+            Change::OpenHandle { lin }
+            | Change::Lock { lin, .. }
+            | Change::Clone(CloneRange { from: lin, snapshot: None, .. }) => vec![(lin, None)],
+            _ => Vec::new(),
+        };
+        self.check_targets(accessor, read, true)
+    }
+
+    /// Fails if a step of a restore has to wait for a lease.
+    pub fn check_leases_for_import(&mut self, step: &ImportStep) -> Result<(), Failure> {
+        if !self.others_have_leases()? {
+            return Ok(());
+        }
+        let modified = match *step {
+            ImportStep::Create { lin: Lin::ROOT, .. } => vec![(Lin::ROOT, None)],
+            ImportStep::Create { anchor: Anchor::Entry(lin, _), .. } | ImportStep::AddXattrs { lin, .. } => {
+                vec![(lin, None)]
+            }
+            ImportStep::Link { lin, parent, .. } => vec![(lin, None), (parent, None)],
+            // No lease covers a file without a name.
+            ImportStep::Create { anchor: Anchor::Handle(_), .. }
+            | ImportStep::Extend { .. }
+            | ImportStep::ReserveLins { .. }
+            | ImportStep::AttachSite(_)
+            | ImportStep::SetBase { .. } => Vec::new(),
+        };
+        self.check_targets(Accessor::default(), modified, false)
+    }
+
+    /// Spares a client that is alone the search for the directories of each file.
+    fn others_have_leases(&self) -> Result<bool, Failure> {
+        let all = self.progress.leases.held.all;
+        let Some(caller) = self.caller.filter(|_| all > 0) else { return Ok(all > 0) };
+        Ok(self.row::<Sessions>(&caller)?.is_none_or(|row| row.leases.held.all < all))
+    }
+
+    fn check_targets(
+        &mut self,
+        accessor: Accessor,
+        targets: Vec<Target<'_>>,
+        keep_shared: bool,
+    ) -> Result<(), Failure> {
+        let cost = Cell::new(0);
+        let result = check_targets(self, accessor, targets, keep_shared, &cost);
+        self.budget.charge(cost.get());
+        result
+    }
+}
+
+/// Returns what a change modifies in a way that a holder could notice.
+fn modified_by(change: &Change) -> Vec<Target<'_>> {
+    match change {
+        Change::Create(Create { parent, name, replace, .. }) => vec![(*parent, replace.then_some(name))],
+        Change::Link { lin, parent, .. } => vec![(*lin, None), (*parent, None)],
+        Change::Remove { parent, name, .. } => vec![(*parent, Some(name))],
+        Change::Rename(Rename { from_parent, from_name, to_parent, to_name, .. }) => {
+            vec![(*from_parent, Some(from_name)), (*to_parent, Some(to_name))]
+        }
+        Change::SetAttributes { lin, .. }
+        | Change::SetXattr { lin, .. }
+        | Change::RemoveXattr { lin, .. }
+        | Change::Write { lin, .. }
+        | Change::WriteInline { lin, .. }
+        | Change::ClearRange { lin, .. }
+        | Change::Append(Append { lin, .. })
+        | Change::Clone(CloneRange { to: lin, .. }) => vec![(*lin, None)],
+        Change::Rewrite(_)
+        | Change::MarkRead { .. }
+        | Change::OpenHandle { .. }
+        | Change::CloseHandle { .. }
+        | Change::Lock { .. }
+        | Change::Unlock { .. }
+        | Change::ReserveLins { .. }
+        | Change::AcquireLeases { .. }
+        | Change::ReleaseLeases { .. }
+        | Change::CreateSnapshot { .. }
+        | Change::DeleteSnapshot { .. }
+        | Change::DropStep { .. }
+        | Change::PinSnapshot { .. }
+        | Change::UnpinSnapshot { .. }
+        | Change::AcknowledgeFreed { .. } => Vec::new(),
+    }
+}

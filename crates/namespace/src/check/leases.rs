@@ -1,0 +1,100 @@
+//! Checks directory leases, their recalls and the LINs that sessions have reserved.
+
+use types::{FileKind, LeaseMode, Lin};
+
+use super::Checker;
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, SessionLeaseKey};
+use crate::schema::rows::HeldLeases;
+use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
+use crate::session::change_log::RESERVATIONS_MAX;
+use crate::session::leases::{HELD_MAX, HOLDERS_MAX};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version, versions};
+use crate::storage::meta;
+use crate::storage::read::Read as _;
+
+impl<R: Rows> Checker<'_, R> {
+    /// Checks that leases are compatible, on linked directories, in both indexes, and match the counters.
+    pub(super) fn leases(&mut self) -> Result<(), StoreError> {
+        let mut found = HeldLeases::default();
+        for row in self.rows.rows::<Leases>(KeyRange::all()) {
+            let (directory, lease) = row?;
+            let key = directory.encode();
+            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &directory)?;
+            let is_linked = inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0);
+            self.expect(is_linked, Family::Lease, &key, "directory does not exist");
+            let holders_max = if lease.mode == LeaseMode::Exclusive { 1 } else { HOLDERS_MAX };
+            let is_compatible = (1..=holders_max).contains(&lease.holders.len());
+            self.expect(is_compatible, Family::Lease, &key, "number of holders is wrong for the mode");
+            for session in lease.holders {
+                found.update(None, Some(lease.mode));
+                let indexed = self.rows.row::<SessionLease>(&SessionLeaseKey { session, directory })?.is_some();
+                self.expect(indexed, Family::Lease, &key, "lease is missing from the session index");
+            }
+        }
+        let counted = meta::progress(self.rows)?.leases.held == found;
+        self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("lease count is wrong: found {found:?}"));
+        for row in self.rows.rows::<SessionLease>(KeyRange::all()) {
+            let (key, _) = row?;
+            let exists = self.rows.row::<Sessions>(&key.session)?.is_some();
+            self.expect(exists, Family::SessionLease, &key.encode(), "session does not exist");
+            let is_held = self.lease_mode(key)?.is_some();
+            self.expect(is_held, Family::SessionLease, &key.encode(), "lease is missing from the directory index");
+        }
+        self.session_leases()?;
+        self.recalls()
+    }
+
+    /// Checks each session's lease counts, and that its reserved LINs are unused and will not be allocated.
+    fn session_leases(&mut self) -> Result<(), StoreError> {
+        let last = meta::progress(self.rows)?.revision;
+        for row in self.rows.rows::<Sessions>(KeyRange::all()) {
+            let (id, session) = row?;
+            let mut found = HeldLeases::default();
+            for lease in self.rows.rows::<SessionLease>(KeyRange::prefix(id.encode())) {
+                found.update(None, self.lease_mode(lease?.0)?);
+            }
+            let counted = found == session.leases.held && found.all <= HELD_MAX;
+            self.expect(counted, Family::Session, &id.encode(), format!("lease count is wrong: found {found:?}"));
+            let mut valid = session.leases.reserved.len() <= RESERVATIONS_MAX;
+            let mut above = id.0;
+            for (start, end) in session.leases.reserved {
+                valid &= above < start && start < end && end - 1 <= last.0;
+                let lins = KeyRange::all().from(&Lin(start)).until(&Lin(end));
+                valid = valid && versions::<Inodes>(self.rows, ReadPoint::Head, lins).next().transpose()?.is_none();
+                above = end;
+            }
+            self.expect(valid, Family::Session, &id.encode(), "reserved LINs are invalid or in use");
+        }
+        Ok(())
+    }
+
+    /// Checks that each recall has someone to acknowledge it, and that cooldowns end in order.
+    fn recalls(&mut self) -> Result<(), StoreError> {
+        let mut found = 0;
+        for row in self.rows.rows::<Recalls>(KeyRange::all()) {
+            let (key, _) = row?;
+            found += 1;
+            let has_holder = match key.directory {
+                Some(directory) => self.lease_mode(SessionLeaseKey { session: key.session, directory })?.is_some(),
+                None => self.rows.row::<Sessions>(&key.session)?.is_some(),
+            };
+            self.expect(has_holder, Family::Recall, &key.encode(), "recalled lease does not exist");
+        }
+        let counted = meta::progress(self.rows)?.leases.outstanding == found;
+        self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("recall count is wrong: found {found}"));
+        for row in self.rows.rows::<Cooldowns>(KeyRange::all()) {
+            let (directory, cooldown) = row?;
+            let ordered = cooldown.shared_from <= cooldown.exclusive_from;
+            self.expect(ordered, Family::Cooldown, &directory.encode(), "exclusive leases resume before shared ones");
+        }
+        Ok(())
+    }
+
+    fn lease_mode(&self, key: SessionLeaseKey) -> Result<Option<LeaseMode>, StoreError> {
+        let lease = self.rows.row::<Leases>(&key.directory)?;
+        Ok(lease.filter(|lease| lease.holders.contains(&key.session)).map(|lease| lease.mode))
+    }
+}

@@ -1,0 +1,78 @@
+//! The rows of directory leases.
+
+use serde::{Deserialize, Serialize};
+use types::{LeaseMode, LogPosition, Revision, SessionId, Timestamp};
+
+/// The leases on one directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseRow {
+    pub mode: LeaseMode,
+    /// Never empty; a single session if the mode is exclusive.
+    pub holders: Vec<SessionId>,
+}
+
+impl LeaseRow {
+    /// Returns the holders whose leases conflict with an access by `requester`, which only reads if `keep_shared`.
+    pub fn conflicting(&self, requester: Option<SessionId>, keep_shared: bool) -> impl Iterator<Item = SessionId> {
+        let conflicts = self.mode == LeaseMode::Exclusive || !keep_shared;
+        self.holders.iter().copied().filter(move |holder| conflicts && Some(*holder) != requester)
+    }
+}
+
+/// An outstanding recall or flush request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecallRow {
+    /// The revision that issued it. It stays when a recall for a read becomes one for a change.
+    pub issued: Revision,
+    /// Whether a downgrade suffices.
+    pub keep_shared: bool,
+}
+
+/// The state times from which a recalled directory can be leased again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CooldownRow {
+    pub shared_from: Timestamp,
+    /// Never before `shared_from`.
+    pub exclusive_from: Timestamp,
+}
+
+/// Numbers of leases, of one session or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldLeases {
+    /// Leases of either mode.
+    pub all: u64,
+    /// Exclusive leases.
+    pub exclusive: u64,
+}
+
+impl HeldLeases {
+    /// Accounts for a lease that changes its mode; `None` is no lease.
+    pub(crate) fn update(&mut self, before: Option<LeaseMode>, after: Option<LeaseMode>) {
+        let exclusive = |mode| u64::from(mode == Some(LeaseMode::Exclusive));
+        self.all = (self.all + u64::from(after.is_some())).saturating_sub(before.is_some().into());
+        self.exclusive = (self.exclusive + exclusive(after)).saturating_sub(exclusive(before));
+    }
+}
+
+/// The part of a session's row that concerns leases.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLeases {
+    pub held: HeldLeases,
+    /// The position of the next logged change.
+    pub next: LogPosition,
+    /// The LINs that it may still use, as sorted, non-empty, half-open ranges.
+    pub reserved: Vec<(u64, u64)>,
+}
+
+/// The cluster's lease counters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseCounts {
+    /// The leases of all sessions.
+    pub held: HeldLeases,
+    /// Outstanding recalls and flush requests.
+    pub outstanding: u64,
+    /// Recalls and flush requests ever issued.
+    pub issued: u64,
+    /// The times that a session's leases were revoked.
+    pub revocations: u64,
+}

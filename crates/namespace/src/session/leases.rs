@@ -1,0 +1,257 @@
+//! Directory leases: grants, recalls, releases and revocations.
+//!
+//! Nothing here expires by itself. A lease ends when its holder releases it, or when the leader has seen a recall go
+//! unanswered for so long that the holder no longer uses it. [`crate::access`] finds the leases that a request conflicts with.
+
+use std::time::Duration;
+
+use types::{
+    ACQUIRED_LEASES_MAX, FileKind, LEASES_MAX, LeaseConflict, LeaseMode, LeaseOperation, Lin, LogPosition,
+    OperationError, Outcome, Quantity, Recall, SessionId,
+};
+
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
+use crate::schema::rows::{HeldLeases, LeaseRow, Present, RecallRow, SessionRow};
+use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// The most sessions with a lease on one directory.
+pub const HOLDERS_MAX: usize = 256;
+/// The most leases of a session, with those on directories that it created. It counts on these before it sends the `mkdir`,
+/// so they have a margin above [`LEASES_MAX`].
+pub const HELD_MAX: u64 = 2 * LEASES_MAX;
+/// How long a recalled directory stays unavailable, so that two clients do not take its lease from each other in turn.
+const COOLDOWN: Duration = Duration::from_secs(60);
+
+/// Applies an operation of a node.
+pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<Outcome, Failure> {
+    match *operation {
+        LeaseOperation::Recall(ref conflict) => tx.recall_leases(conflict)?,
+        LeaseOperation::Flush => tx.request_flush()?,
+        LeaseOperation::Revoke { session, directory, issued } => {
+            if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
+                tx.end_epoch(session)?;
+                tx.progress.leases.revocations += 1;
+            }
+        }
+        LeaseOperation::Reset { session, epoch } => {
+            if tx.session(session)?.leases.next.epoch == epoch {
+                tx.end_epoch(session)?;
+            }
+            return Ok(Outcome::LeaseEpoch(tx.session(session)?.leases.next.epoch));
+        }
+        LeaseOperation::EndCooldowns(ref directories) => {
+            tx.budget.charge(directories.len());
+            for directory in directories {
+                if tx.row::<Cooldowns>(directory)?.is_some_and(|cooldown| cooldown.exclusive_from <= tx.now()) {
+                    tx.delete::<Cooldowns>(directory);
+                }
+            }
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+impl Transaction<'_> {
+    /// Grants the calling session those leases that are available, and returns their directories.
+    pub fn acquire_leases(&mut self, directories: &[Lin], mode: LeaseMode) -> Result<Vec<Lin>, Failure> {
+        let session = self.calling_session()?;
+        let mut row = self.session(session)?;
+        let mut granted = Vec::new();
+        for &directory in directories.iter().take(ACQUIRED_LEASES_MAX) {
+            let lease = self.row::<Leases>(&directory)?;
+            self.budget.charge(3 + lease.as_ref().map_or(0, |lease| lease.holders.len()));
+            let held = lease.as_ref().filter(|lease| lease.holders.contains(&session)).map(|lease| lease.mode);
+            let has_room = held.is_some()
+                || (row.leases.held.all < LEASES_MAX
+                    && lease.as_ref().is_none_or(|lease| lease.holders.len() < HOLDERS_MAX));
+            if has_room && self.is_available(directory, lease.as_ref(), mode)? {
+                self.set_lease(SessionLeaseKey { session, directory }, held.max(Some(mode)), &mut row.leases.held)?;
+                granted.push(directory);
+            }
+        }
+        self.put::<Sessions>(&session, &row);
+        Ok(granted)
+    }
+
+    fn is_available(&self, directory: Lin, lease: Option<&LeaseRow>, mode: LeaseMode) -> Result<bool, StoreError> {
+        if lease.is_some_and(|lease| lease.conflicting(self.caller, mode == LeaseMode::Shared).next().is_some()) {
+            return Ok(false);
+        }
+        // A recall can outlast its cooldown.
+        for &session in lease.iter().flat_map(|lease| &lease.holders) {
+            if self.row::<Recalls>(&RecallKey { session, directory: Some(directory) })?.is_some() {
+                return Ok(false);
+            }
+        }
+        let is_cooling_down = self.row::<Cooldowns>(&directory)?.is_some_and(|cooldown| match mode {
+            LeaseMode::Shared => self.now() < cooldown.shared_from,
+            LeaseMode::Exclusive => self.now() < cooldown.exclusive_from,
+        });
+        let inode = version::<Inodes>(self, ReadPoint::Head, &directory)?;
+        Ok(!is_cooling_down && inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
+    }
+
+    /// Grants the calling session an exclusive lease on a directory that it has just created.
+    pub fn lease_new_directory(&mut self, directory: Lin) -> Result<(), Failure> {
+        let session = self.calling_session()?;
+        let mut row = self.session(session)?;
+        self.set_lease(SessionLeaseKey { session, directory }, Some(LeaseMode::Exclusive), &mut row.leases.held)?;
+        if row.leases.held.all > HELD_MAX {
+            let value = row.leases.held.all;
+            return Err(OperationError::OutOfRange { what: Quantity::Leases, value, limit: HELD_MAX }.into());
+        }
+        self.put::<Sessions>(&session, &row);
+        Ok(())
+    }
+
+    /// Releases or downgrades leases of the calling session.
+    pub fn release_leases(&mut self, recalls: &[Recall]) -> Result<(), Failure> {
+        let session = self.calling_session()?;
+        let mut row = self.session(session)?;
+        // Enough for every lease and a flush request.
+        for &Recall { directory, keep_shared } in recalls.iter().take(HELD_MAX as usize + 1) {
+            self.budget.charge(3);
+            let key = RecallKey { session, directory };
+            let is_satisfied = |recall: RecallRow| directory.is_none() || recall.keep_shared || !keep_shared;
+            if self.row::<Recalls>(&key)?.is_some_and(is_satisfied) {
+                self.clear_recall(key)?;
+            }
+            if let Some(directory) = directory
+                && self.row::<Leases>(&directory)?.is_some_and(|lease| lease.holders.contains(&session))
+            {
+                let mode = keep_shared.then_some(LeaseMode::Shared);
+                self.set_lease(SessionLeaseKey { session, directory }, mode, &mut row.leases.held)?;
+            }
+        }
+        self.put::<Sessions>(&session, &row);
+        Ok(())
+    }
+
+    /// Drops the leases and recalls of a directory that is being removed.
+    pub fn drop_leases_on(&mut self, directory: Lin) -> Result<(), StoreError> {
+        if self.progress.leases.held.all == 0 {
+            return Ok(());
+        }
+        for session in self.row::<Leases>(&directory)?.into_iter().flat_map(|lease| lease.holders) {
+            let Some(mut row) = self.row::<Sessions>(&session)? else { continue };
+            self.set_lease(SessionLeaseKey { session, directory }, None, &mut row.leases.held)?;
+            self.clear_recall(RecallKey { session, directory: Some(directory) })?;
+            self.put::<Sessions>(&session, &row);
+        }
+        Ok(())
+    }
+
+    /// Drops all leases and recalls of a session. The caller updates or deletes its row.
+    pub fn drop_leases_of(&mut self, session: SessionId) -> Result<(), StoreError> {
+        if self.progress.leases.held.all == 0 && self.progress.leases.outstanding == 0 {
+            return Ok(());
+        }
+        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
+        let recalls: Vec<_> = self.rows::<Recalls>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
+        self.budget.charge(2 * leases.len() + recalls.len());
+        for (key, Present) in leases {
+            self.set_lease(key, None, &mut HeldLeases::default())?;
+        }
+        recalls.into_iter().try_for_each(|(key, _)| self.clear_recall(key))
+    }
+
+    /// Drops all leases of a session, which may have expired, and fences the rest of its log.
+    fn end_epoch(&mut self, session: SessionId) -> Result<(), StoreError> {
+        let Some(mut row) = self.row::<Sessions>(&session)? else { return Ok(()) };
+        self.drop_leases_of(session)?;
+        row.leases.held = HeldLeases::default();
+        row.leases.next = LogPosition { epoch: row.leases.next.epoch + 1, index: 0 };
+        self.put::<Sessions>(&session, &row);
+        Ok(())
+    }
+
+    fn recall_leases(&mut self, conflict: &LeaseConflict) -> Result<(), StoreError> {
+        let &LeaseConflict { ref directories, keep_shared, requester } = conflict;
+        let until = self.now().plus(COOLDOWN);
+        for directory in directories {
+            let Some(lease) = self.row::<Leases>(directory)? else { continue };
+            self.budget.charge(2 + lease.holders.len());
+            let mut holders = lease.conflicting(requester, keep_shared).peekable();
+            if holders.peek().is_none() {
+                continue;
+            }
+            for session in holders {
+                self.issue_recall(RecallKey { session, directory: Some(*directory) }, keep_shared)?;
+            }
+            let mut cooldown = self.row::<Cooldowns>(directory)?.unwrap_or_default();
+            cooldown.exclusive_from = until;
+            if !keep_shared {
+                cooldown.shared_from = until;
+            }
+            self.put::<Cooldowns>(directory, &cooldown);
+        }
+        Ok(())
+    }
+
+    fn request_flush(&mut self) -> Result<(), StoreError> {
+        let exclusive = |(session, row): (SessionId, SessionRow)| (session, row.leases.held.exclusive);
+        let sessions: Vec<_> =
+            self.rows::<Sessions>(KeyRange::all()).map(|row| row.map(exclusive)).collect::<Result<_, _>>()?;
+        self.budget.charge(sessions.len());
+        let mut holders = sessions.into_iter().filter(|&(_, exclusive)| exclusive > 0);
+        holders.try_for_each(|(session, _)| self.issue_recall(RecallKey { session, directory: None }, false))
+    }
+
+    /// Issues a recall, unless one that demands as much is outstanding.
+    fn issue_recall(&mut self, key: RecallKey, keep_shared: bool) -> Result<(), StoreError> {
+        let issued = match self.row::<Recalls>(&key)? {
+            Some(earlier) if keep_shared || !earlier.keep_shared => return Ok(()),
+            Some(earlier) => earlier.issued,
+            None => {
+                self.progress.leases.outstanding += 1;
+                self.revision()
+            }
+        };
+        self.progress.leases.issued += 1;
+        self.put::<Recalls>(&key, &RecallRow { issued, keep_shared });
+        Ok(())
+    }
+
+    fn clear_recall(&mut self, key: RecallKey) -> Result<(), StoreError> {
+        if self.progress.leases.outstanding > 0 && self.row::<Recalls>(&key)?.is_some() {
+            self.delete::<Recalls>(&key);
+            self.progress.leases.outstanding -= 1;
+        }
+        Ok(())
+    }
+
+    /// Sets the mode of a lease, or ends it, and updates its session's counts in `held`. Other holders must be compatible.
+    fn set_lease(
+        &mut self,
+        key: SessionLeaseKey,
+        mode: Option<LeaseMode>,
+        held: &mut HeldLeases,
+    ) -> Result<(), StoreError> {
+        let unleased = LeaseRow { mode: LeaseMode::Shared, holders: Vec::new() };
+        let mut lease = self.row::<Leases>(&key.directory)?.unwrap_or(unleased);
+        let before = lease.holders.contains(&key.session).then_some(lease.mode);
+        if before == mode {
+            return Ok(());
+        }
+        held.update(before, mode);
+        self.progress.leases.held.update(before, mode);
+        lease.holders.retain(|holder| *holder != key.session);
+        match mode {
+            Some(mode) => {
+                lease.mode = mode;
+                lease.holders.push(key.session);
+                self.put::<SessionLease>(&key, &Present);
+            }
+            None => self.delete::<SessionLease>(&key),
+        }
+        match lease.holders.is_empty() {
+            true => self.delete::<Leases>(&key.directory),
+            false => self.put::<Leases>(&key.directory, &lease),
+        }
+        Ok(())
+    }
+}

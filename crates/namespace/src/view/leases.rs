@@ -1,0 +1,118 @@
+//! Directory leases and their recalls.
+
+use std::cell::Cell;
+
+use types::{LeaseConflict, LeaseMode, Lin, Recall, Revision, SessionId};
+
+use super::View;
+use crate::access::{Accessor, check_targets};
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::{Key as _, KeyRange, RecallKey};
+use crate::schema::rows::{LeaseCounts, RecallRow};
+use crate::schema::tables::{Cooldowns, Leases, Recalls};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+
+/// A session's lease on a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The directory.
+    pub directory: Lin,
+    /// The holder.
+    pub session: SessionId,
+    /// The mode.
+    pub mode: LeaseMode,
+    /// Whether a recall is outstanding.
+    pub is_recalled: bool,
+}
+
+/// A recall or flush request that has not been acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutstandingRecall {
+    /// The holder.
+    pub session: SessionId,
+    /// What it is asked to do.
+    pub recall: Recall,
+    /// The revision that issued the recall.
+    pub issued: Revision,
+}
+
+/// Directory leases. Always read at the head.
+impl View {
+    /// Returns the lease counters, without reading a row.
+    #[must_use]
+    pub fn lease_counts(&self) -> LeaseCounts {
+        self.progress.leases
+    }
+
+    /// Checks that no other session may have buffered changes to these inodes or, for directories, to their entries. Always
+    /// succeeds at a snapshot.
+    ///
+    /// # Errors
+    /// [`types::OperationError::Leased`] with the exclusive leases to recall.
+    pub fn check_leases(&self, reader: Accessor, lins: impl IntoIterator<Item = Lin>) -> Result<(), Failure> {
+        if self.progress.leases.held.exclusive == 0 || !matches!(self.point, ReadPoint::Head) {
+            return Ok(());
+        }
+        check_targets(&*self.rows, reader, lins.into_iter().map(|lin| (lin, None)), true, &Cell::default())
+    }
+
+    /// Returns whether one of the conflicting leases is being recalled.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn is_recalling(&self, conflict: &LeaseConflict) -> Result<bool, StoreError> {
+        for &directory in &conflict.directories {
+            let Some(lease) = self.rows.row::<Leases>(&directory)? else { continue };
+            for session in lease.conflicting(conflict.requester, conflict.keep_shared) {
+                if self.is_recalled(session, directory)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns all leases on up to `limit` directories after `after`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn leases(&self, after: Lin, limit: usize) -> Result<Vec<Lease>, StoreError> {
+        let mut leases = Vec::new();
+        for row in self.rows.rows::<Leases>(KeyRange::all().after(&after)).take(limit) {
+            let (directory, lease) = row?;
+            for session in lease.holders {
+                let is_recalled = self.is_recalled(session, directory)?;
+                leases.push(Lease { directory, session, mode: lease.mode, is_recalled });
+            }
+        }
+        Ok(leases)
+    }
+
+    /// Iterates over the outstanding recalls of one session, or of all. A session's flush request comes first.
+    pub fn recalls(&self, session: Option<SessionId>) -> impl Iterator<Item = Result<OutstandingRecall, StoreError>> {
+        let range = session.map_or_else(KeyRange::all, |session| KeyRange::prefix(session.encode()));
+        // Most of the time the table holds only tombstones.
+        let rows = (self.progress.leases.outstanding > 0).then(|| self.rows.rows::<Recalls>(range));
+        rows.into_iter().flatten().map(|row| {
+            let (RecallKey { session, directory }, RecallRow { issued, keep_shared }) = row?;
+            Ok(OutstandingRecall { session, recall: Recall { directory, keep_shared }, issued })
+        })
+    }
+
+    /// Returns up to `limit` directories whose cooldown is over and can be deleted.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>, StoreError> {
+        let finished = self.rows.rows::<Cooldowns>(KeyRange::all()).filter_map(|row| {
+            row.map(|(directory, cooldown)| (cooldown.exclusive_from <= self.state_time()).then_some(directory))
+                .transpose()
+        });
+        finished.take(limit).collect()
+    }
+
+    fn is_recalled(&self, session: SessionId, directory: Lin) -> Result<bool, StoreError> {
+        Ok(self.rows.row::<Recalls>(&RecallKey { session, directory: Some(directory) })?.is_some())
+    }
+}

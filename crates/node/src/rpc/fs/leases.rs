@@ -1,0 +1,116 @@
+//! The `Leases` service: the change logs and recalls of the clients that hold directory leases.
+
+use cluster::ClusterError;
+use namespace::{Lease, Need, View};
+use tonic::{Request, Response, Status};
+use types::{Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject};
+use wire::v1::leases_server::Leases;
+use wire::{InvalidMessage, Numbered as _, v1};
+
+use super::admission::admit;
+use super::namespace::{CHANGES_MAX, check_changes};
+use crate::rpc::{service, too_many};
+
+/// Directories per response. Each can have 256 holders and a path of 4 KiB.
+const LISTED_MAX: usize = 32;
+
+service!(LeasesService);
+
+#[tonic::async_trait]
+impl Leases for LeasesService {
+    async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> Result<Response<v1::ApplyLogResponse>, Status> {
+        let member = self.daemon.member()?;
+        member.require_formed().await?;
+        let admission = admit(member, &request).await?;
+        let session = SessionId(request.get_ref().session);
+        let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
+        admission.check_session(member, session).await?;
+        check_changes(member, &admission, session, &mut requests).await?;
+        let mut results = member.state.propose_all(requests).await?;
+        if let Some(rejected) = results.iter().position(Result::is_err) {
+            results.truncate(rejected + 1);
+        }
+        Ok(Response::new(v1::ApplyLogResponse { results: results.into_iter().map(Into::into).collect() }))
+    }
+
+    async fn poll_recalls(
+        &self,
+        request: Request<v1::PollRecallsRequest>,
+    ) -> Result<Response<v1::PollRecallsResponse>, Status> {
+        let member = self.daemon.member()?;
+        let session = SessionId(request.get_ref().session);
+        admit(member, &request).await?.check_session(member, session).await?;
+        let (epoch, recalls) = member.state.poll_recalls(session).await?;
+        Ok(Response::new(v1::PollRecallsResponse { epoch, recalls: recalls.into_iter().map(Into::into).collect() }))
+    }
+
+    async fn reset(
+        &self,
+        request: Request<v1::ResetLeasesRequest>,
+    ) -> Result<Response<v1::ResetLeasesResponse>, Status> {
+        let member = self.daemon.member()?;
+        let session = SessionId(request.get_ref().session);
+        admit(member, &request).await?.check_session(member, session).await?;
+        let reset = LeaseOperation::Reset { session, epoch: request.into_inner().epoch };
+        match member.state.propose(Operation::Lease(reset)).await? {
+            Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch })),
+            other => Err(ClusterError::unexpected("Reset", &other).into()),
+        }
+    }
+
+    async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> Result<Response<v1::HeadroomResponse>, Status> {
+        let member = self.daemon.member()?;
+        let admission = admit(member, &request).await?;
+        let v1::HeadroomRequest { lin, uid } = request.into_inner();
+        let read = move |view: View| {
+            admission.authorize(&view, Lin(lin), Need::Attributes)?;
+            Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), uid)?)
+        };
+        let Headroom { bytes, inodes } = member.state.read_leased(read).await?;
+        if member.metadata_space.check_growth().is_err() {
+            return Ok(Response::new(v1::HeadroomResponse { bytes: 0, inodes: 0 }));
+        }
+        let space = cluster::balance::pool_space(&member.state, &member.survey, Lin(lin)).await?;
+        Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes }))
+    }
+
+    async fn list(&self, request: Request<v1::ListLeasesRequest>) -> Result<Response<v1::ListLeasesResponse>, Status> {
+        let after = Lin(request.into_inner().after);
+        let read = move |view: View| -> Result<Vec<_>, ClusterError> {
+            view.leases(after, LISTED_MAX)?.into_iter().map(|lease| message(&view, lease)).collect()
+        };
+        Ok(Response::new(v1::ListLeasesResponse { leases: self.daemon.member()?.state.read(read).await? }))
+    }
+}
+
+fn logged_requests(
+    request: v1::ApplyLogRequest,
+    subject: Option<&Subject>,
+) -> Result<Vec<types::Request>, InvalidMessage> {
+    let v1::ApplyLogRequest { session, epoch, index, changes } = request;
+    if changes.len() > CHANGES_MAX {
+        return Err(too_many("changes", changes.len()));
+    }
+    let logged = |(offset, timed): (u64, v1::TimedChange)| {
+        let logged = LoggedChange {
+            session: SessionId(session),
+            position: LogPosition { epoch, index: index.saturating_add(offset) },
+            time: timed.time.ok_or(InvalidMessage::Missing { field: "time" })?.try_into()?,
+            subject: subject.cloned(),
+            change: timed.change.ok_or(InvalidMessage::Missing { field: "change" })?.try_into()?,
+        };
+        Ok(types::Request { key: None, author: None, operation: Operation::Logged(Box::new(logged)) })
+    };
+    (0..).zip(changes).map(logged).collect()
+}
+
+fn message(view: &View, lease: Lease) -> Result<v1::Lease, ClusterError> {
+    Ok(v1::Lease {
+        directory: lease.directory.0,
+        path: view.directory_path(lease.directory)?.unwrap_or_default(),
+        mode: lease.mode.number(),
+        session: lease.session.0,
+        label: view.session(lease.session)?.map(|session| session.label).unwrap_or_default(),
+        recalled: lease.is_recalled,
+    })
+}
