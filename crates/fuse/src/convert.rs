@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use fuser::{FileAttr, FileType, INodeNo, LockOwner, RenameFlags, Request, TimeOrNow};
+use fuser::{FileAttr, FileType, INodeNo, LockOwner, Owner, RenameFlags, TimeOrNow};
 use rustix::fs::{FallocateFlags, XattrFlags};
 use rustix::io::Errno;
 use types::{Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode};
@@ -21,6 +21,25 @@ const F_RDLCK: i32 = 0;
 const F_WRLCK: i32 = 1;
 pub const F_UNLCK: i32 = 2;
 
+/// Inode number 0 tells the kernel to cache that a name does not exist.
+pub const NEGATIVE_ENTRY: FileAttr = FileAttr {
+    ino: INodeNo(0),
+    size: 0,
+    blocks: 0,
+    atime: UNIX_EPOCH,
+    mtime: UNIX_EPOCH,
+    ctime: UNIX_EPOCH,
+    crtime: UNIX_EPOCH,
+    kind: FileType::RegularFile,
+    perm: 0,
+    nlink: 0,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    blksize: 0,
+    flags: 0,
+};
+
 pub fn bytes(text: &OsStr) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -33,16 +52,19 @@ pub fn errno(error: vfs::Error) -> fuser::Errno {
     fuser::Errno::from_i32(error.0.raw_os_error())
 }
 
-pub fn creator(request: &Request) -> Creator {
-    Creator { uid: request.uid(), gid: request.gid() }
+/// Rejects the namespaces that Linux does not define, as ext4 does (`xattr(7)`).
+pub fn xattr_name(name: &OsStr) -> Result<Bytes> {
+    const NAMESPACES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system.posix_acl_"];
+    let is_known = NAMESPACES.iter().any(|prefix| name.as_bytes().starts_with(prefix));
+    if is_known { Ok(bytes(name)) } else { Err(Errno::OPNOTSUPP.into()) }
 }
 
-pub fn new_file(request: &Request, kind: FileKind, mode: u32, umask: u32) -> NewFile {
-    NewFile { umask, ..NewFile::new(kind, mode & 0o7777, creator(request)) }
+pub fn new_file(owner: Owner, kind: FileKind, mode: u32, umask: u32) -> NewFile {
+    NewFile { umask, ..NewFile::new(kind, mode & 0o7777, Creator { uid: owner.uid, gid: owner.gid }) }
 }
 
 /// Interprets the arguments of `mknod(2)`.
-pub fn new_special_file(request: &Request, mode: u32, umask: u32, rdev: u32) -> Result<NewFile> {
+pub fn new_special_file(owner: Owner, mode: u32, umask: u32, rdev: u32) -> Result<NewFile> {
     use rustix::fs::FileType as Type;
     let kind = match Type::from_raw_mode(mode) {
         Type::RegularFile => FileKind::File,
@@ -53,7 +75,7 @@ pub fn new_special_file(request: &Request, mode: u32, umask: u32, rdev: u32) -> 
         _ => return Err(Errno::INVAL.into()),
     };
     let device = Device { major: rustix::fs::major(rdev.into()), minor: rustix::fs::minor(rdev.into()) };
-    Ok(NewFile { device: kind.is_device().then_some(device), ..new_file(request, kind, mode, umask) })
+    Ok(NewFile { device: kind.is_device().then_some(device), ..new_file(owner, kind, mode, umask) })
 }
 
 pub const fn file_type(kind: FileKind) -> FileType {
@@ -99,11 +121,12 @@ pub fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
     let TimeOrNow::SpecificTime(time) = time else { return now };
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => Timestamp::default().plus(after),
-        // `fuser` 0.18 subtracts the nanoseconds of a negative time instead of adding them; this recovers the original.
-        Err(before) => Timestamp {
-            seconds: 0_i64.saturating_sub_unsigned(before.duration().as_secs()),
-            nanoseconds: before.duration().subsec_nanos(),
-        },
+        Err(before) => {
+            let before = before.duration();
+            let seconds = before.as_secs() + u64::from(before.subsec_nanos() > 0);
+            let start = Timestamp { seconds: 0_i64.saturating_sub_unsigned(seconds), nanoseconds: 0 };
+            start.plus(Duration::from_secs(seconds).saturating_sub(before))
+        }
     }
 }
 
@@ -137,7 +160,7 @@ pub fn fallocate_mode(mode: i32) -> Result<Option<Fallocate>> {
     }
 }
 
-/// Converts a lock whose end is inclusive. `flock` requests arrive as whole-file range locks, as they do in NFS.
+/// Converts a record lock, whose end is inclusive.
 pub const fn lock(owner: LockOwner, start: u64, end: u64, lock_type: i32) -> Lock {
     Lock {
         kind: LockKind::Range,

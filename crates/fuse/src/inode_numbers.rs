@@ -1,7 +1,7 @@
 //! The mapping between [`Node`]s and FUSE inode numbers.
 //!
 //! A live inode's number is its LIN, so it is the same on every client and across remounts. Other views set the top bit and
-//! put an index for the view above the LIN. No per-inode state is needed, so `FORGET` requests can be ignored.
+//! put an index for the view above the LIN.
 
 use std::collections::HashMap;
 

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::Attributes;
 use vfs::{FileHandle, Node, Result, Stat, Vfs, WriteMode};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,8 +33,6 @@ struct Table {
 struct OpenFile {
     node: Node,
     handle: FileHandle,
-    /// The attributes at the last read. Cached extents are at least as new.
-    last_read: Mutex<Option<Attributes>>,
 }
 
 impl OpenFiles {
@@ -46,13 +43,7 @@ impl OpenFiles {
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
     pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<u8>> {
         let (file, _) = self.open(stat.node, None).await;
-        {
-            let mut last_read = file.last_read.lock();
-            if last_read.replace(stat.attributes.clone()).as_ref() != Some(&stat.attributes) {
-                self.vfs.discard_extents(stat.node);
-            }
-        }
-        self.vfs.read(&file.handle, offset, length).await
+        Ok(self.vfs.read_version(&file.handle, stat, offset, length).await?.into())
     }
 
     /// Buffers a write, and returns the verifier from before it.
@@ -83,7 +74,7 @@ impl OpenFiles {
         let mut table = self.table.lock();
         let (now, verifier) = (self.clock.now(), table.verifier);
         let open = || {
-            Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in), last_read: Mutex::default() })
+            Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in) })
         };
         let (file, used) = table.files.entry(node).or_insert_with(|| (open(), now));
         *used = now;

@@ -8,16 +8,14 @@ use client::Parts;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN};
+use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN, without_set_id};
 
 use crate::cache::Stamp;
 use crate::headroom::Usage;
 use crate::{Node, Result, Vfs, View};
 
-pub const SET_UID: u32 = 0o4000;
 pub const SET_GID: u32 = 0o2000;
-pub const SET_ID: u32 = SET_UID | SET_GID;
-const GROUP_EXECUTE: u32 = 0o0010;
+pub const SET_ID: u32 = 0o6000;
 
 const DETAILS_CACHE_BYTES: u64 = 16 << 20;
 
@@ -65,11 +63,6 @@ impl Weighter<Node, (Version, Arc<Details>)> for DetailsSize {
 
 pub fn details_cache() -> DetailsCache {
     Cache::with_weighter(4096, DETAILS_CACHE_BYTES, DetailsSize)
-}
-
-/// Returns the mode that a file has after an unprivileged process has changed its data.
-pub const fn without_set_id(mode: u32) -> u32 {
-    mode & if mode & GROUP_EXECUTE == 0 { !SET_UID } else { !SET_ID }
 }
 
 impl Vfs {

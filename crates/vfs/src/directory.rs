@@ -89,6 +89,12 @@ impl Vfs {
         }
     }
 
+    /// Returns the attributes that an entry had when it was listed.
+    #[must_use]
+    pub fn listed_stat(&self, entry: &DirectoryEntry) -> Stat {
+        Stat { node: entry.node, attributes: entry.attributes.clone(), device: None, version: self.version(&entry.attributes) }
+    }
+
     /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
     ///
     /// # Errors

@@ -160,8 +160,8 @@ impl Vfs {
             return Ok(directory);
         }
         self.drain_changes_to(directory.lin).await?;
-        let links = self.client.links(directory.lin, directory.snapshot()).await?;
-        Ok(Node { lin: links.first().ok_or(Errno::STALE)?.0, ..directory })
+        let parents = self.client.parents(directory.lin, directory.snapshot()).await?;
+        Ok(Node { lin: *parents.first().ok_or(Errno::STALE)?, ..directory })
     }
 
     /// Creates a file, directory, symbolic link or special file.

@@ -41,6 +41,11 @@ impl Requester {
         CURRENT.scope(requester, work)
     }
 
+    /// Like [`Self::scope_of`], for a function.
+    pub fn scope_sync<T>(requester: Option<Self>, work: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(requester, work)
+    }
+
     /// Carries the current requester into a future that will run in another task.
     pub fn propagate<F: Future>(work: F) -> impl Future<Output = F::Output> {
         Self::scope_of(Self::current(), work)

@@ -10,6 +10,7 @@ use fuse::{Mount, MountOptions};
 use runtime::{Clock, OnError};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use types::LeaseMode;
 use vfs::Vfs;
 use wire::Endpoint;
 
@@ -47,18 +48,22 @@ pub struct Arguments {
     /// Allow device files to be opened
     #[arg(long)]
     dev: bool,
+    /// Make every change durable before its system call returns, and written data when its file is closed
+    #[arg(long)]
+    sync: bool,
     /// Fail a system call with EIO once the cluster has been unavailable for this long
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
     timeout: Duration,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Arguments { path, export, read_only, allow_other, suid, dev, timeout } = arguments;
+    let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout } = arguments;
+    let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
     let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
     let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
     let (vfs, is_export_read_only) = tokio::select! {
-        connected = Box::pin(connect(invocation, timeout)) => connected?,
+        connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
         () = any(&mut signals) => return Ok(()),
     };
     let read_only = read_only || is_export_read_only;
@@ -85,12 +90,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         () = any(&mut signals) => Err(std::io::ErrorKind::Interrupted.into()),
     };
     served.and(
-        flushed.map_err(|source| CliError::local("commit buffered writes and close the session of", &path, source)),
+        flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)),
     )
 }
 
 /// Returns the file system, and whether the selected export is read-only.
-async fn connect(invocation: &Invocation, timeout: Duration) -> Result<(Arc<Vfs>, bool), CliError> {
+async fn connect(invocation: &Invocation, timeout: Duration, strongest_lease: LeaseMode) -> Result<(Arc<Vfs>, bool), CliError> {
     let endpoints = invocation.cluster.endpoints()?;
     let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
@@ -112,7 +117,7 @@ async fn connect(invocation: &Invocation, timeout: Duration) -> Result<(Arc<Vfs>
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let label = format!("mount on {host}, process {}", std::process::id());
-    Ok((Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?, is_read_only))
+    Ok((Vfs::new(client, label, Some(strongest_lease), Clock::real(), invocation.tasks.clone()).await?, is_read_only))
 }
 
 /// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.

@@ -229,6 +229,17 @@ impl Client {
         })
     }
 
+    /// Returns the directories that have a link to an inode.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist.
+    pub async fn parents(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<Lin>, ClientError> {
+        let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
+        let send = |to: wire::Connection| async move { to.namespace().list_links(request).await };
+        let links = self.router().call("list the links", send).await?.links;
+        Ok(links.into_iter().map(|link| Lin(link.parent)).collect())
+    }
+
     /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.
     ///
     /// # Errors

@@ -1,6 +1,8 @@
 //! The state of a mount, and the request logic that is more than one call on the [`Vfs`].
 
-mod caller;
+mod call;
+mod directory;
+mod inodes;
 mod requests;
 
 pub use requests::xattr;
@@ -12,21 +14,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use fuser::{FileAttr, FileType, FopenFlags, Generation, INodeNo, Notifier, ReplyDirectory, ReplyDirectoryPlus};
+use fuser::{FileAttr, FopenFlags, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
-use runtime::Tasks;
+use runtime::{OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, Name, Permissions};
-use vfs::{CACHE_TTL, DirectoryEntry, DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, View};
+use types::{AttributeChanges, Lock, Name, Permissions};
+use vfs::{DirectoryReader, FileHandle, NewFile, Node, OpenMode, Result, Stat, Vfs, View, WriteMode};
 
-use crate::convert;
+use self::inodes::{KernelInodes, Stale};
 use crate::inode_numbers::InodeNumbers;
+use crate::{convert, lock_wait};
 
 /// LINs are never reused, so inode numbers need no generation.
 const GENERATION: Generation = Generation(0);
-/// The entries that precede those of the cluster in every listing.
-const DOTS: [&str; 2] = [".", ".."];
+/// The smallest page size of any architecture, in bytes.
+const PAGE_BYTES: u64 = 4096;
 
 #[derive(Clone)]
 pub struct Filesystem(Arc<State>);
@@ -37,10 +40,13 @@ struct State {
     runtime: tokio::runtime::Handle,
     notifier: OnceLock<Notifier>,
     numbers: InodeNumbers,
-    files: Handles<FileHandle>,
+    inodes: KernelInodes,
+    files: Handles<OpenFile>,
     /// The inode and handle numbers of releases in progress.
     releasing: Mutex<BTreeSet<(u64, u64)>>,
     directories: Handles<tokio::sync::Mutex<DirectoryReader>>,
+    /// The requests that are running as tasks, each with the token that tells it of a signal.
+    waiting: Mutex<HashMap<RequestId, Shutdown>>,
 }
 
 /// Open files or directories by their FUSE handle number.
@@ -69,6 +75,68 @@ impl<T> Handles<T> {
     }
 }
 
+/// An open file description, with the flags that it was opened with.
+struct OpenFile {
+    handle: FileHandle,
+    flags: OFlags,
+}
+
+impl OpenFile {
+    fn is_writer(&self) -> bool {
+        self.flags.intersects(OFlags::WRONLY | OFlags::RDWR)
+    }
+
+    /// The cluster decides where an append lands, so the page cache must not guess. It would also split appends at page
+    /// boundaries, which lets those of other clients come between the parts.
+    fn bypasses_page_cache(&self) -> bool {
+        self.is_writer() && self.flags.contains(OFlags::APPEND)
+    }
+
+    fn write_mode(&self, offset: u64, length: usize, appends: bool) -> WriteMode {
+        // `fcntl` can turn on `O_APPEND` later.
+        let may_be_split = !self.bypasses_page_cache() && (offset + length as u64).is_multiple_of(PAGE_BYTES);
+        match (appends, may_be_split) {
+            (false, _) => WriteMode::At(offset),
+            (true, false) => WriteMode::Append,
+            (true, true) => WriteMode::AppendPart,
+        }
+    }
+}
+
+/// A file that has been opened for a request. It is released again if the request has been interrupted meanwhile.
+struct Opened {
+    state: Arc<State>,
+    stat: Stat,
+    file: Option<OpenFile>,
+}
+
+impl Opened {
+    /// Hands the file over to the kernel.
+    fn register(mut self, ino: INodeNo) -> (fuser::FileHandle, FopenFlags) {
+        let file = self.file.take().expect("only this method and `drop` take the file");
+        // Stale pages have been dropped already.
+        let flags = if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
+        self.state.inodes.open(ino, &self.stat, file.is_writer());
+        (self.state.files.insert(file), flags)
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        if let Some(file) = self.file.take() {
+            let vfs = Arc::clone(&self.state.vfs);
+            self.state.tasks.spawn("release", OnError::Log, async move { vfs.release(&file.handle).await });
+        }
+    }
+}
+
+/// A name's inode, as the kernel may cache it.
+struct Found {
+    stat: Stat,
+    attr: FileAttr,
+    name_ttl: Duration,
+}
+
 impl Filesystem {
     pub fn new(vfs: Arc<Vfs>, tasks: Tasks) -> Self {
         Self(Arc::new(State {
@@ -77,9 +145,11 @@ impl Filesystem {
             tasks,
             runtime: tokio::runtime::Handle::current(),
             notifier: OnceLock::new(),
+            inodes: KernelInodes::default(),
             files: Handles::new(),
             releasing: Mutex::default(),
             directories: Handles::new(),
+            waiting: Mutex::default(),
         }))
     }
 
@@ -97,31 +167,85 @@ impl State {
         Ok(convert::file_attr(self.numbers.number(stat.node)?, stat))
     }
 
-    async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<FileAttr> {
-        self.attr(&self.vfs.create(self.node(parent)?, name, new).await?)
+    fn found(&self, parent: Node, name: &Name, stat: Stat) -> Result<Found> {
+        Ok(Found { attr: self.attr(&stat)?, name_ttl: self.vfs.name_ttl(parent, name, Some(stat.node)), stat })
     }
 
-    async fn open(&self, ino: INodeNo, flags: OFlags) -> Result<(fuser::FileHandle, FopenFlags)> {
+    /// Records that the kernel is being given an entry.
+    fn hand_out(self: &Arc<Self>, found: &Found) {
+        let ino = found.attr.ino;
+        self.inodes.look_up(ino, &found.stat);
+        // The entry renews the kernel's attributes, so it may never ask for them itself.
+        if self.inodes.is_open_with_stale_pages(ino, found.stat.version) {
+            let state = Arc::clone(self);
+            let stat = found.stat.clone();
+            self.tasks.spawn("invalidate", OnError::Log, async move { state.revalidate(ino, &stat).await });
+        }
+    }
+
+    /// Returns the entry for a name, or how long its absence may be cached.
+    async fn lookup(&self, parent: INodeNo, name: &OsStr) -> Result<Result<Found, Duration>> {
+        let parent = self.node(parent)?;
+        // `open_by_handle_at` and the kernel's NFS server look these up.
+        let node = match name.as_bytes() {
+            b"." => parent,
+            b".." => Box::pin(self.vfs.parent(parent)).await?,
+            _ => {
+                let name = convert::name(name)?;
+                return match self.vfs.lookup(parent, &name).await {
+                    Ok(stat) => self.found(parent, &name, stat).map(Ok),
+                    Err(error) if error.0 == Errno::NOENT => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
+                    Err(error) => Err(error),
+                };
+            }
+        };
+        let stat = Box::pin(self.vfs.stat(node)).await?;
+        Ok(Ok(Found { attr: self.attr(&stat)?, name_ttl: Duration::ZERO, stat }))
+    }
+
+    async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
+        let parent = self.node(parent)?;
+        self.found(parent, &name, self.vfs.create(parent, name.clone(), new).await?)
+    }
+
+    async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
+        let parent = self.node(parent)?;
+        self.found(parent, &name, self.vfs.link(self.node(ino)?, parent, name.clone()).await?)
+    }
+
+    /// Makes the kernel look a name up again. After a rename it keeps the entry, which had a lease in its old directory.
+    fn expire_name(&self, parent: INodeNo, name: Name) {
+        let Some(notifier) = self.notifier.get().cloned() else { return };
+        // This waits for the directory, which the rename still has locked. It fails only if the name is no longer cached.
+        self.tasks.spawn_blocking("expire a name", OnError::Log, move || {
+            let name = OsStr::from_bytes(name.as_bytes());
+            if notifier.expire_entry(parent, name).is_err_and(|error| error.raw_os_error() != Some(Errno::NOENT.raw_os_error())) {
+                let _ = notifier.inval_entry(parent, name);
+            }
+        });
+    }
+
+    async fn open(self: &Arc<Self>, ino: INodeNo, flags: OFlags) -> Result<Opened> {
         let node = self.node(ino)?;
-        if node.view != View::Head && flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
+        let wanted = open_permissions(flags);
+        let mode = if wanted.contains(Permissions::WRITE) { OpenMode::Write } else { OpenMode::Read };
+        if node.view != View::Head && mode == OpenMode::Write {
             return Err(Errno::ROFS.into());
         }
-        self.vfs.check_open(node, open_permissions(flags)).await?;
-        let handle = self.vfs.open(node).await?;
-        // The kernel drops cached pages at open, but would keep a stale size.
-        self.invalidate(ino, -1);
-        Ok((self.files.insert(handle), open_flags(flags)))
+        self.vfs.check_open(node, wanted).await?;
+        let (stat, handle) = self.vfs.open(node, mode).await?;
+        let opened = Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags }) };
+        self.revalidate(ino, &opened.stat).await;
+        Ok(opened)
     }
 
-    async fn create_and_open(
-        &self,
-        parent: INodeNo,
-        name: Name,
-        new: NewFile,
-        flags: OFlags,
-    ) -> Result<(FileAttr, fuser::FileHandle)> {
-        match self.vfs.create_and_open(self.node(parent)?, name, new).await {
-            Ok((stat, handle)) => Ok((self.attr(&stat)?, self.files.insert(handle))),
+    async fn create_and_open(self: &Arc<Self>, parent: INodeNo, name: Name, new: NewFile, flags: OFlags) -> Result<(Found, Opened)> {
+        let parent = self.node(parent)?;
+        match self.vfs.create_and_open(parent, name.clone(), new).await {
+            Ok((stat, handle)) => {
+                let opened = Opened { state: Arc::clone(self), stat: stat.clone(), file: Some(OpenFile { handle, flags }) };
+                Ok((self.found(parent, &name, stat)?, opened))
+            }
             // Another client created the file after the kernel's lookup. `ESTALE` makes the kernel look it up again, and
             // check permissions before it opens it.
             Err(error) if error.0 == Errno::EXIST && !flags.contains(OFlags::EXCL) => Err(Errno::STALE.into()),
@@ -129,16 +253,28 @@ impl State {
         }
     }
 
+    async fn write(&self, file: &OpenFile, mode: WriteMode, data: &[u8], clears_set_id: bool, syncs: bool) -> Result<()> {
+        if clears_set_id {
+            self.vfs.clear_set_id(file.handle.node()).await?;
+        }
+        self.vfs.write(&file.handle, mode, data).await?;
+        if syncs {
+            self.vfs.sync(&file.handle).await?;
+        }
+        Ok(())
+    }
+
     async fn release(&self, ino: INodeNo, handle: fuser::FileHandle) -> Result<()> {
         if let Ok(file) = self.files.remove(handle) {
-            self.vfs.release(&file).await;
+            self.inodes.release(ino, file.is_writer());
+            self.vfs.release(&file.handle).await;
         }
         self.releasing.lock().remove(&(ino.0, handle.0));
         Ok(())
     }
 
     /// Waits briefly for a file's releases. The kernel sends them after `close` has returned, when the program already
-    /// expects its `flock` to be free.
+    /// expects its `flock` or OFD lock to be free.
     async fn wait_for_releases(&self, INodeNo(ino): INodeNo) {
         for _ in 0..5000 {
             if self.releasing.lock().range((ino, 0)..=(ino, u64::MAX)).next().is_none() {
@@ -148,93 +284,87 @@ impl State {
         }
     }
 
-    async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
-        let node = self.node(ino)?;
+    /// Acquires a lock, waiting until `signal` if that is given.
+    async fn lock(self: &Arc<Self>, ino: INodeNo, file: &OpenFile, lock: Lock, signal: Option<Shutdown>) -> Result<()> {
+        self.wait_for_releases(ino).await;
+        match signal {
+            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, &signal).await?,
+            None => self.vfs.try_lock(&file.handle, lock).await?,
+        }
+        match self.stat(ino).await {
+            Ok(stat) if stat.attributes.nlink > 0 => self.revalidate(ino, &stat).await,
+            _ => self.invalidate(ino, Stale::AttributesAndPages).await,
+        }
+        Ok(())
+    }
+
+    /// Returns the attributes of an inode, also if it has been deleted while in use.
+    async fn stat(&self, ino: INodeNo) -> Result<Stat> {
+        match self.vfs.stat(self.node(ino)?).await {
+            Err(error) if error.0 == Errno::STALE => self.inodes.deleted(ino).ok_or(error),
+            result => result,
+        }
+    }
+
+    async fn get_attributes(self: &Arc<Self>, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
         // A request with a handle is only the kernel's revalidation before a read.
         if handle.is_none() {
-            self.vfs.settle_times(node).await;
+            self.vfs.settle_times(self.node(ino)?).await;
         }
-        self.attr(&self.vfs.stat(node).await?)
-    }
-
-    async fn set_attributes(&self, ino: INodeNo, changes: AttributeChanges) -> Result<FileAttr> {
-        self.attr(&self.vfs.set_attributes_buffered(self.node(ino)?, changes).await?)
-    }
-
-    /// Discards the kernel's cached attributes, and its pages from `offset` on unless that is negative.
-    fn invalidate(&self, ino: INodeNo, offset: i64) {
-        if let Some(notifier) = self.notifier.get() {
-            // Fails only if the kernel no longer caches the inode.
-            let _ = notifier.inval_inode(ino, offset, 0);
+        let stat = self.stat(ino).await?;
+        if self.inodes.is_open_with_stale_pages(ino, stat.version) {
+            self.revalidate(ino, &stat).await;
         }
+        self.inodes.report(ino, &stat);
+        self.attr(&stat)
     }
 
-    /// Returns the entries from a FUSE directory offset on, each with the offset of its successor.
-    async fn list(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64) -> Result<Vec<(u64, DirectoryEntry)>> {
-        /// More than fit into the kernel's usual buffer.
-        const ENTRIES_MAX: usize = 256;
-        let directory = self.directories.get(handle)?;
-        let mut reader = directory.lock().await;
-        if offset == 0 {
-            // `rewinddir` must show the current contents.
-            *reader = DirectoryReader::new(self.node(ino)?);
+    /// `clears_set_id` says that the caller lacks `CAP_FSETID`.
+    async fn set_attributes(&self, ino: INodeNo, changes: AttributeChanges, uid: u32, clears_set_id: bool) -> Result<FileAttr> {
+        let node = self.node(ino)?;
+        // The kernel announces `fallocate` and `copy_file_range` on a privileged file with an empty request, for which it has
+        // checked no permission: `chown(file, -1, -1)` looks the same.
+        let is_empty = changes == AttributeChanges::default();
+        let is_announced = is_empty
+            && uid != 0
+            && (self.inodes.is_open_for_writing(ino) || self.stat(ino).await?.attributes.uid == uid);
+        if is_announced || (clears_set_id && changes.size.is_some()) {
+            self.vfs.clear_set_id(node).await?;
         }
-        let offset = offset.max(DOTS.len() as u64);
-        let entries = reader.read(&self.vfs, offset as usize - DOTS.len()).await?;
-        Ok((offset + 1..).zip(entries.iter().take(ENTRIES_MAX).cloned()).collect())
-    }
-
-    async fn read_directory(
-        &self,
-        ino: INodeNo,
-        fh: fuser::FileHandle,
-        offset: u64,
-        reply: &mut ReplyDirectory,
-    ) -> Result<()> {
-        let entries = self.list(ino, fh, offset).await?;
-        for (next, name) in (1..).zip(DOTS).filter(|(next, _)| *next > offset) {
-            if reply.add(ino, next, FileType::Directory, name) {
-                return Ok(());
+        let result = match is_empty && self.inodes.is_open_for_writing(ino) {
+            true => self.vfs.stat(node).await,
+            false => self.vfs.set_attributes_buffered(node, changes.clone()).await,
+        };
+        let stat = match result {
+            Err(error) if error.0 == Errno::STALE && changes.size.is_none() => {
+                let mut stat = self.inodes.deleted(ino).ok_or(error)?;
+                changes.apply_to(&mut stat.attributes);
+                stat
             }
-        }
-        for (next, entry) in entries {
-            let (ino, kind) = (self.numbers.number(entry.node)?, convert::file_type(entry.attributes.kind));
-            if reply.add(ino, next, kind, OsStr::from_bytes(entry.name.as_bytes())) {
-                break;
-            }
-        }
-        Ok(())
+            result => result?,
+        };
+        self.inodes.report(ino, &stat);
+        self.attr(&stat)
     }
 
-    async fn read_directory_plus(
-        &self,
-        ino: INodeNo,
-        fh: fuser::FileHandle,
-        offset: u64,
-        reply: &mut ReplyDirectoryPlus,
-    ) -> Result<()> {
-        let entries = self.list(ino, fh, offset).await?;
-        for (next, name) in (1..).zip(DOTS).filter(|(next, _)| *next > offset) {
-            let attr = self.attr(&self.vfs.stat(self.node(ino)?).await?)?;
-            if reply.add(ino, next, name, &CACHE_TTL, &attr, GENERATION) {
-                return Ok(());
-            }
+    /// Makes the kernel drop what it has cached of other versions of a file.
+    async fn revalidate(self: &Arc<Self>, ino: INodeNo, stat: &Stat) {
+        let stale = self.inodes.stale(ino, stat.version);
+        self.invalidate(ino, stale).await;
+        if stale == Stale::AttributesAndPages {
+            self.inodes.pages_dropped(ino, stat.version);
         }
-        for (next, entry) in entries {
-            let (stat, ttl) = match self.vfs.stat_entry(&entry).await {
-                Ok(stat) => (stat, CACHE_TTL),
-                // Deleted since it was listed. Omitting it could yield an empty reply, which would end the listing early.
-                Err(error) if error.0 == Errno::STALE => {
-                    (Stat { node: entry.node, attributes: entry.attributes, device: None }, Duration::ZERO)
-                }
-                Err(error) => return Err(error),
-            };
-            let attr = self.attr(&stat)?;
-            if reply.add(attr.ino, next, OsStr::from_bytes(entry.name.as_bytes()), &ttl, &attr, GENERATION) {
-                break;
-            }
+    }
+
+    async fn invalidate(&self, ino: INodeNo, stale: Stale) {
+        let Some(notifier) = self.notifier.get().filter(|_| stale != Stale::Nothing).cloned() else { return };
+        // Either fails only if the kernel no longer caches the inode.
+        if stale == Stale::Attributes {
+            let _ = notifier.inval_inode(ino, -1, 0);
+        } else {
+            // Dropping pages waits for reads in flight, which the FUSE thread must be free to answer.
+            let _ = runtime::blocking(move || notifier.inval_inode(ino, 0, 0)).await;
         }
-        Ok(())
     }
 }
 
@@ -244,9 +374,4 @@ fn open_permissions(flags: OFlags) -> Permissions {
         (true, false) => Permissions::WRITE,
         (false, false) => Permissions::READ,
     }
-}
-
-fn open_flags(flags: OFlags) -> FopenFlags {
-    // The cluster decides where an append lands, so the page cache must not guess. Such a handle cannot be mapped.
-    if flags.contains(OFlags::APPEND | OFlags::WRONLY) { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
 }

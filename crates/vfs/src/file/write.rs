@@ -9,12 +9,11 @@ use bytes::Bytes;
 use client::{Piece, UPDATE_RANGES_MAX};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp};
+use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp, without_set_id};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
-use crate::attributes::without_set_id;
 use crate::headroom::Usage;
 use crate::log::queue::combine;
 use crate::{Error, Requester, Result, Vfs};
@@ -77,8 +76,7 @@ impl Pending {
     pub fn apply_to(&self, attributes: &mut Attributes) {
         attributes.size = attributes.size.max(self.end);
         attributes.allocated = attributes.size;
-        attributes.mode = self.attributes.mode.unwrap_or(attributes.mode);
-        attributes.atime = self.attributes.atime.unwrap_or(attributes.atime);
+        self.attributes.apply_to(attributes);
         attributes.mtime = self.mtime;
         attributes.ctime = self.ctime.max(attributes.ctime);
     }

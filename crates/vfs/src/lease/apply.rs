@@ -6,11 +6,11 @@
 use std::ops::Range;
 
 use types::{
-    AttributeChanges, Attributes, Change, Create, FileKind, LeaseMode, Lin, Name, Removal, Rename, RenameMode,
+    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Name, Removal, Rename, RenameMode,
     Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
 };
 
-use super::tree::{COVERED_LINKS_MAX, Covered, Entry, LeasedTree, Listed};
+use super::tree::{Covered, Entry, LeasedTree, Listed};
 use crate::attributes::SET_ID;
 
 /// Only the cluster knows a directory's depth, which it limits. Every so many levels, it gets to check.
@@ -146,7 +146,7 @@ impl LeasedTree {
     fn link(&mut self, lin: Lin, parent: Lin, name: &Name, now: Timestamp) -> Option<Vec<Lin>> {
         let file = self.owned(lin)?;
         let kind = file.kind;
-        if kind == FileKind::Directory || file.nlink >= COVERED_LINKS_MAX || !self.is_free(parent, name) {
+        if kind == FileKind::Directory || file.nlink >= LEASED_LINKS_MAX || !self.is_free(parent, name) {
             return None;
         }
         let covered = self.inodes.get_mut(&lin).filter(|covered| covered.directory == parent)?;
@@ -224,11 +224,7 @@ impl LeasedTree {
             inode.allocated = 0;
             inode.mtime = now;
         }
-        inode.mode = changes.mode.map_or(inode.mode, |mode| mode & 0o7777);
-        inode.uid = changes.uid.unwrap_or(inode.uid);
-        inode.gid = changes.gid.unwrap_or(inode.gid);
-        inode.atime = changes.atime.unwrap_or(inode.atime);
-        inode.mtime = changes.mtime.unwrap_or(inode.mtime);
+        changes.apply_to(inode);
         inode.ctime = now;
         Some(vec![lin])
     }

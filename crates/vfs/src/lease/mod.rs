@@ -4,7 +4,7 @@
 //! changes are [applied](apply) to the tree and appended to the [change log](crate::log). Leases are requested when a
 //! directory is first used, and kept until the cluster [recalls](recall) them or the cache is full.
 //!
-//! Leases may be used only for [`VALIDITY`] after the client last made sure that none had been recalled. The cluster waits
+//! Leases may be used only for [`LEASE_VALIDITY`] after the client last made sure that none had been recalled. The cluster waits
 //! twice as long before it revokes them.
 
 mod apply;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use client::Attachment;
 use tokio::time::Instant;
-use types::{Attributes, Change, Create, FileKind, LeaseMode, Lin, Name, Outcome, SessionId};
+use types::{Attributes, Change, Create, FileKind, LEASE_VALIDITY, LeaseMode, Lin, Name, Outcome, SessionId};
 
 pub use self::apply::may_lose_privileges;
 use self::tree::{Entry, LeasedTree};
@@ -28,7 +28,6 @@ use crate::log::Losses;
 use crate::log::queue::{Body, Queue};
 use crate::{CACHE_TTL, Node, Vfs, View};
 
-const VALIDITY: Duration = Duration::from_secs(5);
 /// How long the front end may cache a name in a leased directory. A recall waits for that, because invalidating the kernel's
 /// entries needs locks that a blocked system call may hold.
 const NAME_TTL: Duration = Duration::from_millis(250);
@@ -38,7 +37,7 @@ const REFUSAL_TTL: Duration = Duration::from_secs(5);
 const GRANT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The removal of a directory this recently suggests that a whole tree is being removed.
 const RECURSIVE_REMOVAL_WINDOW: Duration = Duration::from_secs(1);
-const DIRECTORIES_PER_REQUEST: usize = 256;
+const DIRECTORIES_PER_REQUEST: usize = types::ACQUIRED_LEASES_MAX;
 const LINS_PER_RESERVATION: u32 = 4096;
 
 /// Above these sizes the least recently used leases are released. An entry with its inode takes about 350 bytes.
@@ -104,7 +103,7 @@ impl Local {
             unlinking: Vec::new(),
             last_rmdir: None,
             epoch: Some(Epoch { session, number: 0 }),
-            valid_until: now + VALIDITY,
+            valid_until: now + LEASE_VALIDITY,
             requests: HashMap::new(),
             refusals: HashMap::new(),
             names_expire: now,
@@ -124,7 +123,7 @@ impl Local {
     /// Allows leases again. The cluster had none for this client at `since`.
     pub fn start_epoch(&mut self, epoch: Epoch, since: Instant) {
         self.epoch = Some(epoch);
-        self.valid_until = since + VALIDITY;
+        self.valid_until = since + LEASE_VALIDITY;
     }
 
     pub const fn has_room(&self) -> bool {
@@ -348,8 +347,17 @@ impl Vfs {
         if !is_current {
             return Duration::ZERO;
         }
-        directory.names_expire = self.clock.now() + ttl;
+        directory.names_expire = self.clock.now() + NAME_TTL;
         ttl
+    }
+
+    /// Returns whether the front end may keep a cached name that a rename has moved into a directory, until it expires.
+    #[must_use]
+    pub fn keep_moved_name(&self, directory: Node) -> bool {
+        let Some(mut local) = self.leases() else { return false };
+        let Some(directory) = local.tree.directory_mut(directory.lin) else { return false };
+        directory.names_expire = self.clock.now() + NAME_TTL;
+        true
     }
 }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ClientError, Recalls};
-use types::{Change, LeaseMode, Recall};
+use types::{Change, LEASE_VALIDITY, LeaseMode, Recall};
 use wire::code;
 
-use super::{DIRECTORIES_PER_REQUEST, DIRECTORIES_TARGET, ENTRIES_TARGET, Epoch, Local, VALIDITY};
+use super::{DIRECTORIES_PER_REQUEST, DIRECTORIES_TARGET, ENTRIES_TARGET, Epoch, Local};
 use crate::{Result, Vfs};
 
 /// The kernel counts a name's lifetime from the arrival of the reply, in scheduler ticks.
@@ -54,7 +54,7 @@ impl Vfs {
         let evicted = {
             let mut local = self.local.lock();
             if local.epoch == Some(epoch) {
-                local.valid_until = sent + VALIDITY;
+                local.valid_until = sent + LEASE_VALIDITY;
             }
             let now = self.clock.now();
             local.refusals.retain(|_, refusal| refusal.until > now);

@@ -9,12 +9,9 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 
 use tokio::time::Instant;
-use types::{Attributes, FileKind, LeaseMode, Lin, Name};
+use types::{Attributes, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Name};
 
 use crate::cache::Stamp;
-
-/// The cluster does not recall leases for a file with more links than this.
-pub const COVERED_LINKS_MAX: u32 = 2;
 
 /// What is known about a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,7 +274,7 @@ impl LeasedTree {
 
     /// Caches attributes that were requested at `sent`, if a lease covers them. Returns whether it does.
     pub fn learn_attributes(&mut self, attributes: &Attributes, sent: Stamp) -> bool {
-        let can_be_covered = attributes.kind == FileKind::Directory || attributes.nlink <= COVERED_LINKS_MAX;
+        let can_be_covered = attributes.kind == FileKind::Directory || attributes.nlink <= LEASED_LINKS_MAX;
         let is_leased = self.covered(attributes.lin).is_some_and(|covered| self.accepts(covered.directory, sent));
         let Some(covered) = self.inodes.get_mut(&attributes.lin).filter(|_| is_leased && can_be_covered) else {
             return false;

@@ -1,0 +1,119 @@
+//! What the kernel has cached about each inode, until it forgets the inode.
+
+use std::collections::HashMap;
+
+use fuser::INodeNo;
+use parking_lot::Mutex;
+use types::FileKind;
+use vfs::{Stat, Version};
+
+#[derive(Default)]
+pub struct KernelInodes(Mutex<HashMap<INodeNo, KernelInode>>);
+
+struct KernelInode {
+    /// The number of references that the kernel has yet to forget.
+    lookups: u64,
+    /// The version of the attributes that it received last.
+    attributes: Version,
+    /// Its cached pages are at least this new. `None` if the file has never been opened.
+    pages: Option<Version>,
+    handles: u32,
+    writers: u32,
+    /// Stands in for an inode that is deleted while in use. The cluster keeps open regular files, but the kernel does not tell
+    /// us when it opens a pipe, a device or a working directory.
+    last_seen: Option<Box<Stat>>,
+}
+
+/// What the kernel must drop to be up to date.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stale {
+    Nothing,
+    Attributes,
+    AttributesAndPages,
+}
+
+impl KernelInode {
+    fn report(&mut self, stat: &Stat) {
+        self.attributes = stat.version;
+        if stat.attributes.kind != FileKind::File || self.handles > 0 {
+            self.last_seen = Some(Box::new(stat.clone()));
+        }
+    }
+}
+
+impl KernelInodes {
+    /// Records that the kernel has been given an entry for an inode.
+    pub fn look_up(&self, ino: INodeNo, stat: &Stat) {
+        let new = || KernelInode { lookups: 0, attributes: stat.version, pages: None, handles: 0, writers: 0, last_seen: None };
+        let mut inodes = self.0.lock();
+        let inode = inodes.entry(ino).or_insert_with(new);
+        inode.lookups += 1;
+        inode.report(stat);
+    }
+
+    pub fn forget(&self, ino: INodeNo, lookups: u64) {
+        let mut inodes = self.0.lock();
+        if let Some(inode) = inodes.get_mut(&ino) {
+            inode.lookups = inode.lookups.saturating_sub(lookups);
+            if inode.lookups == 0 {
+                inodes.remove(&ino);
+            }
+        }
+    }
+
+    fn with<T>(&self, ino: INodeNo, action: impl FnOnce(&mut KernelInode) -> T) -> Option<T> {
+        self.0.lock().get_mut(&ino).map(action)
+    }
+
+    /// Records that the kernel has been given an inode's attributes.
+    pub fn report(&self, ino: INodeNo, stat: &Stat) {
+        self.with(ino, |inode| inode.report(stat));
+    }
+
+    pub fn open(&self, ino: INodeNo, stat: &Stat, is_writer: bool) {
+        self.with(ino, |inode| {
+            inode.handles += 1;
+            inode.writers += u32::from(is_writer);
+            inode.pages.get_or_insert(stat.version);
+            inode.last_seen = Some(Box::new(stat.clone()));
+        });
+    }
+
+    pub fn release(&self, ino: INodeNo, is_writer: bool) {
+        self.with(ino, |inode| {
+            inode.handles = inode.handles.saturating_sub(1);
+            inode.writers = inode.writers.saturating_sub(is_writer.into());
+            inode.last_seen.take_if(|_| inode.handles == 0);
+        });
+    }
+
+    pub fn is_open_for_writing(&self, ino: INodeNo) -> bool {
+        self.with(ino, |inode| inode.writers > 0).unwrap_or(false)
+    }
+
+    /// Returns whether a file is open, and has cached pages of another version.
+    pub fn is_open_with_stale_pages(&self, ino: INodeNo, version: Version) -> bool {
+        self.with(ino, |inode| inode.handles > 0 && inode.pages != Some(version)).unwrap_or(false)
+    }
+
+    pub fn stale(&self, ino: INodeNo, version: Version) -> Stale {
+        let compare = |inode: &mut KernelInode| match inode.pages {
+            Some(pages) if pages != version => Stale::AttributesAndPages,
+            _ if inode.attributes != version => Stale::Attributes,
+            _ => Stale::Nothing,
+        };
+        self.with(ino, compare).unwrap_or(Stale::AttributesAndPages)
+    }
+
+    /// Records that the kernel's pages were dropped after `version` had been current.
+    pub fn pages_dropped(&self, ino: INodeNo, version: Version) {
+        self.with(ino, |inode| inode.pages = Some(version));
+    }
+
+    /// Returns the attributes of a deleted inode that is still in use.
+    pub fn deleted(&self, ino: INodeNo) -> Option<Stat> {
+        let mut stat = *self.with(ino, |inode| inode.last_seen.clone())??;
+        stat.attributes.nlink = 0;
+        Some(stat)
+    }
+}

@@ -1,0 +1,155 @@
+//! The leased tree and the log's queue, without a cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{FileUpdate, Piece};
+use runtime::Clock;
+use types::{
+    AttributeChanges, Attributes, Change, Content, Create, FileKind, LeaseMode, Lin, Name, NewInode, Outcome, Removal,
+    Rename, RenameMode, Revision, SessionId, Timestamp,
+};
+
+use super::tree::{Entry, LeasedTree, Listed};
+use super::{Local, Request};
+use crate::cache::Invalidations;
+use crate::log::queue::{Body, Queue, Record};
+
+const DIRECTORY: Lin = Lin(10);
+const FILE: Lin = Lin(11);
+const NOW: Timestamp = Timestamp { seconds: 1000, nanoseconds: 0 };
+
+pub fn attributes(lin: Lin, kind: FileKind) -> Attributes {
+    Attributes {
+        lin,
+        kind,
+        mode: 0o755,
+        uid: 0,
+        gid: 0,
+        nlink: if kind == FileKind::Directory { 2 } else { 1 },
+        size: 0,
+        allocated: 0,
+        atime: Timestamp::default(),
+        mtime: Timestamp::default(),
+        ctime: Timestamp::default(),
+        revision: Revision(1),
+        xattrs: 0,
+    }
+}
+
+fn name(text: &'static str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn create(lin: Lin, parent: Lin, text: &'static str, kind: FileKind) -> Change {
+    Change::Create(Create { lin: Some(lin), ..Create::new(parent, name(text), NewInode::new(kind, 0o644)) })
+}
+
+/// Returns a tree with one empty directory, which has been listed to the given extent.
+fn leased(mode: LeaseMode, listed: Listed, stamps: &Invalidations) -> LeasedTree {
+    let mut tree = LeasedTree::default();
+    tree.grant(DIRECTORY, mode, stamps.advance()).listed = listed;
+    assert!(tree.learn_attributes(&attributes(DIRECTORY, FileKind::Directory), stamps.stamp()));
+    tree
+}
+
+fn stamps() -> Invalidations {
+    Invalidations::new(&Clock::real())
+}
+
+#[test]
+fn response_from_before_the_grant_is_not_cached() {
+    let stamps = stamps();
+    let early = stamps.stamp();
+    let mut tree = leased(LeaseMode::Shared, Listed::Nothing, &stamps);
+    tree.learn_entry(DIRECTORY, &name("f"), Entry::Absent, early);
+    tree.learn_page(DIRECTORY, None, &[], Listed::Everything, early);
+    assert_eq!(tree.entry(DIRECTORY, &name("f")), Entry::Unknown);
+}
+
+#[test]
+fn listing_does_not_undo_logged_changes() {
+    let stamps = stamps();
+    let mut tree = leased(LeaseMode::Exclusive, Listed::Nothing, &stamps);
+    let old = Entry::Present { lin: FILE, kind: FileKind::File };
+    tree.learn_entry(DIRECTORY, &name("old"), old, stamps.stamp());
+    tree.learn_entry(DIRECTORY, &name("new"), Entry::Absent, stamps.stamp());
+    tree.learn_attributes(&attributes(FILE, FileKind::File), stamps.stamp());
+    let rename = Rename { from_parent: DIRECTORY, from_name: name("old"), to_parent: DIRECTORY, to_name: name("new"), mode: RenameMode::Replace };
+    tree.apply(&Change::Rename(rename), NOW).unwrap();
+    for _ in 0..2 {
+        tree.learn_page(DIRECTORY, None, &[(name("old"), old)], Listed::Everything, stamps.stamp());
+        assert_eq!(tree.entry(DIRECTORY, &name("old")), Entry::Absent);
+        assert_eq!(tree.entry(DIRECTORY, &name("new")), old);
+    }
+    assert_eq!(tree.entry_count(), 1);
+}
+
+#[test]
+fn change_needs_an_exclusive_lease_and_a_known_outcome() {
+    let change = create(FILE, DIRECTORY, "f", FileKind::File);
+    assert_eq!(leased(LeaseMode::Shared, Listed::Everything, &stamps()).apply(&change, NOW), None);
+    assert_eq!(leased(LeaseMode::Exclusive, Listed::Nothing, &stamps()).apply(&change, NOW), None);
+    let mut tree = leased(LeaseMode::Exclusive, Listed::Everything, &stamps());
+    assert_eq!(tree.apply(&change, NOW), Some(vec![FILE, DIRECTORY]));
+    assert_eq!(tree.apply(&create(Lin(12), DIRECTORY, "f", FileKind::File), NOW), None, "the name exists");
+}
+
+#[test]
+fn directory_is_removed_only_when_empty() {
+    let mut tree = leased(LeaseMode::Exclusive, Listed::Everything, &stamps());
+    let inner = Lin(20);
+    tree.apply(&create(inner, DIRECTORY, "d", FileKind::Directory), NOW).unwrap();
+    tree.apply(&create(Lin(21), inner, "f", FileKind::File), NOW).unwrap();
+    let rmdir = Change::Remove { parent: DIRECTORY, name: name("d"), expect: Removal::Directory };
+    assert_eq!(tree.apply(&rmdir, NOW), None);
+    tree.apply(&Change::Remove { parent: inner, name: name("f"), expect: Removal::NotDirectory }, NOW).unwrap();
+    tree.apply(&rmdir, NOW).unwrap();
+    let directory = tree.attributes(DIRECTORY).unwrap();
+    assert_eq!((directory.size, directory.nlink, tree.directory_count(), tree.entry_count()), (0, 2, 1, 0));
+}
+
+#[test]
+fn file_with_a_link_elsewhere_is_not_changed_locally() {
+    let stamps = stamps();
+    let mut tree = leased(LeaseMode::Exclusive, Listed::Nothing, &stamps);
+    tree.learn_entry(DIRECTORY, &name("f"), Entry::Present { lin: FILE, kind: FileKind::File }, stamps.stamp());
+    assert!(!tree.learn_attributes(&Attributes { nlink: 3, ..attributes(FILE, FileKind::File) }, stamps.stamp()));
+    assert!(tree.learn_attributes(&Attributes { nlink: 2, ..attributes(FILE, FileKind::File) }, stamps.stamp()));
+    assert_eq!(tree.owned(FILE), None);
+}
+
+#[test]
+fn grant_that_a_recall_has_overtaken_is_ignored() {
+    let stamps = stamps();
+    let now = stamps.stamp().time();
+    let mut local = Local::new(SessionId(1), None, now);
+    let mode = LeaseMode::Exclusive;
+    local.requests.insert(DIRECTORY, Request { sequence: 1, mode, deadline: now + Duration::from_secs(1) });
+    local.forget_lease(DIRECTORY);
+    let acquire = Change::AcquireLeases { directories: vec![DIRECTORY], mode };
+    local.learn_outcome(1, &acquire, &Outcome::Leases(vec![DIRECTORY]), stamps.advance());
+    assert_eq!(local.tree.directory_count(), 0);
+}
+
+#[test]
+fn only_the_newest_record_absorbs_a_change() {
+    let now = Clock::real().now();
+    let record = |body| Record { sequence: 0, body, time: NOW, requester: None, affected: vec![FILE] };
+    let piece = Piece { offset: 0, bytes: Bytes::from_static(b"data") };
+    let write = FileUpdate { lin: FILE, created_in: None, ranges: vec![piece], mtime: NOW, attributes: None };
+    let chmod = Change::SetAttributes { lin: FILE, changes: AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() } };
+    let mut queue = Queue::default();
+    queue.push(record(Body::Change(create(FILE, DIRECTORY, "f", FileKind::File))), now);
+    queue.push(record(Body::Write(write)), now);
+    queue.push(record(Body::Change(chmod.clone())), now);
+    queue.push(record(Body::Change(create(Lin(12), DIRECTORY, "g", FileKind::File))), now);
+    queue.push(record(Body::Change(chmod)), now);
+
+    let batch = queue.take_batch();
+    assert_eq!(batch.len(), 3);
+    let Body::Change(Change::Create(Create { inode, .. })) = &batch[0].body else { panic!("{batch:?}") };
+    assert_eq!((inode.mode, inode.size, &inode.content), (0o600, 4, &Content::Inline(Bytes::from_static(b"data"))));
+    batch.iter().for_each(|record| queue.complete(record));
+    assert!(queue.is_clean() && !queue.is_urgent());
+}
