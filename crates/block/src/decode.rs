@@ -41,6 +41,22 @@ pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
     if found == *expected { Ok(plain.into()) } else { Err(BlockError::WrongDigest { expected: *expected, found }) }
 }
 
+/// Like [`decode()`], but returns a slice of `stored` instead of a copy if no frame is compressed.
+///
+/// # Errors
+/// See [`decode()`].
+pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes, BlockError> {
+    let table = block_table(stored)?;
+    if table.frames().iter().all(Frame::is_raw) {
+        let plain = stored.slice(FrameTable::head_length(table.plain_length())..);
+        // The digest is stronger than the CRC-32s, which are needed only to locate damage.
+        if digest(&plain) == *expected {
+            return Ok(plain);
+        }
+    }
+    decode(stored, expected)
+}
+
 /// Decodes a byte range of a block. Only the frames that overlap the range are verified and decompressed.
 ///
 /// # Errors
@@ -103,9 +119,15 @@ fn decode_frames(
     omitted: usize,
 ) -> Result<Bytes, BlockError> {
     let frames = table.frames_of(offset, length)?;
-    let plain = Bytes::from(read_frames(frames, part, omitted)?);
     let skipped = frames.first().map_or(0, |first| offset as usize - first.plain_offset);
-    Ok(plain.slice(skipped..skipped + length as usize))
+    let wanted = skipped..skipped + length as usize;
+    if let [only] = frames
+        && only.is_raw()
+        && let Some(plain) = verified_frame(only, part, omitted)?.get(wanted.clone())
+    {
+        return Ok(Bytes::copy_from_slice(plain));
+    }
+    Ok(Bytes::from(read_frames(frames, part, omitted)?).slice(wanted))
 }
 
 /// Verifies and decompresses consecutive frames into one buffer.

@@ -13,6 +13,8 @@ use crate::{BlockError, digest};
 const LEVEL: i32 = 1;
 /// A frame is stored compressed only if that saves at least 1/16; smaller savings do not justify decompression.
 const MIN_SAVING_DIVISOR: usize = 16;
+/// After an incompressible frame, the next is compressed only if this many bytes at its end are compressible.
+const SAMPLE_LENGTH: usize = 4096;
 
 /// A block in its stored form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,18 +35,22 @@ pub fn encode(plain: &[u8]) -> Result<Encoded, BlockError> {
     let too_long = BlockError::TooLong { length: plain.len(), limit: PLAIN_LENGTH_MAX };
     let plain_length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= PLAIN_LENGTH_MAX).ok_or(too_long)?;
     let mut compressor = Compressor::new(LEVEL).ok();
-    let frames: Vec<_> = plain.chunks(FRAME_LENGTH).map(|frame| compress_frame(compressor.as_mut(), frame)).collect();
+    let mut frames: Vec<Cow<'_, [u8]>> = Vec::new();
+    for frame in plain.chunks(FRAME_LENGTH) {
+        let follows_raw = matches!(frames.last(), Some(Cow::Borrowed(_)));
+        let sample = frame.last_chunk::<SAMPLE_LENGTH>().filter(|_| follows_raw);
+        let is_promising = sample.is_none_or(|sample| compress(compressor.as_mut(), sample).is_some());
+        let compressed = if is_promising { compress(compressor.as_mut(), frame) } else { None };
+        frames.push(compressed.map_or(Cow::Borrowed(frame), Cow::Owned));
+    }
     let mut stored = write_head(plain.len(), &frames);
+    stored.reserve_exact(frames.iter().map(|frame| frame.len()).sum());
     frames.iter().for_each(|frame| stored.extend_from_slice(frame));
     Ok(Encoded { stored: stored.into(), digest: digest(plain), plain_length })
 }
 
-/// Falls back to the raw bytes if compression fails or saves too little.
-fn compress_frame<'a>(compressor: Option<&mut Compressor<'_>>, plain: &'a [u8]) -> Cow<'a, [u8]> {
-    let compressed = compressor.and_then(|compressor| compressor.compress(plain).ok());
+/// Returns `None` if compression fails or saves too little.
+fn compress(compressor: Option<&mut Compressor<'_>>, plain: &[u8]) -> Option<Vec<u8>> {
     let limit = plain.len() - plain.len().div_ceil(MIN_SAVING_DIVISOR);
-    match compressed.filter(|compressed| compressed.len() <= limit) {
-        Some(compressed) => Cow::Owned(compressed),
-        None => Cow::Borrowed(plain),
-    }
+    compressor?.compress(plain).ok().filter(|compressed| compressed.len() <= limit)
 }

@@ -19,7 +19,9 @@ mod error;
 mod table;
 
 pub use chunker::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MAX, CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
-pub use decode::{check, check_excerpt, decode, decode_excerpt, decode_range, digest, excerpt, plain_length};
+pub use decode::{
+    check, check_excerpt, decode, decode_excerpt, decode_range, decode_shared, digest, excerpt, plain_length,
+};
 pub use encode::{Encoded, encode};
 pub use error::BlockError;
 pub use table::{FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX};

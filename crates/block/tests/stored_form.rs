@@ -2,7 +2,7 @@
 
 use block::{
     BlockError, FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX, check, check_excerpt, decode, decode_excerpt,
-    decode_range, encode, plain_length,
+    decode_range, decode_shared, encode, plain_length,
 };
 use proptest::prelude::*;
 use types::{BLOCK_LENGTH_MAX, Digest, ErrorKind};
@@ -27,6 +27,7 @@ proptest! {
     fn round_trip(plain in plain()) {
         let encoded = encode(&plain).unwrap();
         prop_assert_eq!(&decode(&encoded.stored, &encoded.digest).unwrap(), &plain);
+        prop_assert_eq!(&decode_shared(&encoded.stored, &encoded.digest).unwrap(), &plain);
         prop_assert_eq!(plain_length(&encoded.stored).unwrap() as usize, plain.len());
         prop_assert_eq!(encoded.plain_length as usize, plain.len());
         prop_assert!(check(&encoded.stored).is_ok());
@@ -187,4 +188,20 @@ fn encoding_matches_format_spec() {
     let crc_frame = crc32fast::hash(b"hold fast").to_le_bytes();
     assert_eq!(&hex[..26], format!("010900000009000000{}", crc_frame.map(|b| format!("{b:02x}")).concat()));
     assert!(hex.ends_with("686f6c642066617374"));
+}
+
+#[test]
+fn incompressible_block_decodes_without_a_copy_unless_damaged() {
+    let encoded = encode(&noise(1, 3 * FRAME_LENGTH)).unwrap();
+    let plain = decode_shared(&encoded.stored, &encoded.digest).unwrap();
+    assert_eq!(plain.as_ptr_range().end, encoded.stored.as_ptr_range().end);
+    let mut damaged = encoded.stored.to_vec();
+    damaged[FRAME_LENGTH / 2] ^= 1;
+    assert!(matches!(decode_shared(&damaged.into(), &encoded.digest), Err(BlockError::FrameDamaged { frame: 0, .. })));
+}
+
+#[test]
+fn compression_resumes_after_incompressible_frames() {
+    let plain = [noise(1, 2 * FRAME_LENGTH + 1000), vec![7; 4 * FRAME_LENGTH]].concat();
+    assert!(encode(&plain).unwrap().stored.len() < 2 * FRAME_LENGTH + 2000);
 }

@@ -7,7 +7,7 @@ use wire::RequestId;
 
 use crate::ClusterError;
 
-/// One node's handle to the replicated state. Read closures run on a blocking thread.
+/// One node's handle to the replicated state. Read closures run on a blocking thread, except that of `peek`.
 #[derive(Clone)]
 pub struct ReplicatedState {
     /// This node's ID.
@@ -70,6 +70,15 @@ impl ReplicatedState {
     {
         let view = self.consensus.read_leased().await?;
         blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Like [`Self::read_local`], on the calling thread. Only for a few lookups of rows that are normally cached, which
+    /// take less time than a round trip to the blocking pool.
+    ///
+    /// # Errors
+    /// The state store or `read` failed.
+    pub fn peek<T, E: Into<ClusterError>>(&self, read: impl FnOnce(View) -> Result<T, E>) -> Result<T, ClusterError> {
+        read(self.consensus.local_view()?).map_err(Into::into)
     }
 
     /// Reads the locally applied state, which may be stale.

@@ -137,6 +137,15 @@ fn error(address: impl ToString, operation: NetOperation, source: io::Error) -> 
     NetError { address: address.to_string(), operation, source }
 }
 
+/// A TCP stream whose reads are buffered.
+pub type BufferedStream = tokio::io::BufReader<TcpStream>;
+
+/// Buffers the reads of a stream that carries TLS. rustls reads 4 KiB at a time, which is 256 system calls for each MiB.
+#[must_use]
+pub fn buffered(stream: TcpStream) -> BufferedStream {
+    BufferedStream::with_capacity(128 << 10, stream)
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

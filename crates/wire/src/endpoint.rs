@@ -24,6 +24,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const STREAM_WINDOW: u32 = 8 << 20;
 /// Allows several blocks in flight.
 const CONNECTION_WINDOW: u32 = 32 << 20;
+/// The largest HTTP/2 frame that a peer may send, in bytes. The default of 16 KiB costs a wakeup and a short TLS record for
+/// each; much larger frames would delay the other requests on the connection.
+pub const FRAME_LENGTH_MAX: u32 = 256 << 10;
 /// The HPACK table size for responses: enough for the constant headers and one date. An h2 server adds a `date` entry
 /// every second and searches them linearly; the default 4 KiB would accumulate sixty.
 const HEADER_TABLE: u32 = 256;
@@ -148,6 +151,7 @@ impl Endpoint {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME_LENGTH_MAX)
             .http2_header_table_size(HEADER_TABLE))
     }
 
@@ -169,6 +173,6 @@ async fn unix(path: PathBuf) -> Result<TokioIo<tokio::net::UnixStream>, NetError
     net::connect_unix(&path).await.map(TokioIo::new)
 }
 
-async fn tcp(address: String) -> Result<TokioIo<tokio::net::TcpStream>, NetError> {
-    net::connect(&address).await.map(TokioIo::new)
+async fn tcp(address: String) -> Result<TokioIo<net::BufferedStream>, NetError> {
+    net::connect(&address).await.map(net::buffered).map(TokioIo::new)
 }

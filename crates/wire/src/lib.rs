@@ -24,7 +24,7 @@ pub mod v1;
 
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
-pub use endpoint::{ConnectError, Endpoint, REQUEST_TIMEOUT_MAX};
+pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use failure::{Failure, code};
 pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
 pub use invalid::{InvalidMessage, each, time, uuid};

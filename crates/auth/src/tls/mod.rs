@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
+use runtime::net::{self, BufferedStream};
 use runtime::{Clock, OnError, Tasks};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -130,10 +131,10 @@ impl Acceptor {
         }
     }
 
-    async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<BufferedStream>> {
         stream.set_nodelay(true)?;
         let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let accepting = self.tls.read().accept(stream);
+        let accepting = self.tls.read().accept(net::buffered(stream));
         self.clock.timeout(self.limits.handshake_timeout, accepting).await.map_err(timed_out)?
     }
 
@@ -145,7 +146,7 @@ impl Acceptor {
     }
 }
 
-fn is_authenticated(stream: &TlsStream<TcpStream>) -> bool {
+fn is_authenticated(stream: &TlsStream<BufferedStream>) -> bool {
     stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty())
 }
 
@@ -173,7 +174,7 @@ fn server_config(credentials: &Credentials, authority: &AuthorityCertificate) ->
 
 /// An established TLS connection.
 pub struct TlsConnection {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<BufferedStream>,
     /// Set for unauthenticated connections.
     lease: Option<Lease>,
 }
@@ -245,7 +246,7 @@ impl Connected for TlsConnection {
     fn connect_info(&self) -> PeerCertificate {
         let (socket, tls) = self.stream.get_ref();
         let mut peer = PeerCertificate::new(tls.peer_certificates());
-        peer.address = socket.peer_addr().ok().map(|address| address.ip());
+        peer.address = socket.get_ref().peer_addr().ok().map(|address| address.ip());
         peer
     }
 }

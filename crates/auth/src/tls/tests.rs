@@ -39,7 +39,7 @@ impl Fixture {
         let certificate = authority.sign_node(&key.signing_request().unwrap(), NodeId(1), [1; 16], now()).unwrap();
         let credentials = Credentials::new(&certificate, authority.certificate(), &key).unwrap();
         let acceptor = Acceptor::new(&credentials, authority.certificate(), limits, Clock::real()).unwrap();
-        let listener = runtime::net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let listener = net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (to_authenticated, authenticated) = mpsc::channel(8);
         let (to_unauthenticated, unauthenticated) = mpsc::channel(8);
@@ -65,7 +65,7 @@ impl Fixture {
                 builder.with_client_auth_cert(chain.unwrap(), key).unwrap()
             }
         };
-        let stream = runtime::net::connect(&self.address).await.unwrap();
+        let stream = net::connect(&self.address).await.unwrap();
         let name = ServerName::try_from(cluster_name(CLUSTER)).unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
@@ -99,7 +99,7 @@ async fn routes_connections_by_authentication() {
 async fn handshake_timeout_frees_its_slot() {
     let limits = AcceptorLimits { handshakes_max: 1, handshake_timeout: Duration::from_millis(200), ..GENEROUS };
     let mut fixture = Fixture::new(limits).await;
-    let mut silent = runtime::net::connect(&fixture.address).await.unwrap();
+    let mut silent = net::connect(&fixture.address).await.unwrap();
     closed(&mut silent).await;
     let _admin = fixture.connect(Some("ada")).await.unwrap();
     assert!(fixture.authenticated.recv().await.is_some());
@@ -108,8 +108,8 @@ async fn handshake_timeout_frees_its_slot() {
 #[tokio::test]
 async fn excess_handshake_is_closed() {
     let fixture = Fixture::new(AcceptorLimits { handshakes_max: 1, ..GENEROUS }).await;
-    let _silent = runtime::net::connect(&fixture.address).await.unwrap();
-    let mut second = runtime::net::connect(&fixture.address).await.unwrap();
+    let _silent = net::connect(&fixture.address).await.unwrap();
+    let mut second = net::connect(&fixture.address).await.unwrap();
     closed(&mut second).await;
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
 use repo::{JournalId, JournalObject, RootRecord};
@@ -19,6 +19,7 @@ use crate::bandwidth::{Pacer, object_length};
 use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
 use crate::worker::diff::{Differ, Difference};
 use crate::worker::packer::{Loaded, Packed, Packer, PackerOptions};
+use crate::worker::shared_blocks::SharedBlocks;
 use crate::worker::{WorkerError, pipeline};
 use crate::{BackupContext, BlockReadError, Options, StateError};
 
@@ -91,11 +92,12 @@ impl Packing<'_> {
     ) -> Result<Vec<(Lin, u64)>, JournalError> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let length_max = object_length(self.bandwidth_limit()).min(OBJECT_LENGTH_MAX);
+        let shared_blocks = SharedBlocks::new();
         let (mut unreadable, mut is_last) = (Vec::new(), false);
         while !is_last {
             let batch = found.recv().await;
             is_last = batch.is_none();
-            let reads = stream::iter(batch.unwrap_or_default()).map(|difference| self.load(difference));
+            let reads = stream::iter(batch.unwrap_or_default()).map(|difference| self.load(&shared_blocks, difference));
             let loaded: Vec<Loaded> = reads.buffered(self.options.reads_max).collect().await;
             let packer = Arc::clone(packer);
             let sealed = runtime::blocking(move || {
@@ -114,20 +116,16 @@ impl Packing<'_> {
         Ok(unreadable)
     }
 
-    async fn load(&self, difference: Difference) -> Loaded {
+    async fn load(&self, shared_blocks: &SharedBlocks, difference: Difference) -> Loaded {
         let Difference::Piece { piece: Piece::Block(extent), .. } = &difference else {
             return Loaded { difference, content: None };
         };
-        let (retry, extent) = (Retry::new(&self.context.clock, READ_RETRIES, self.options.retry_first), extent.clone());
-        let read = || self.context.blocks.read(&extent);
-        let stored = retry.run("read a block", |error: &BlockReadError| error.kind, read).await;
-        let content = match stored {
-            Ok(stored) => runtime::blocking(move || pipeline::verify(&extent, stored)).await,
-            Err(error) => {
-                tracing::warn!(policy = %self.policy.id, %error, "the journal skips an unreadable extent");
-                None
-            }
-        };
+        let retry = Retry::new(&self.context.clock, READ_RETRIES, self.options.retry_first);
+        let read = retry.run("read a block", |error: &BlockReadError| error.kind, || self.context.blocks.read(extent));
+        let content = shared_blocks.load(extent, Box::pin(read.map_ok(Some))).await.unwrap_or_else(|error| {
+            tracing::warn!(policy = %self.policy.id, %error, "the journal skips an unreadable extent");
+            None
+        });
         Loaded { difference, content }
     }
 

@@ -11,6 +11,7 @@ pub(crate) mod diff;
 mod error;
 pub(crate) mod packer;
 pub(crate) mod pipeline;
+pub(crate) mod shared_blocks;
 mod uploader;
 
 pub use client::CoordinatorClient;
@@ -32,6 +33,7 @@ use crate::rpc::{PullResponse, WorkerId};
 use crate::{BackupContext, Options};
 use diff::Differ;
 use packer::{Packed, Packer, PackerOptions};
+use shared_blocks::SharedBlocks;
 use uploader::Uploader;
 
 /// One node's worker for one job.
@@ -45,6 +47,7 @@ pub struct Worker {
     client: CoordinatorClient,
     differ: Arc<Mutex<Differ>>,
     packer: Arc<Mutex<Packer>>,
+    shared_blocks: SharedBlocks,
     /// `None` if the job must not or cannot build on earlier backups.
     deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
     /// Whether only the blocks that are tiered to the site are deduplicated.
@@ -110,6 +113,7 @@ impl Worker {
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
+            shared_blocks: SharedBlocks::new(),
             deduplicator,
             is_full,
             site,

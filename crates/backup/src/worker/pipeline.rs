@@ -91,12 +91,8 @@ impl Worker {
         let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
             return Ok(Loaded { difference, content: None });
         };
-        let Some(stored) = self.read_block(*lin, extent).await? else {
-            return Ok(Loaded { difference, content: None });
-        };
-        self.context.metrics.read_bytes.inc_by(stored.len() as u64);
-        let extent = extent.clone();
-        Ok(Loaded { difference, content: runtime::blocking(move || verify(&extent, stored)).await })
+        let content = self.shared_blocks.load(extent, Box::pin(self.read_block(*lin, extent))).await?;
+        Ok(Loaded { difference, content })
     }
 
     /// Reads a block from any replica. `None` makes the backup partial.
@@ -105,7 +101,10 @@ impl Worker {
         let retry = Retry::new(&self.context.clock, times, self.options.retry_first);
         let read = || self.context.blocks.read(extent);
         let error = match retry.run("read a block", |error: &BlockReadError| error.kind, read).await {
-            Ok(stored) => return Ok(Some(stored)),
+            Ok(stored) => {
+                self.context.metrics.read_bytes.inc_by(stored.len() as u64);
+                return Ok(Some(stored));
+            }
             Err(error) => error,
         };
         // If this node is the partitioned one, fail here so that another worker gets the unit.
@@ -135,8 +134,8 @@ impl Worker {
 
 /// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
 /// it, so a false claim would replace their content (P26).
-pub(crate) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
-    let reason = match block::decode(&stored, &extent.digest) {
+pub(super) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
+    let reason = match block::decode_shared(&stored, &extent.digest) {
         Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
         Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
         Err(error) => error.to_string(),

@@ -234,3 +234,40 @@ async fn shutdown_interrupts_index_rebuild() {
     assert!(matches!(stopped, BlockStoreError::Closed { .. }), "{stopped}");
     assert_contains(&dir.open().await, &[block]).await;
 }
+
+/// Records the writes of at least 1 MiB, and whether direct I/O could take each.
+#[derive(Default)]
+struct LargeWrites(parking_lot::Mutex<Vec<bool>>);
+
+impl runtime::FileHook for LargeWrites {
+    fn before(&self, _: runtime::FileOperation, _: &std::path::Path) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn after(&self, change: runtime::FileChange<'_>) {
+        if let runtime::FileChange::Wrote { offset, bytes, .. } = change
+            && bytes.len() >= 1 << 20
+        {
+            let distance = offset.wrapping_sub(bytes.as_ptr().addr() as u64);
+            self.0.lock().push(distance.is_multiple_of(runtime::File::PAGE_LENGTH as u64));
+        }
+    }
+}
+
+#[tokio::test]
+async fn large_puts_are_aligned_for_direct_io() {
+    let dir = tempfile::tempdir().unwrap();
+    let writes = std::sync::Arc::new(LargeWrites::default());
+    let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
+    let store =
+        BlockStore::open(options.clone(), context(Files::with_hook(writes.clone()), testkit::tasks())).await.unwrap();
+    let lengths = [1001, (4 << 20) - 9000, 4 << 20, 77, 1_234_567];
+    let blocks: Vec<_> = (0..).zip(lengths).map(|(sequence, length)| noisy_block(sequence, length)).collect();
+    for put in [&blocks[..1], &blocks[1..4], &blocks[4..]] {
+        store.put(put.to_vec()).await.unwrap();
+    }
+    assert_eq!(*writes.0.lock(), [true, true]);
+    assert_contains(&store, &blocks).await;
+    close(store).await;
+    assert_contains(&BlockStore::open(options, context(Files::real(), testkit::tasks())).await.unwrap(), &blocks).await;
+}

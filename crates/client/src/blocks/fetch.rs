@@ -63,7 +63,10 @@ impl Client {
                 let request = request.clone();
                 async move { to.blocks().fetch(request).await }
             };
-            let response = self.router().call_within(TimeoutClass::Transfer, FETCH, send).await?;
+            let response = match self.transfer_directly(pg, FETCH, &send).await {
+                Some(response) => response?,
+                None => self.router().call_within(TimeoutClass::Transfer, FETCH, send).await?,
+            };
             let served = served(FETCH, parts, response.remaining)?;
             check_count(FETCH, response.blocks.len(), served.len())?;
             for (part, block) in served.iter().zip(response.blocks) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use block::{Chunker, ChunkerOptions};
+use block::{CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use placement::Group;
@@ -150,8 +150,18 @@ impl PutBatch<'_> {
         let group = client.choose_groups(&[self.key], attempt).await?.pop().ok_or(ClientError::NoPlacement)?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
-        let send = |to: wire::Connection| async move { to.blocks().replicate(request).await };
-        let response = client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await;
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.blocks().replicate(request).await }
+        };
+        // The node that receives the change must probe the replicas of each block that did not pass through it, which
+        // costs more than forwarding a small block.
+        let is_large = self.blocks.iter().any(|block| block.stored.len() >= CHUNK_LENGTH_MIN);
+        let direct = if is_large { client.transfer_directly(group.id, PUT, &send).await } else { None };
+        let response = match direct {
+            Some(response) => response,
+            None => client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await,
+        };
         let response = response.inspect_err(|_| client.shared.placement.forget())?;
         let wrong =
             |field, value| ClientError::InvalidResponse { action: PUT, source: InvalidMessage::Range { field, value } };

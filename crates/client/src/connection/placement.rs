@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use placement::{Group, PlacementKey, PlacementMap};
-use types::{Lin, PoolId};
+use types::{Lin, PgId, PlacementGroup, PoolId};
 use wire::{Failure, code, each, v1};
 
 use crate::connection::router::TimeoutClass;
@@ -16,6 +16,8 @@ use crate::{Client, ClientError};
 
 const CACHED_POOLS_MAX: usize = 16_384;
 const LINS_PER_CALL: usize = 1024;
+/// In a cluster of up to this many nodes, each normally has a replica of every block.
+const SMALL_CLUSTER_NODES: usize = 3;
 
 /// Returns whether a request failed because a placement group has changed, is gone, or is in the wrong pool.
 pub fn is_stale_placement(failure: &Failure) -> bool {
@@ -29,6 +31,8 @@ pub fn is_stale_placement(failure: &Failure) -> bool {
 pub struct PlacementTable {
     cached: Mutex<Option<Arc<PlacementMap>>>,
     pools: Mutex<BTreeMap<Lin, PoolId>>,
+    /// The addresses of each group's active replicas, nearest first. Only a hint, so it outlives the map.
+    addresses: Mutex<Option<BTreeMap<PgId, Vec<String>>>>,
 }
 
 impl PlacementTable {
@@ -50,6 +54,36 @@ impl Client {
         }
         *self.shared.placement.cached.lock() = Some(Arc::clone(&placement));
         Ok(placement)
+    }
+
+    /// Attempts a block transfer with a node of the placement group, which saves the current node from forwarding it.
+    /// Returns `None` if the current node should make it.
+    pub(crate) async fn transfer_directly<T, Fut>(
+        &self,
+        pg: PgId,
+        action: &'static str,
+        send: impl FnOnce(wire::Connection) -> Fut,
+    ) -> Option<Result<T, ClientError>>
+    where
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        if self.router().endpoint_count() <= SMALL_CLUSTER_NODES {
+            return None;
+        }
+        // Boxed to keep the futures of all transfers small.
+        let addresses = Box::pin(self.replica_addresses(pg)).await;
+        let response = Box::pin(self.router().attempt_direct(&addresses, send)).await?;
+        Some(response.map_err(|failure| ClientError::Rejected { action, failure }))
+    }
+
+    async fn replica_addresses(&self, pg: PgId) -> Vec<String> {
+        let addresses = &self.shared.placement.addresses;
+        if addresses.lock().is_none() {
+            // Only the first request asks, and it does without the hint after an error.
+            addresses.lock().get_or_insert_default();
+            let _hint_only = self.fetch_placement().await;
+        }
+        addresses.lock().as_ref().and_then(|known| known.get(&pg).cloned()).unwrap_or_default()
     }
 
     /// Returns the group for each key, in the pool that the rule of its owner assigns.
@@ -92,7 +126,17 @@ impl Client {
             |to: wire::Connection| async move { to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await };
         let response = self.router().attempt_within(TimeoutClass::Call, action, send).await?;
         let pools = each(response.pools).map_err(|source| ClientError::InvalidResponse { action, source })?;
-        let groups = each(response.groups).map_err(|source| ClientError::InvalidResponse { action, source })?;
+        let groups: Vec<PlacementGroup> =
+            each(response.groups).map_err(|source| ClientError::InvalidResponse { action, source })?;
+        let addresses = groups.iter().map(|group| (group.id, active_addresses(group, &response.nodes)));
+        *self.shared.placement.addresses.lock() = Some(addresses.collect());
         Ok(PlacementMap::new(&pools, &groups))
     }
+}
+
+fn active_addresses(group: &PlacementGroup, nodes: &[v1::NodeAddress]) -> Vec<String> {
+    let is_active = |node: &&v1::NodeAddress| {
+        group.replicas.iter().any(|replica| replica.node.0 == node.node && replica.state.counts_towards_quorum())
+    };
+    nodes.iter().filter(is_active).map(|node| node.address.clone()).collect()
 }

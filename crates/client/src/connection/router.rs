@@ -5,6 +5,7 @@
 //! deduplicates administrative requests. Requests to initialize or join a cluster cannot be deduplicated: they are sent
 //! once, and a lost response is reported as an unknown outcome.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,6 +35,9 @@ const CALL_MAX: Duration = Duration::from_secs(20);
 const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Allows a node to probe a site and have all other nodes do the same.
 const LONG_MAX: Duration = Duration::from_secs(180);
+
+/// How long blocks take the detour through the current node after a direct transfer has failed.
+const DETOUR: Duration = Duration::from_secs(60);
 
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +86,8 @@ pub struct Router {
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
+    /// The state of direct transfers, by the index of the endpoint.
+    direct: Mutex<BTreeMap<usize, Direct>>,
     watchdog: Watchdog,
     /// Applies to requests that are made outside any [`Requester::scope`].
     pub requester: OnceLock<Requester>,
@@ -97,16 +103,25 @@ struct Current {
     connection: Option<Connection>,
 }
 
+enum Direct {
+    Connected(Connection),
+    AvoidedUntil(Instant),
+}
+
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
         let watchdog = Watchdog::new(clock.clone());
         let endpoints = Mutex::new(Arc::new(endpoints));
-        Self { endpoints, limits, clock, seed, current, watchdog, requester: OnceLock::new() }
+        Self { endpoints, limits, clock, seed, current, direct: Mutex::default(), watchdog, requester: OnceLock::new() }
     }
 
     fn endpoints(&self) -> Arc<Vec<Endpoint>> {
         Arc::clone(&self.endpoints.lock())
+    }
+
+    pub fn endpoint_count(&self) -> usize {
+        self.endpoints.lock().len()
     }
 
     /// Adds nodes to fail over to, with the TLS settings of the first endpoint. Does nothing if that is a Unix socket.
@@ -277,6 +292,47 @@ impl Router {
         Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|limit| {
             let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
+        })
+    }
+
+    /// Attempts a block transfer with the first usable endpoint among `addresses`. Returns `None` if the current node
+    /// should make it instead: because it is among them, none is usable, or the attempt failed.
+    pub async fn attempt_direct<T, F, Fut>(&self, addresses: &[String], send: F) -> Option<Result<T, Failure>>
+    where
+        F: FnOnce(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let endpoints = self.endpoints();
+        let (endpoint, connection) = self.direct_connection(&endpoints, addresses)?;
+        let exchange = Requester::scope_of(self.current_requester(), async { send(connection).await });
+        let response = tokio::select! {
+            biased;
+            response = self.clock.timeout(self.limits.transfer, exchange) => response.ok(),
+            _ = self.watchdog.watch(&endpoints, endpoint) => None,
+        };
+        let response = response.map(|response| response.map(Response::into_inner).map_err(Failure::from));
+        let response = response.filter(|response| !response.as_ref().is_err_and(Failure::is_transient));
+        if response.is_none() {
+            self.direct.lock().insert(endpoint, Direct::AvoidedUntil(self.clock.now() + DETOUR));
+        }
+        response
+    }
+
+    fn direct_connection(&self, endpoints: &[Endpoint], addresses: &[String]) -> Option<(usize, Connection)> {
+        let index_of = |address: &String| endpoints.iter().position(|endpoint| endpoint.name() == *address);
+        let candidates: Vec<usize> = addresses.iter().filter_map(index_of).collect();
+        if candidates.contains(&self.current.lock().endpoint) {
+            return None;
+        }
+        let mut direct = self.direct.lock();
+        candidates.into_iter().find_map(|index| match direct.get(&index) {
+            Some(Direct::Connected(connection)) => Some((index, connection.clone())),
+            Some(Direct::AvoidedUntil(end)) if self.clock.now() < *end => None,
+            _ => {
+                let connection = endpoints.get(index)?.connect_lazily().ok()?;
+                direct.insert(index, Direct::Connected(connection.clone()));
+                Some((index, connection))
+            }
         })
     }
 

@@ -276,7 +276,14 @@ impl Client {
             Some(group) => self.fetch_blocks(&parts, group, Some(&BlockUse { lin, snapshot, offsets })).await?,
             None => BTreeMap::new(),
         };
-        blocking(move || decode(lin, extents, &blocks)).await
+        let is_small = match (&parts[..], &extents[..]) {
+            ([], _) => true,
+            ([BlockPart { range: Some(range), .. }], _) => range.length as usize <= block::FRAME_LENGTH,
+            (_, [FileExtent::Block(only)]) => only.block_length as usize <= 2 * block::FRAME_LENGTH,
+            _ => false,
+        };
+        // Decoding a frame or two takes less time than a round trip to the blocking pool.
+        if is_small { decode(lin, extents, &blocks) } else { blocking(move || decode(lin, extents, &blocks)).await }
     }
 }
 
@@ -339,7 +346,7 @@ fn decode_block(
             Err(damaged(BlockError::WrongDigest { expected: extent.digest, found: *digest }))
         }
         Some(BlockRange { offset, length }) => block::decode_excerpt(stored, offset, length).map_err(damaged),
-        None => block::decode(stored, &extent.digest).map_err(damaged),
+        None => block::decode_shared(stored, &extent.digest).map_err(damaged),
     }
 }
 

@@ -110,7 +110,7 @@ impl BlockWriter {
     /// Fewer than a write quorum of active replicas acknowledged.
     pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
         let pool = put.group.pool;
-        let needed = put.group.write_quorum(&self.state.read_local(move |view| view.pool(pool)).await?);
+        let needed = put.group.write_quorum(&self.state.peek(|view| view.pool(pool))?);
         let send = |put: Arc<Put>, replica: Replica| {
             let writer = self.clone();
             async move { writer.write_replica(&put, &replica).await }

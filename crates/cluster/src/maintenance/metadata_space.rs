@@ -1,8 +1,8 @@
 //! Protects the free space of the data directory, which holds the Raft log and the state store.
 //!
 //! If that disk fills up, Raft cannot write and the process exits. To prevent this, a node whose free space is below
-//! the reserve rejects the changes it receives that would grow the state. Reads, including snapshot reads, and
-//! deletions still work.
+//! the reserve rejects the changes it receives that would grow the state, unless a majority of the voters has
+//! space and could do without it. Reads, including snapshot reads, and deletions still work.
 
 use std::path::PathBuf;
 use std::sync::Arc;

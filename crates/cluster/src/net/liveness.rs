@@ -36,6 +36,7 @@ pub struct Liveness {
 struct Seen {
     at: Instant,
     unreachable: BTreeSet<NodeId>,
+    is_data_dir_full: bool,
 }
 
 impl Liveness {
@@ -45,9 +46,17 @@ impl Liveness {
         Self { started: clock.now(), clock, last_seen: Arc::default() }
     }
 
-    /// Records a heartbeat from `node`, with the nodes that it cannot reach.
-    pub fn record_heartbeat(&self, node: NodeId, unreachable: BTreeSet<NodeId>) {
-        self.last_seen.write().insert(node, Seen { at: self.clock.now(), unreachable });
+    /// Records a heartbeat from `node`.
+    pub fn record_heartbeat(&self, node: NodeId, response: peer::AnnounceResponse) {
+        let unreachable = response.unreachable.into_iter().map(NodeId).collect();
+        let seen = Seen { at: self.clock.now(), unreachable, is_data_dir_full: response.data_dir_full };
+        self.last_seen.write().insert(node, seen);
+    }
+
+    /// Returns whether `node` has recently reported free space in its data directory.
+    #[must_use]
+    pub fn has_metadata_space(&self, node: NodeId) -> bool {
+        self.last_seen.read().get(&node).is_some_and(|seen| self.is_recent(seen.at) && !seen.is_data_dir_full)
     }
 
     /// Returns whether `node` has responded recently.
@@ -115,11 +124,7 @@ async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
     let result = clock.timeout(TIMEOUT, client.announce(peer::AnnounceRequest { address })).await;
     peers.links.record_heartbeat(peer.id, matches!(result, Ok(Ok(_))).then(|| clock.now() - started));
     match result {
-        Ok(Ok(response)) => {
-            peers
-                .liveness
-                .record_heartbeat(peer.id, response.into_inner().unreachable.into_iter().map(NodeId).collect());
-        }
+        Ok(Ok(response)) => peers.liveness.record_heartbeat(peer.id, response.into_inner()),
         Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_removed(),
         Ok(Err(_)) | Err(_) => {}
     }
@@ -136,7 +141,7 @@ mod tests {
         assert!(liveness.is_alive(NodeId(2)), "grace period after startup");
         clock.sleep(TIMEOUT).await;
         assert!(!liveness.is_alive(NodeId(2)));
-        liveness.record_heartbeat(NodeId(2), BTreeSet::new());
+        liveness.record_heartbeat(NodeId(2), peer::AnnounceResponse::default());
         assert!(liveness.is_alive(NodeId(2)));
         assert!(!liveness.is_alive(NodeId(3)));
     }

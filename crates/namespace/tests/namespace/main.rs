@@ -30,6 +30,7 @@ mod limits;
 mod locks;
 mod model;
 mod orphans;
+mod patches;
 mod pins;
 mod quota_histories;
 mod quotas;

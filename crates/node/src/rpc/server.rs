@@ -45,6 +45,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An enrolment request fits in HTTP/2's default window.
 const UNAUTHENTICATED_WINDOW: u32 = 64 << 10;
+/// HTTP/2's default.
+const UNAUTHENTICATED_FRAME_LENGTH_MAX: u32 = 16 << 10;
 const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 /// Shorter than the connection lifetime, so that a slow join gets an error instead of a reset.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
@@ -166,6 +168,7 @@ fn builder() -> Server {
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(wire::FRAME_LENGTH_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_header_list_size(HEADERS_MAX)
         .http2_keepalive_interval(Some(PING_INTERVAL))
@@ -175,6 +178,7 @@ fn unauthenticated_builder() -> Server {
     builder()
         .initial_stream_window_size(UNAUTHENTICATED_WINDOW)
         .initial_connection_window_size(UNAUTHENTICATED_WINDOW)
+        .max_frame_size(UNAUTHENTICATED_FRAME_LENGTH_MAX)
         .max_concurrent_streams(UNAUTHENTICATED_STREAMS_MAX)
         .timeout(UNAUTHENTICATED_TIMEOUT)
 }

@@ -6,7 +6,7 @@ use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage};
 use crate::harness::Daemons;
 use crate::secrets;
 
-async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
+pub async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
     let look = || async {
         let jobs = client.jobs(None).await.map_err(|error| error.to_string())?;
         let job = jobs.into_iter().find(|job| job.id == id).ok_or("job is not listed")?;

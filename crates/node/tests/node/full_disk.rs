@@ -66,6 +66,28 @@ async fn full_volumes_reject_only_block_writes() {
     assert_readable(&client, 0..files).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn full_data_directory_rejects_changes_only_without_a_majority_with_space() {
+    const ENOUGH: &str = "[metadata]\nreserve_mib = 1\n";
+    const TOO_LITTLE: &str = "[metadata]\nreserve_mib = 1000000000\n";
+    let mut daemons = Daemons::start_with(3, ENOUGH);
+    daemons.form().await;
+    for (number, expected) in [(0, None), (1, Some(ErrorKind::NoSpace))] {
+        daemons.kill(number);
+        daemons.reconfigure(number, ENOUGH, TOO_LITTLE);
+        daemons.spawn(number);
+        daemons.line(number, "free space for metadata crossed the reserve").await;
+        let session = daemons.client(0).await.open_session("test").await.unwrap();
+        // Nodes learn of each other's space with the next heartbeat.
+        let has_expected_result = || async {
+            let file = client::SmallFile { replace: true, ..small("file", b"data") };
+            let error = session.create_small_files(vec![file]).await.err();
+            if error.as_ref().map(ClientError::kind) == expected { Ok(()) } else { Err(format!("{error:?}")) }
+        };
+        daemons.until("the full node accepts or rejects a change", has_expected_result).await;
+    }
+}
+
 async fn never_ending(work: impl Future<Output = Infallible>) -> Infallible {
     work.await
 }

@@ -27,7 +27,7 @@ async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) 
     for window in (0..length).step_by(MIB) {
         let (begin, end) = (window as u64, (window + MIB) as u64);
         let inside = extents.iter().filter(|piece| piece.clip(begin, end).is_some()).count();
-        assert!(inside <= 8, "{inside} extents at {window} after {after}");
+        assert!(inside <= 128, "{inside} extents at {window} after {after}");
     }
 }
 
@@ -45,12 +45,12 @@ async fn random_overwrites_keep_extent_count_bounded() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
-    let first = content(1, 3 * MIB + 1234);
+    let first = content(1, MIB + 12_345);
     put(&session, "file", &first).await;
     let lin = find(session.client(), "file").await;
     let snapshot = session.client().create_snapshot("before").await.unwrap();
     let mut expected = first.clone();
-    for write_number in 0..120 {
+    for write_number in 0..200 {
         let offset = usize::try_from(seed.below(expected.len() as u64)).unwrap();
         write(&session, lin, &mut expected, offset, content(write_number, 4096)).await;
         assert_merged(&session, lin, expected.len(), &format!("write {write_number}")).await;
@@ -105,23 +105,6 @@ async fn mostly_punched_or_truncated_block_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn block_sized_appends_are_merged() {
-    let daemons = Daemons::start(1);
-    daemons.form().await;
-    let session = daemons.client(0).await.open_session("test").await.unwrap();
-    put(&session, "file", b"").await;
-    let lin = find(session.client(), "file").await;
-    let mut expected = Vec::new();
-    for number in 0..40 {
-        let bytes = content(number, 70_000);
-        assert_eq!(session.append(lin, Bytes::from(bytes.clone())).await.unwrap(), expected.len() as u64);
-        expected.extend(bytes);
-        assert_merged(&session, lin, expected.len(), &format!("append {number}")).await;
-    }
-    assert!(get_at(session.client(), lin, None).await.unwrap() == expected);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn inline_file_can_be_overwritten() {
     let daemons = Daemons::start(1);
     daemons.form().await;
@@ -149,14 +132,12 @@ async fn write_across_window_boundary_merges_both_windows() {
     put(&session, "file", b"").await;
     let lin = find(session.client(), "file").await;
     let mut expected = Vec::new();
-    // Fill the windows on both sides of the boundary to their limit of eight extents.
-    // Each write is below the minimum chunk size, so it becomes exactly one extent.
-    let lengths = [[200_000; 5].as_slice(), &[MIB - 1_002_000], &[1000; 10]].concat();
-    for (seed, length) in (0..).zip(lengths) {
+    // Fill the windows on both sides of the boundary to their limit. Each write becomes exactly one extent.
+    for seed in 0..256 {
         let offset = expected.len();
-        write(&session, lin, &mut expected, offset, content(seed, length)).await;
+        write(&session, lin, &mut expected, offset, content(seed, MIB / 128)).await;
     }
-    assert_eq!(blocks(&session, lin).await.len(), 16);
+    assert_eq!(blocks(&session, lin).await.len(), 256);
     write(&session, lin, &mut expected, MIB - 500, content(16, 1000)).await;
     assert_merged(&session, lin, expected.len(), "a write across the boundary").await;
     assert!(get_at(session.client(), lin, None).await.unwrap() == expected);

@@ -113,8 +113,9 @@ async fn decode(backup: &Backup, read: &Read, bytes: &[u8]) -> Result<Vec<(usize
         let start = usize::try_from(location.slot_offset - read.range.start).unwrap_or(usize::MAX);
         let sealed = bytes.get(start..start.saturating_add(location.slot_length as usize)).unwrap_or_default();
         let slot = backup.open_slot(&location, sealed).await?;
+        let mut decoded = None;
         for (index, wanted) in members {
-            match payload(backup, &slot, wanted).await {
+            match payload(backup, &slot, wanted, &mut decoded).await {
                 Err(error) if error.is_damage() => fetched.push((*index, Err(PathFailure::Damaged(error.to_string())))),
                 result => fetched.push((*index, Ok(result?))),
             }
@@ -125,9 +126,20 @@ async fn decode(backup: &Backup, read: &Read, bytes: &[u8]) -> Result<Vec<(usize
 
 /// Keeps a whole block in the encoding that it has. A part of one becomes a block of its own, so that the rest takes no
 /// space. The bytes are copied, because a slice would keep its entire bundle in memory.
-async fn payload(backup: &Backup, slot: &OpenedSlot, wanted: &Wanted) -> Result<Payload, RepoError> {
+///
+/// `decoded` is the slot's most recently decoded block, which many extents may share.
+async fn payload(
+    backup: &Backup,
+    slot: &OpenedSlot,
+    wanted: &Wanted,
+    decoded: &mut Option<(repo::KeyedDigest, Bytes)>,
+) -> Result<Payload, RepoError> {
     let ExtentRecord { length, digest, block_offset, location } = wanted.extent;
-    let block = backup.member(slot, &location, &digest).await?;
+    let block = match decoded.take_if(|(known, _)| *known == digest) {
+        Some((_, block)) => block,
+        None => backup.member(slot, &location, &digest).await?,
+    };
+    *decoded = Some((digest, block.clone()));
     let start = block_offset as usize;
     let plain = block.get(start..start.saturating_add(length as usize)).filter(|plain| !plain.is_empty());
     let plain = plain.ok_or_else(|| damaged(&location, "an extent lies outside its block"))?;

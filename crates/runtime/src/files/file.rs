@@ -1,10 +1,12 @@
 //! An open file with positional reads and writes.
 
+use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 
 use super::error::ErrorContext;
 use super::hook::OptionalHook;
@@ -21,13 +23,18 @@ pub struct File {
 #[derive(Debug)]
 struct Open {
     inner: std::fs::File,
+    /// A second descriptor with `O_DIRECT`, opened on first use; `None` if the file system does not support it.
+    direct: OnceLock<Option<std::fs::File>>,
     path: Box<Path>,
     hook: OptionalHook,
 }
 
 impl File {
+    /// The alignment of direct I/O in the file and in memory, in bytes.
+    pub const PAGE_LENGTH: usize = 4096;
+
     pub(crate) fn new(inner: std::fs::File, path: &Path, hook: OptionalHook) -> Self {
-        Self { open: Arc::new(Open { inner, path: path.into(), hook }) }
+        Self { open: Arc::new(Open { inner, direct: OnceLock::new(), path: path.into(), hook }) }
     }
 
     /// Returns the path the file was opened with.
@@ -79,6 +86,31 @@ impl File {
         self.change(change, |file| file.write_all_at(bytes, offset))
     }
 
+    /// Like [`File::write_all_at`], but whole pages bypass the page cache, which takes a tenth of the CPU time. Partial
+    /// pages at either end go through it, so the bytes around the range are as safe as with any other write.
+    ///
+    /// The address of `bytes` must equal `offset` modulo [`File::PAGE_LENGTH`]. Otherwise, or if the file system has no
+    /// direct I/O, this is an ordinary write.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation. A prefix may have been written.
+    pub fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        let to_boundary = offset.next_multiple_of(Self::PAGE_LENGTH as u64) - offset;
+        let (head, rest) = bytes.split_at(bytes.len().min(to_boundary as usize));
+        let (pages, tail) = rest.split_at(rest.len() - rest.len() % Self::PAGE_LENGTH);
+        self.change(FileChange::Wrote { path: self.path(), offset, bytes }, |file| {
+            let pages_offset = offset + head.len() as u64;
+            file.write_all_at(head, offset)?;
+            let direct = self.open.direct.get_or_init(|| reopen_direct(file));
+            match direct.as_ref().map(|direct| direct.write_all_at(pages, pages_offset)) {
+                Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => return Err(error),
+                Some(Ok(())) => {}
+                Some(Err(_)) | None => file.write_all_at(pages, pages_offset)?,
+            }
+            file.write_all_at(tail, pages_offset + pages.len() as u64)
+        })
+    }
+
     /// Makes the data and length durable (`fdatasync`).
     ///
     /// After a failure, writes since the last sync are in an unknown state, and a later successful sync does not cover
@@ -117,7 +149,7 @@ impl File {
     }
 
     /// Runs a write or sync and reports it to the hook.
-    fn change<E: Into<std::io::Error>>(
+    fn change<E: Into<io::Error>>(
         &self,
         change: FileChange<'_>,
         work: impl FnOnce(&std::fs::File) -> Result<(), E>,
@@ -127,7 +159,7 @@ impl File {
         Ok(())
     }
 
-    fn run<T, E: Into<std::io::Error>>(
+    fn run<T, E: Into<io::Error>>(
         &self,
         operation: FileOperation,
         work: impl FnOnce(&std::fs::File) -> Result<T, E>,
@@ -137,13 +169,19 @@ impl File {
     }
 }
 
-fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> std::io::Result<usize> {
+/// Opens a file again by its descriptor, because its path may name another file by now.
+fn reopen_direct(file: &std::fs::File) -> Option<std::fs::File> {
+    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    rustix::fs::open(format!("/proc/self/fd/{}", file.as_raw_fd()), flags, Mode::empty()).ok().map(Into::into)
+}
+
+fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut done = 0;
     while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
         match file.read_at(rest, offset + done as u64) {
             Ok(0) => break,
             Ok(read) => done += read,
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
     }

@@ -144,3 +144,22 @@ fn free_space_is_within_total() {
     let space = Files::real().free_space(dir().path()).unwrap();
     assert!(space.free > 0 && space.free <= space.total);
 }
+
+#[test]
+fn direct_write_keeps_the_bytes_around_it() {
+    const PAGE: usize = File::PAGE_LENGTH;
+    let dir = dir();
+    let file = Files::real().create(&dir.path().join("a")).unwrap();
+    let mut expected = vec![255; 5 * PAGE];
+    file.write_all_at(0, &expected).unwrap();
+    let source: Vec<u8> = (0..251).cycle().take(10 * PAGE).collect();
+    let aligned = source.as_ptr().align_offset(PAGE);
+    for (offset, length, misalignment) in [(100, 3 * PAGE, 0), (PAGE, PAGE, 0), (7, 9, 0), (4 * PAGE + 8, 3 * PAGE, 1)]
+    {
+        let bytes = &source[aligned + offset % PAGE + misalignment..][..length];
+        file.write_direct_at(offset as u64, bytes).unwrap();
+        expected.resize(expected.len().max(offset + length), 0);
+        expected[offset..offset + length].copy_from_slice(bytes);
+        assert!(Files::real().read(file.path()).unwrap() == expected, "{length} bytes at {offset}");
+    }
+}

@@ -101,7 +101,7 @@ fn client_changes_round_trip() {
     changes.extend(contents().map(|content| Change::Append(Append { lin, content, mtime: None })));
     let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: ReplicaSet(0b11) };
     let as_of = Revision(u64::MAX);
-    changes.push(Change::Patch { lin, pieces: vec![types::Tail { offset: 7, bytes: "data".into() }], mtime: None });
+    changes.push(Change::Patch { lin, pieces: vec![Tail { offset: 7, bytes: "data".into() }], mtime: None });
     changes.push(Change::WriteInline { lin, bytes: "data".into(), mtime: None });
     changes.push(Change::MarkRead { lin });
     changes.push(Change::Rewrite(Rewrite { lin, offset: 1 << 40, length: 4096, as_of, extents: vec![new] }));

@@ -4,9 +4,9 @@ use types::{BlockId, Digest, PgId, Revision, SessionId};
 
 use super::fixture::{Fixture, Rows};
 use crate::schema::family::Family;
-use crate::schema::keys::MappingKey;
+use crate::schema::keys::{ContentKey, MappingKey};
 use crate::schema::rows::{Present, SearchRow, SearchTable};
-use crate::schema::tables::{Blocks, References, Searches};
+use crate::schema::tables::{Blocks, References, Searches, TailLengths};
 use crate::session::GAPS_MAX;
 
 #[test]
@@ -103,4 +103,13 @@ fn detects_invalid_block_id() {
     };
     fixture.assert_detects(put(SessionId(999), 1), Family::Block, "session id is in the future");
     fixture.assert_detects(put(SessionId(2), u64::MAX), Family::Block, "block sequence number is out of range");
+}
+
+#[test]
+fn detects_wrong_tail_length() {
+    let fixture = Fixture::new();
+    let content = fixture.extents(fixture.tailed)[0].0.content;
+    fixture.assert_detects(|rows| rows.delete::<TailLengths>(&content), Family::TailLength, "counter says 0");
+    let other = ContentKey { since: Revision(1), ..content };
+    fixture.assert_detects(|rows| rows.put::<TailLengths>(&other, &1), Family::TailLength, "content has no extents");
 }

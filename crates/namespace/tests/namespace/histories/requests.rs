@@ -187,7 +187,8 @@ impl History {
                 Change::OpenHandle { lin }
             }
             20 => Change::CloseHandle { lin: self.held() },
-            21..=25 => Change::Append(self.append()),
+            21..=24 => Change::Append(self.append()),
+            25 => self.patch(),
             26 => Change::PinSnapshot { snapshot: self.snapshot(), label: "reader".into() },
             27 => Change::UnpinSnapshot { snapshot: self.snapshot() },
             _ => {
@@ -220,6 +221,19 @@ impl History {
             _ => self.letters(30),
         };
         Append { lin, content, mtime: (self.below(2) == 0).then(|| self.time()) }
+    }
+
+    /// Returns a patch of one to three pieces, which sometimes span several tail rows.
+    fn patch(&mut self) -> Change {
+        let lin = if self.below(20) == 0 { self.lin() } else { self.file() };
+        let mut offset = self.below(FILE_BYTES_MAX) * self.below(2);
+        let mut pieces = Vec::new();
+        for letter in b'A'..=b'A' + u8::try_from(self.below(3)).unwrap() {
+            let length = 1 + self.below(if self.below(8) == 0 { 5000 } else { 30 });
+            pieces.push(types::Tail { offset, bytes: vec![letter; length as usize].into() });
+            offset += length + self.below(3);
+        }
+        Change::Patch { lin, pieces, mtime: (self.below(2) == 0).then(|| self.time()) }
     }
 
     fn letters(&self, most: u64) -> Content {
@@ -308,7 +322,7 @@ impl History {
         Content::Device(Device { major: u32::MAX, minor: u32::try_from(self.below(3)).unwrap() })
     }
 
-    /// Returns one to three extents with gaps; occasionally with a reused block or too few replicas.
+    /// Returns one to four extents with gaps; occasionally with a reused block or too few replicas.
     fn extents(&mut self) -> Vec<NewExtent> {
         let mut offset = if self.below(3) == 0 { 0 } else { self.below(FILE_BYTES_MAX) };
         let mut extents = Vec::new();
@@ -328,7 +342,15 @@ impl History {
             extents.push(NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(replicas) });
         }
         let twice = extents.windows(2).any(|pair| pair[0].extent.block == pair[1].extent.block);
-        if twice { self.extents() } else { extents }
+        if twice {
+            return self.extents();
+        }
+        if let Some(last) = extents.last().filter(|_| self.below(3) == 0) {
+            // A packed block, which has a second mapping.
+            let extent = Extent { offset, length: 1, block_offset: 0, ..last.extent };
+            extents.push(NewExtent { extent, ..*last });
+        }
+        extents
     }
 
     fn attributes(&mut self) -> AttributeChanges {

@@ -46,7 +46,7 @@ pub fn admit<'a, T>(
     let claim = Claim::of(request);
     async move {
         match claim? {
-            Some(claim) => Box::pin(check(member, move |view| claim.admit(view))).await,
+            Some(claim) => check_cached(member, move |view| claim.admit(view)).await,
             None => Ok(Admission::default()),
         }
     }
@@ -62,6 +62,18 @@ pub async fn check<T: Send + 'static>(
         return Ok(passed);
     }
     member.state.read(move |view| test(&view)).await
+}
+
+/// Like [`check`], for a test that looks up only a few rows.
+pub async fn check_cached<T: Send + 'static>(
+    member: &Member,
+    test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
+) -> Result<T, ClusterError> {
+    if let Ok(passed) = member.state.peek(|view| test(&view)) {
+        return Ok(passed);
+    }
+    // Boxed to keep the futures of all requests small.
+    Box::pin(member.state.read(move |view| test(&view))).await
 }
 
 impl Claim {
@@ -130,7 +142,7 @@ impl Admission {
             return Ok(());
         }
         let this = self.clone();
-        Box::pin(check(member, move |view| this.check_session_in(view, session))).await
+        check_cached(member, move |view| this.check_session_in(view, session)).await
     }
 
     /// Like [`Self::check_session`], on a given view.

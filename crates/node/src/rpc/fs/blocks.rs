@@ -13,7 +13,7 @@ use types::{
 use wire::v1::blocks_server::Blocks;
 use wire::{Failure, InvalidMessage, code, v1};
 
-use super::admission::{Admission, admit, check};
+use super::admission::{Admission, admit, check, check_cached};
 use crate::daemon::Member;
 use crate::rpc::{service, too_many};
 
@@ -65,11 +65,11 @@ impl Blocks for BlocksService {
         let file = used_by.clone();
         if admission.client.is_some() {
             let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).collect();
-            check(member, move |view| match &used_by {
+            let test = move |view: &View| match &used_by {
                 Some(file) => check_used_by(view, &admission, file, &ids),
                 None => check_unpublished(view, &admission, &ids),
-            })
-            .await?;
+            };
+            if parts.len() == 1 { check_cached(member, test).await? } else { check(member, test).await? }
         }
         if let Some(file) = file {
             member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
@@ -158,7 +158,7 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
 /// Returns the placement group if its version matches the request (rule P11). A newer version in the request means that
 /// this node lags, so it catches up first.
 pub async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
-    let known = member.state.read_local(move |view| Ok::<_, ClusterError>(view.placement_group(id).ok())).await?;
+    let known = member.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {
         Some(group) => group,
         None => member.state.read(move |view| view.placement_group(id)).await?,

@@ -147,7 +147,7 @@ impl Namespace for NamespaceService {
             ))
             .await?;
         }
-        member.metadata_space.check(&requests)?;
+        check_space(member, &requests)?;
         #[cfg(debug_assertions)]
         if let Some(response) = super::early_ack::execute(member, &requests) {
             return Ok(Response::new(response));
@@ -310,8 +310,28 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::PlacementGroupsResponse {
             pools: pools.into_iter().map(Into::into).collect(),
             groups: groups.into_iter().map(Into::into).collect(),
+            nodes: online_nodes(member),
         }))
     }
+}
+
+/// Returns the nodes that are online, nearest first.
+fn online_nodes(member: &Member) -> Vec<v1::NodeAddress> {
+    let peers = &member.peers;
+    let others = peers.others().into_iter().map(|node| node.id).filter(|node| peers.is_online(*node));
+    let nodes = std::iter::once(member.node()).chain(peers.by_nearness(others));
+    let registered = nodes.filter_map(|node| peers.registry.node(node));
+    registered.map(|node| v1::NodeAddress { node: node.id.0, address: node.address }).collect()
+}
+
+/// Checks that there is space for changes. This node's own lack of it does not count while a majority of the voters has
+/// some: their clients' changes reach its log anyway, and its own clients may have no other node to turn to.
+fn check_space(member: &Member, requests: &[types::Request]) -> Result<(), ClusterError> {
+    member.metadata_space.check(requests).or_else(|full| {
+        let raft = member.state.consensus.status();
+        let with_space = raft.voters().filter(|voter| member.peers.liveness.has_metadata_space(*voter)).count();
+        if 2 * with_space > raft.voters().count() { Ok(()) } else { Err(full) }
+    })
 }
 
 /// Attaches to each change the session key that makes a retry return the first result (rule P3).

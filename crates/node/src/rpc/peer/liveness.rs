@@ -17,9 +17,11 @@ impl Liveness for LivenessService {
         let caller = calling_node(&request)?;
         let address = request.into_inner().address;
         check_address(&address)?;
-        let peers = &self.daemon.member()?.peers;
+        let member = self.daemon.member()?;
+        let peers = &member.peers;
         peers.registry.announce(caller, &address);
         let unreachable = peers.unreachable().into_iter().map(types::NodeId::get).collect();
-        Ok(Response::new(peer::AnnounceResponse { unreachable }))
+        let data_dir_full = member.metadata_space.check_growth().is_err();
+        Ok(Response::new(peer::AnnounceResponse { unreachable, data_dir_full }))
     }
 }

@@ -233,6 +233,7 @@ impl Tree {
                 self.clear(*lin, (*offset, *length), *clearing, mtime.unwrap_or(now), now)
             }
             Change::Write { lin, content, mtime } => self.write(*lin, content, mtime.unwrap_or(now), now),
+            Change::Patch { lin, pieces, mtime } => self.patch(*lin, pieces, mtime.unwrap_or(now), now),
             other => panic!("{other:?} is not a tree change"),
         }
     }

@@ -1,0 +1,59 @@
+//! A cache of the verified blocks that several extents share.
+//!
+//! After random writes, hundreds of extents may point into one packed or partly overwritten block. The packer stores the
+//! block once, and this cache keeps it from being read and hashed for each of them.
+
+use bytes::Bytes;
+use quick_cache::Weighter;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder};
+use types::{Digest, Extent};
+
+use super::packer::Content;
+use super::pipeline::verify;
+
+const CAPACITY_BYTES: u64 = 64 << 20;
+
+/// Stored blocks by their verified digest and length.
+pub struct SharedBlocks(Cache<(Digest, u32), Bytes, StoredLength>);
+
+#[derive(Clone)]
+struct StoredLength;
+
+impl Weighter<(Digest, u32), Bytes> for StoredLength {
+    fn weight(&self, _: &(Digest, u32), stored: &Bytes) -> u64 {
+        stored.len().max(4096) as u64
+    }
+}
+
+impl SharedBlocks {
+    pub fn new() -> Self {
+        // One shard, so that the largest block fits however many cores there are.
+        let options =
+            OptionsBuilder::new().shards(1).estimated_items_capacity(256).weight_capacity(CAPACITY_BYTES).build();
+        let options = options.expect("the options are constants");
+        Self(Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default()))
+    }
+
+    /// Returns an extent's verified block, or `None` if it is unreadable or corrupt. Awaits `read` unless it is cached.
+    pub async fn load<E>(
+        &self,
+        extent: &Extent,
+        read: impl Future<Output = Result<Option<Bytes>, E>>,
+    ) -> Result<Option<Content>, E> {
+        let mut vacancy = None;
+        if extent.length < extent.block_length {
+            match self.0.get_value_or_guard_async(&(extent.digest, extent.block_length)).await {
+                Ok(stored) => return Ok(Some(Content::Verified(stored))),
+                Err(guard) => vacancy = Some(guard),
+            }
+        }
+        let Some(stored) = read.await? else { return Ok(None) };
+        let extent = extent.clone();
+        let content = runtime::blocking(move || verify(&extent, stored)).await;
+        if let (Some(vacancy), Some(Content::Verified(stored))) = (vacancy, &content) {
+            let _removed = vacancy.insert(stored.clone());
+        }
+        Ok(content)
+    }
+}
