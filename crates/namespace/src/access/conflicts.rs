@@ -152,6 +152,7 @@ fn modified_by(change: &Change) -> Vec<Target<'_>> {
         | Change::RemoveXattr { lin, .. }
         | Change::Write { lin, .. }
         | Change::WriteInline { lin, .. }
+        | Change::Patch { lin, .. }
         | Change::ClearRange { lin, .. }
         | Change::Append(Append { lin, .. })
         | Change::Clone(CloneRange { to: lin, .. }) => vec![(*lin, None)],

@@ -49,7 +49,7 @@ pub fn admit<'a, T>(
     let reading_session = wire::reading_session(request.metadata());
     async move {
         let admission = match claim? {
-            Some(claim) => Box::pin(check(member, move |view| claim.admit(view))).await?,
+            Some(claim) => check_cached(member, move |view| claim.admit(view)).await?,
             None => Admission::default(),
         };
         Ok(Admission { reading_session, ..admission })
@@ -66,6 +66,18 @@ pub async fn check<T: Send + 'static>(
         return Ok(passed);
     }
     member.state.read(move |view| test(&view)).await
+}
+
+/// Like [`check`], for a test that looks up only a few rows.
+pub async fn check_cached<T: Send + 'static>(
+    member: &Member,
+    test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
+) -> Result<T, ClusterError> {
+    if let Ok(passed) = member.state.peek(|view| test(&view)) {
+        return Ok(passed);
+    }
+    // Boxed to keep the futures of all requests small.
+    Box::pin(member.state.read(move |view| test(&view))).await
 }
 
 impl Claim {
@@ -146,7 +158,7 @@ impl Admission {
             return Ok(());
         }
         let this = self.clone();
-        Box::pin(check(member, move |view| this.check_session_in(view, session))).await
+        check_cached(member, move |view| this.check_session_in(view, session)).await
     }
 
     /// Like [`Self::check_session`], on a given view.
