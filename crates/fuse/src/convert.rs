@@ -8,8 +8,10 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileType, INodeNo, LockOwner, Owner, RenameFlags, TimeOrNow};
 use rustix::fs::{FallocateFlags, XattrFlags};
 use rustix::io::Errno;
-use types::{Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode};
-use vfs::{Creator, Fallocate, NewFile, Result, Stat};
+use types::{
+    Attributes, Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode,
+};
+use vfs::{Creator, Fallocate, NewFile, Result};
 
 /// `st_blksize`: the I/O size that programs should prefer, in bytes.
 const PREFERRED_IO_BYTES: u32 = 1 << 20;
@@ -90,8 +92,7 @@ pub const fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-pub fn file_attr(ino: INodeNo, stat: &Stat) -> FileAttr {
-    let attributes = &stat.attributes;
+pub fn file_attr(ino: INodeNo, attributes: &Attributes, device: Option<Device>) -> FileAttr {
     FileAttr {
         ino,
         size: attributes.size,
@@ -105,7 +106,7 @@ pub fn file_attr(ino: INodeNo, stat: &Stat) -> FileAttr {
         nlink: attributes.nlink,
         uid: attributes.uid,
         gid: attributes.gid,
-        rdev: stat.device.map_or(0, |device| rustix::fs::makedev(device.major, device.minor) as u32),
+        rdev: device.map_or(0, |device| rustix::fs::makedev(device.major, device.minor) as u32),
         blksize: PREFERRED_IO_BYTES,
         flags: 0,
     }

@@ -118,8 +118,8 @@ impl Gateway {
     async fn connect(&self) -> Result<Arc<OpenFiles>, ClientError> {
         let Options { clock, seed, tasks, .. } = &self.options;
         let client = Client::connect(self.options.clone()).await?;
-        let vfs =
-            Vfs::new(client, format!("gateway of node {}", self.state.node), None, clock.clone(), tasks.clone()).await?;
+        let vfs = Vfs::new(client, format!("gateway of node {}", self.state.node), None, clock.clone(), tasks.clone())
+            .await?;
         let files = Arc::new(OpenFiles::new(vfs, clock.clone(), seed.u64()));
         tasks.spawn("idle files", OnError::Log, Arc::clone(&files).close_idle_periodically(tasks.shutdown()));
         Ok(files)

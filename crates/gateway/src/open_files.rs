@@ -73,9 +73,7 @@ impl OpenFiles {
         }
         let mut table = self.table.lock();
         let (now, verifier) = (self.clock.now(), table.verifier);
-        let open = || {
-            Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in) })
-        };
+        let open = || Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in) });
         let (file, used) = table.files.entry(node).or_insert_with(|| (open(), now));
         *used = now;
         (Arc::clone(file), verifier)

@@ -8,7 +8,9 @@ use client::Parts;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN, without_set_id};
+use types::{
+    Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN, without_set_id,
+};
 
 use crate::cache::Stamp;
 use crate::headroom::Usage;

@@ -92,7 +92,12 @@ impl Vfs {
     /// Returns the attributes that an entry had when it was listed.
     #[must_use]
     pub fn listed_stat(&self, entry: &DirectoryEntry) -> Stat {
-        Stat { node: entry.node, attributes: entry.attributes.clone(), device: None, version: self.version(&entry.attributes) }
+        Stat {
+            node: entry.node,
+            attributes: entry.attributes.clone(),
+            device: None,
+            version: self.version(&entry.attributes),
+        }
     }
 
     /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
@@ -137,7 +142,12 @@ impl Vfs {
     }
 
     /// Fetches a page of a listing, and caches it if the directory is leased.
-    pub(crate) async fn fetch_page(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
+    pub(crate) async fn fetch_page(
+        &self,
+        directory: Node,
+        after: Option<&Name>,
+        limit: u32,
+    ) -> Result<(Vec<DirectoryEntry>, bool)> {
         let is_leased = directory.view == View::Head && self.local.lock().tree.directory(directory.lin).is_some();
         let stamp = self.attributes.stamp();
         let own_attributes = async {
@@ -150,7 +160,12 @@ impl Vfs {
         let (entries, more) = tokio::join!(page, own_attributes).0?;
         let entry = |entry: client::Entry| {
             let node = Node { lin: entry.lin, ..directory };
-            Ok(DirectoryEntry { name: entry.name, node, attributes: entry.attributes.ok_or(Errno::IO)?, stamp: Some(stamp) })
+            Ok(DirectoryEntry {
+                name: entry.name,
+                node,
+                attributes: entry.attributes.ok_or(Errno::IO)?,
+                stamp: Some(stamp),
+            })
         };
         let entries = entries.into_iter().map(entry).collect::<Result<Vec<_>>>()?;
         if is_leased {
@@ -162,7 +177,8 @@ impl Vfs {
     fn learn_page(&self, directory: Lin, after: Option<&Name>, entries: &[DirectoryEntry], more: bool, sent: Stamp) {
         let present = |entry: &DirectoryEntry| Entry::Present { lin: entry.node.lin, kind: entry.attributes.kind };
         let page: Vec<_> = entries.iter().map(|entry| (entry.name.clone(), present(entry))).collect();
-        let through = entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
+        let through =
+            entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
         {
             let mut local = self.local.lock();
             if local.has_room() {
@@ -180,7 +196,9 @@ impl Vfs {
         for snapshot in self.live_snapshots().await? {
             let Some(name) = Name::new(snapshot.name).ok().filter(|name| Some(name) > after) else { continue };
             match self.stat(Node { lin: directory, view: View::Snapshot(snapshot.id) }).await {
-                Ok(Stat { node, attributes, .. }) => entries.push(DirectoryEntry { name, node, attributes, stamp: None }),
+                Ok(Stat { node, attributes, .. }) => {
+                    entries.push(DirectoryEntry { name, node, attributes, stamp: None })
+                }
                 Err(error) if [Errno::STALE, Errno::NOENT].contains(&error.0) => {}
                 Err(error) => return Err(error),
             }

@@ -92,7 +92,9 @@ impl Vfs {
 
     async fn leased_entry(&self, parent: Node, name: &Name) -> Entry {
         let Ok(directory) = parent.writable() else { return Entry::Unknown };
-        if !self.acquire(directory, LeaseMode::Shared).await || !self.is_permitted(directory, Permissions::EXECUTE).await {
+        if !self.acquire(directory, LeaseMode::Shared).await
+            || !self.is_permitted(directory, Permissions::EXECUTE).await
+        {
             return Entry::Unknown;
         }
         let entry = self.cached_entry(directory, name);
@@ -110,7 +112,9 @@ impl Vfs {
 
     async fn fetch_entry(&self, parent: Node, name: &Name) -> Result<Stat> {
         // Under a lease, any name that the log affects is cached.
-        if !self.leases().is_some_and(|local| local.tree.directory(parent.lin).is_some_and(|known| known.entry(name) == Entry::Unknown)) {
+        if !self.leases().is_some_and(|local| {
+            local.tree.directory(parent.lin).is_some_and(|known| known.entry(name) == Entry::Unknown)
+        }) {
             self.drain_changes_to(parent.lin).await?;
         }
         let stamp = self.attributes.stamp();
@@ -216,7 +220,8 @@ impl Vfs {
             who.prepare_inode(&directory, &mut create.inode).ok()?;
         }
         let usage = Usage { bytes: create.inode.target.len() as u128, inodes: 1 };
-        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, create.inode.uid, usage).await {
+        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, create.inode.uid, usage).await
+        {
             return None;
         }
         let inode = create.inode.clone();
@@ -334,7 +339,8 @@ impl Vfs {
         let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.
         if let Some(source) = source
-            && let Some(error) = self.write_back_node(Node::head(source)).await.or_else(|| self.local.lock().losses.of(source))
+            && let Some(error) =
+                self.write_back_node(Node::head(source)).await.or_else(|| self.local.lock().losses.of(source))
             && target.is_some()
         {
             return Err(error);

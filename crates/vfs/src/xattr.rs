@@ -36,7 +36,8 @@ impl Vfs {
     pub async fn find_xattr(&self, node: Node, name: &[u8]) -> Result<Option<Bytes>> {
         let is_public = name.starts_with(b"system.") || name.starts_with(b"security.");
         let details = self.xattrs_of(node, is_public || self.client.credentials().is_none()).await?;
-        Ok(details.and_then(|details| details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())))
+        Ok(details
+            .and_then(|details| details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())))
     }
 
     /// Returns an inode's access ACL, if it has one.
@@ -51,7 +52,14 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST` or `ENODATA` according to `mode`; `EINVAL` for a malformed ACL; `E2BIG` above 64 KiB.
-    pub async fn set_xattr(self: &Arc<Self>, node: Node, name: Bytes, value: Bytes, mode: XattrMode, by: &Credentials) -> Result<()> {
+    pub async fn set_xattr(
+        self: &Arc<Self>,
+        node: Node,
+        name: Bytes,
+        value: Bytes,
+        mode: XattrMode,
+        by: &Credentials,
+    ) -> Result<()> {
         let lin = node.writable()?;
         // A write drops `security.capability`, so earlier writes must commit first.
         self.write_back_node(node).await;

@@ -219,7 +219,18 @@ impl Filesystem for Lossy {
         reply_entry(reply, result);
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, _: bool, _: Owner, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: i32,
+        _: bool,
+        _: Owner,
+        reply: ReplyCreate,
+    ) {
         let mut disk = self.disk();
         let created = disk.create(number(parent), name, permissions(mode & !umask));
         let opened = created.and_then(|created| disk.open(created).and_then(|()| attributes(&disk, created)));

@@ -89,13 +89,15 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         result = Box::pin(vfs.shutdown()) => result.map_err(|error| std::io::Error::from(error.0)),
         () = any(&mut signals) => Err(std::io::ErrorKind::Interrupted.into()),
     };
-    served.and(
-        flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)),
-    )
+    served.and(flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)))
 }
 
 /// Returns the file system, and whether the selected export is read-only.
-async fn connect(invocation: &Invocation, timeout: Duration, strongest_lease: LeaseMode) -> Result<(Arc<Vfs>, bool), CliError> {
+async fn connect(
+    invocation: &Invocation,
+    timeout: Duration,
+    strongest_lease: LeaseMode,
+) -> Result<(Arc<Vfs>, bool), CliError> {
     let endpoints = invocation.cluster.endpoints()?;
     let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };

@@ -37,7 +37,11 @@ pub(super) struct Call {
 impl Filesystem {
     /// Acts for the process that made the system call.
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
-        let requester = self.0.vfs.export().map(|export| Requester { export: export.to_owned(), credentials: credentials(request) });
+        let requester = self
+            .0
+            .vfs
+            .export()
+            .map(|export| Requester { export: export.to_owned(), credentials: credentials(request) });
         self.call(request, requester)
     }
 

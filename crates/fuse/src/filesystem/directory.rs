@@ -41,7 +41,13 @@ impl<T> Listing<T> {
 
 impl State {
     /// Returns up to `limit` entries from a FUSE directory offset on.
-    pub(super) async fn list(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, limit: usize) -> Result<Listing<DirectoryEntry>> {
+    pub(super) async fn list(
+        &self,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        limit: usize,
+    ) -> Result<Listing<DirectoryEntry>> {
         let directory = self.directories.get(handle)?;
         let mut reader = directory.lock().await;
         if offset == 0 {
@@ -58,7 +64,13 @@ impl State {
     }
 
     /// Like [`Self::list`], with current attributes.
-    pub(super) async fn list_plus(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, limit: usize) -> Result<Listing<Found>> {
+    pub(super) async fn list_plus(
+        &self,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        limit: usize,
+    ) -> Result<Listing<Found>> {
         let parent = self.node(ino)?;
         let Listing { directory, offset, entries: listed } = self.list(ino, handle, offset, limit).await?;
         let mut entries = Vec::with_capacity(listed.len());

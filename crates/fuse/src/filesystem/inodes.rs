@@ -44,7 +44,14 @@ impl KernelInode {
 impl KernelInodes {
     /// Records that the kernel has been given an entry for an inode.
     pub fn look_up(&self, ino: INodeNo, stat: &Stat) {
-        let new = || KernelInode { lookups: 0, attributes: stat.version, pages: None, handles: 0, writers: 0, last_seen: None };
+        let new = || KernelInode {
+            lookups: 0,
+            attributes: stat.version,
+            pages: None,
+            handles: 0,
+            writers: 0,
+            last_seen: None,
+        };
         let mut inodes = self.0.lock();
         let inode = inodes.entry(ino).or_insert_with(new);
         inode.lookups += 1;

@@ -164,7 +164,7 @@ impl State {
     }
 
     fn attr(&self, stat: &Stat) -> Result<FileAttr> {
-        Ok(convert::file_attr(self.numbers.number(stat.node)?, stat))
+        Ok(convert::file_attr(self.numbers.number(stat.node)?, &stat.attributes, stat.device))
     }
 
     fn found(&self, parent: Node, name: &Name, stat: Stat) -> Result<Found> {
@@ -219,7 +219,10 @@ impl State {
         // This waits for the directory, which the rename still has locked. It fails only if the name is no longer cached.
         self.tasks.spawn_blocking("expire a name", OnError::Log, move || {
             let name = OsStr::from_bytes(name.as_bytes());
-            if notifier.expire_entry(parent, name).is_err_and(|error| error.raw_os_error() != Some(Errno::NOENT.raw_os_error())) {
+            if notifier
+                .expire_entry(parent, name)
+                .is_err_and(|error| error.raw_os_error() != Some(Errno::NOENT.raw_os_error()))
+            {
                 let _ = notifier.inval_entry(parent, name);
             }
         });
@@ -239,11 +242,18 @@ impl State {
         Ok(opened)
     }
 
-    async fn create_and_open(self: &Arc<Self>, parent: INodeNo, name: Name, new: NewFile, flags: OFlags) -> Result<(Found, Opened)> {
+    async fn create_and_open(
+        self: &Arc<Self>,
+        parent: INodeNo,
+        name: Name,
+        new: NewFile,
+        flags: OFlags,
+    ) -> Result<(Found, Opened)> {
         let parent = self.node(parent)?;
         match self.vfs.create_and_open(parent, name.clone(), new).await {
             Ok((stat, handle)) => {
-                let opened = Opened { state: Arc::clone(self), stat: stat.clone(), file: Some(OpenFile { handle, flags }) };
+                let opened =
+                    Opened { state: Arc::clone(self), stat: stat.clone(), file: Some(OpenFile { handle, flags }) };
                 Ok((self.found(parent, &name, stat)?, opened))
             }
             // Another client created the file after the kernel's lookup. `ESTALE` makes the kernel look it up again, and
@@ -253,7 +263,14 @@ impl State {
         }
     }
 
-    async fn write(&self, file: &OpenFile, mode: WriteMode, data: &[u8], clears_set_id: bool, syncs: bool) -> Result<()> {
+    async fn write(
+        &self,
+        file: &OpenFile,
+        mode: WriteMode,
+        data: &[u8],
+        clears_set_id: bool,
+        syncs: bool,
+    ) -> Result<()> {
         if clears_set_id {
             self.vfs.clear_set_id(file.handle.node()).await?;
         }
@@ -320,7 +337,13 @@ impl State {
     }
 
     /// `clears_set_id` says that the caller lacks `CAP_FSETID`.
-    async fn set_attributes(&self, ino: INodeNo, changes: AttributeChanges, uid: u32, clears_set_id: bool) -> Result<FileAttr> {
+    async fn set_attributes(
+        &self,
+        ino: INodeNo,
+        changes: AttributeChanges,
+        uid: u32,
+        clears_set_id: bool,
+    ) -> Result<FileAttr> {
         let node = self.node(ino)?;
         // The kernel announces `fallocate` and `copy_file_range` on a privileged file with an empty request, for which it has
         // checked no permission: `chown(file, -1, -1)` looks the same.

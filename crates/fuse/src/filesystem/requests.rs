@@ -162,21 +162,48 @@ impl fuser::Filesystem for Filesystem {
         serve!(self.caller(request), reply, |fs| fs.vfs.read_link(fs.node(ino)?).await, |target| reply.data(&target));
     }
 
-    fn mknod(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry) {
+    fn mknod(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        rdev: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let name = convert::name(name);
         let new = convert::new_special_file(owner, mode, umask, rdev);
         let call = self.caller(request).changing();
         serve!(call, reply, |fs| fs.create(parent, name?, new?).await, |found| entry(fs, &found, reply));
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let name = convert::name(name);
         let new = convert::new_file(owner, FileKind::Directory, mode, umask);
         let call = self.caller(request).changing();
         serve!(call, reply, |fs| fs.create(parent, name?, new).await, |found| entry(fs, &found, reply));
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let name = convert::name(name);
         let target = convert::bytes(target.as_os_str());
         let new = NewFile { target, ..convert::new_file(owner, FileKind::Symlink, 0o777, 0) };
@@ -304,7 +331,8 @@ impl fuser::Filesystem for Filesystem {
             None => {
                 let data = data.to_vec();
                 let clears_set_id = source.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-                serve!(call, reply, |fs| fs.write(&file, mode, &data, clears_set_id, syncs).await, |()| reply.written(length));
+                serve!(call, reply, |fs| fs.write(&file, mode, &data, clears_set_id, syncs).await, |()| reply
+                    .written(length));
             }
         }
     }
@@ -383,7 +411,16 @@ impl fuser::Filesystem for Filesystem {
         );
     }
 
-    fn setxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, _: u32, reply: ReplyEmpty) {
+    fn setxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
         let name = convert::xattr_name(name);
         let value = Bytes::copy_from_slice(value);
         let mode = convert::xattr_mode(flags);
@@ -463,12 +500,31 @@ impl fuser::Filesystem for Filesystem {
         self.change_lock(request, ino, fh, LockChange::new(lock, lock_type, wait), reply);
     }
 
-    fn flock(&self, request: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, lock_type: i32, _: u32, wait: bool, reply: ReplyEmpty) {
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        lock_type: i32,
+        _: u32,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
         let lock = Lock { kind: LockKind::Whole, ..convert::lock(owner, 0, u64::MAX, lock_type) };
         self.change_lock(request, ino, fh, LockChange::new(lock, lock_type, wait), reply);
     }
 
-    fn fallocate(&self, request: &Request, _: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty) {
+    fn fallocate(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
         serve!(self.opener(request, fh).changing(), reply, |fs| match convert::fallocate_mode(mode)? {
             Some(mode) => fs.vfs.fallocate(&fs.files.get(fh)?.handle, offset, length, mode).await,
             None => Ok(()),
@@ -482,9 +538,14 @@ impl fuser::Filesystem for Filesystem {
             _ => Err(Errno::INVAL),
         };
         let offset = u64::try_from(offset).map_err(|_| Errno::NXIO);
-        serve!(self.opener(request, fh), reply, |fs| fs.vfs.seek(&fs.files.get(fh)?.handle, offset?, what?).await, |found| {
-            reply.offset(found.cast_signed());
-        });
+        serve!(
+            self.opener(request, fh),
+            reply,
+            |fs| fs.vfs.seek(&fs.files.get(fh)?.handle, offset?, what?).await,
+            |found| {
+                reply.offset(found.cast_signed());
+            }
+        );
     }
 
     fn copy_file_range(

@@ -19,7 +19,6 @@ use repo::{Backup, BackupInfo, EntryRow, InodeRecord, Listed, RepoError, Reposit
 use restore::browse::{BlockCache, FileReader};
 use runtime::Tasks;
 use types::{FileKind, Lin, Name, Timestamp};
-use vfs::{Node, Stat};
 
 use crate::convert;
 use crate::filesystem::Handles;
@@ -172,9 +171,8 @@ impl State {
     }
 
     async fn attr(&self, ino: INodeNo) -> Result<FileAttr> {
-        let (inode, lin) = (self.inode(ino).await?, Lin(ino.0 & LIN_MASK));
-        let stat = Stat { node: Node::head(lin), attributes: inode.attributes(lin), device: inode.device() };
-        Ok(convert::file_attr(ino, &stat))
+        let inode = self.inode(ino).await?;
+        Ok(convert::file_attr(ino, &inode.attributes(Lin(ino.0 & LIN_MASK)), inode.device()))
     }
 
     async fn lookup(&self, parent: INodeNo, name: Result<Name>) -> Result<FileAttr> {

@@ -9,9 +9,9 @@ use types::{
 
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey,
-    LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecallKey,
-    RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, UnderReplicatedKey, XattrKey,
+    CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key,
+    LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey,
+    RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
     AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, ExtentRow, FreedRow, InodeRow,

@@ -74,7 +74,7 @@ impl Context<'_> {
         nfs_fh3 { data: self.server.handles.encode(self.export_id, node).into() }
     }
 
-    fn attributes(&self, Stat { node, attributes, device }: &Stat) -> fattr3 {
+    fn attributes(&self, Stat { node, attributes, device, .. }: &Stat) -> fattr3 {
         let (mtime, ctime) = match node.view {
             // Clients cache a listing until these change, and taking a snapshot changes no inode.
             View::SnapshotList => [Timestamp { nanoseconds: 0, ..self.access.vfs().now() }; 2].into(),

@@ -34,7 +34,8 @@ impl WriteBuffer {
 
     /// Returns copies of the buffered bytes within a range.
     pub fn read(&self, range: &Range<u64>) -> Vec<Piece> {
-        let overlapping = self.ranges.range(..range.end).rev().take_while(|(start, data)| *start + data.len() as u64 > range.start);
+        let overlapping =
+            self.ranges.range(..range.end).rev().take_while(|(start, data)| *start + data.len() as u64 > range.start);
         let copy = |(start, data): (&u64, &Vec<u8>)| {
             let offset = range.start.max(*start);
             let end = data.len().min((range.end - start) as usize);

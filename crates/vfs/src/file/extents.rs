@@ -133,7 +133,7 @@ pub struct ExtentCache {
 
 impl ExtentCache {
     pub fn new(clock: &Clock) -> Self {
-        let files = Cache::with_weighter(16_384, CACHE_BYTES, MapSize);
+        let files = Cache::with_weighter(CACHE_BYTES, MapSize);
         Self { files: Mutex::new(files), invalidations: Invalidations::new(clock) }
     }
 
@@ -168,7 +168,13 @@ impl ExtentCache {
     pub fn learn_content(&self, node: Node, version: Version, content: &StoredContent, sent: Option<Stamp>) {
         match content {
             StoredContent::Inline(bytes) => {
-                self.learn(node, version, 0..u64::MAX, &[FileExtent::Tail(Tail { offset: 0, bytes: bytes.clone() })], sent);
+                self.learn(
+                    node,
+                    version,
+                    0..u64::MAX,
+                    &[FileExtent::Tail(Tail { offset: 0, bytes: bytes.clone() })],
+                    sent,
+                );
             }
             StoredContent::Extents { extents, next_offset, .. } => {
                 self.learn(node, version, 0..next_offset.unwrap_or(u64::MAX), extents, sent);
@@ -201,7 +207,12 @@ impl ExtentCache {
     }
 }
 
-fn update(files: &mut Cache<Node, Versioned, MapSize>, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
+fn update(
+    files: &mut Cache<Node, Versioned, MapSize>,
+    node: Node,
+    version: Version,
+    change: impl FnOnce(&mut FileMap),
+) {
     let cached = files.remove(&node).map(|(_, file)| file);
     let usable = cached.filter(|file| file.version == version && file.map.bytes < MAP_BYTES_MAX);
     let mut map = usable.map(|file| file.map).unwrap_or_default();

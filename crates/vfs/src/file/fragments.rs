@@ -52,7 +52,10 @@ impl Fragments {
     }
 
     fn take_due(&self, now: Instant) -> Vec<(Lin, Written)> {
-        self.files.lock().extract_if(|_, file| file.ranges.len() >= WRITES_DUE || file.last + QUIET_TIME <= now).collect()
+        self.files
+            .lock()
+            .extract_if(|_, file| file.ranges.len() >= WRITES_DUE || file.last + QUIET_TIME <= now)
+            .collect()
     }
 }
 

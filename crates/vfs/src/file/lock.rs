@@ -59,7 +59,9 @@ impl Vfs {
         let key = (lock.kind, lock.owner);
         let held = file.lock_owners.lock().get(&key).copied();
         let count = held.map_or(0, |by| by.count).saturating_add(1);
-        let record = |session| file.lock_owners.lock().insert(key, LockOwner { handle: handle.id, session: Some(session), count });
+        let record = |session| {
+            file.lock_owners.lock().insert(key, LockOwner { handle: handle.id, session: Some(session), count })
+        };
         // An owner that lost its locks must not continue as if it still held them.
         let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
         let session = self.sessions.id();
@@ -101,11 +103,15 @@ impl Vfs {
         if !file.is_only_owner(lock.kind, lock.owner) || self.own(lin).await.is_none() {
             return false;
         }
-        let is_known = || self.leases().is_some_and(|local| local.tree.covered(lin).is_some_and(|file| file.has_no_foreign_locks));
+        let is_known =
+            || self.leases().is_some_and(|local| local.tree.covered(lin).is_some_and(|file| file.has_no_foreign_locks));
         if !is_known() && self.drain_changes_to(lin).await.is_ok() {
             let stamp = self.attributes.stamp();
             let session = self.sessions.id();
-            if Box::pin(self.client.locks(lin)).await.is_ok_and(|locks| locks.iter().all(|lock| lock.held.session == session)) {
+            if Box::pin(self.client.locks(lin))
+                .await
+                .is_ok_and(|locks| locks.iter().all(|lock| lock.held.session == session))
+            {
                 self.local.lock().tree.learn_no_foreign_locks(lin, stamp);
             }
         }
@@ -133,7 +139,13 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if the cluster is unreachable.
-    pub async fn unlock(self: &Arc<Self>, handle: &FileHandle, kind: LockKind, owner: u64, range: LockRange) -> Result<()> {
+    pub async fn unlock(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        kind: LockKind,
+        owner: u64,
+        range: LockRange,
+    ) -> Result<()> {
         let key = (kind, owner);
         let Some(file) = handle.file.as_ref().filter(|file| file.lock_owners.lock().contains_key(&key)) else {
             return Ok(());

@@ -184,7 +184,8 @@ impl Vfs {
     async fn open_in_cluster(&self, file: &OpenFile, handle: &mut FileHandle, mode: OpenMode) -> Result<Attributes> {
         let node = handle.node;
         let is_leased = self.leases().is_some_and(|local| local.tree.covered(node.lin).is_some());
-        let is_small = self.attributes.get(node).is_some_and(|file| (1..=INLINE_LENGTH_MAX as u64).contains(&file.size));
+        let is_small =
+            self.attributes.get(node).is_some_and(|file| (1..=INLINE_LENGTH_MAX as u64).contains(&file.size));
         let mut inode = None;
         if is_leased || (mode == OpenMode::Read && is_small) {
             let fetched = self.fetch_inode(node, mode == OpenMode::Read).await?;
@@ -220,7 +221,12 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Vfs::create`].
-    pub async fn create_and_open(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
+    pub async fn create_and_open(
+        self: &Arc<Self>,
+        parent: Node,
+        name: Name,
+        new: NewFile,
+    ) -> Result<(Stat, FileHandle)> {
         let mut create = self.prepare_create(parent, name, new).await?;
         create.open = true;
         if let Some(stat) = self.log_create(create.clone()).await {
@@ -241,7 +247,9 @@ impl Vfs {
         // A failure has been logged, and nobody is left to report it to.
         let _ = self.write_back(file).await;
         // Giving up during an outage would leak the locks until the session ends.
-        while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO) && self.sessions.ensure_open().is_ok() {
+        while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
+            && self.sessions.ensure_open().is_ok()
+        {
             self.clock.sleep(CLEANUP_RETRY_DELAY).await;
         }
         let mut open_files = self.open_files.lock();

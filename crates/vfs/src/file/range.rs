@@ -25,7 +25,13 @@ impl Vfs {
     ///
     /// # Errors
     /// `EDQUOT` or `EFBIG` if the new size exceeds a limit.
-    pub async fn fallocate(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u64, mode: Fallocate) -> Result<()> {
+    pub async fn fallocate(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        offset: u64,
+        length: u64,
+        mode: Fallocate,
+    ) -> Result<()> {
         let lin = handle.writable()?.lin;
         self.flush(handle).await?;
         let (offset, length, clearing) = match mode {
@@ -64,7 +70,12 @@ impl Vfs {
     ///
     /// # Errors
     /// `EOPNOTSUPP` if the range is not aligned to 4 KiB: copy by reading and writing instead.
-    pub async fn clone_range(self: &Arc<Self>, from: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64> {
+    pub async fn clone_range(
+        self: &Arc<Self>,
+        from: (&FileHandle, u64),
+        to: (&FileHandle, u64),
+        length: u64,
+    ) -> Result<u64> {
         let ((source, from_offset), (target, to_offset)) = (from, to);
         let to = target.writable()?.lin;
         self.write_back_node(source.node).await;

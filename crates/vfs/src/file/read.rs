@@ -22,7 +22,7 @@ use wire::{Requester, code};
 use super::FileHandle;
 use crate::cache::Stamp;
 use crate::lease::tree::Entry;
-use crate::{Node, Result, Stat, Vfs, Version};
+use crate::{Node, Result, Stat, Version, Vfs};
 
 const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 /// The maximum read-ahead in bytes. It grows with the read offset, so that reading a file's header prefetches little.
@@ -94,7 +94,13 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn read_version(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Bytes> {
+    pub async fn read_version(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        stat: &Stat,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes> {
         self.check_locks(handle)?;
         if let Some(file) = &handle.file {
             self.accesses.record_read(file.lin, self.clock.now());
@@ -114,7 +120,8 @@ impl Vfs {
             return Ok(Bytes::new());
         }
         let previous = handle.read_position.swap(range.end, Ordering::Relaxed);
-        let pattern = if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE { Pattern::Sequential } else { Pattern::Random };
+        let pattern =
+            if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE { Pattern::Sequential } else { Pattern::Random };
         // Sampled first: whatever leaves the buffers meanwhile is in the extents.
         let uncommitted = handle.file.as_ref().map(|file| file.read_uncommitted(&range)).unwrap_or_default();
         let mut relists = 0;
@@ -147,7 +154,12 @@ impl Vfs {
             let page = Box::pin(self.client.extent_map(stat.node.lin, position, stat.node.snapshot())).await?;
             let end = page.next_offset.filter(|next| *next > position).unwrap_or(u64::MAX);
             self.extents.learn(stat.node, stat.version, position..end, &page.extents, stamp);
-            parts.extend(page.extents.iter().filter(|extent| extent.end() > position).filter_map(|extent| extent.clip(position, range.end)));
+            parts.extend(
+                page.extents
+                    .iter()
+                    .filter(|extent| extent.end() > position)
+                    .filter_map(|extent| extent.clip(position, range.end)),
+            );
             position = self.extents.collect(stat.node, stat.version, end.min(range.end)..range.end, &mut parts);
         }
         Ok(parts)
@@ -198,7 +210,9 @@ impl Vfs {
         self.extents.collect(node, version, range, &mut parts);
         let mut seen = HashSet::new();
         let uncached = |part| match part {
-            FileExtent::Block(extent) if seen.insert(extent.block) && !self.blocks.blocks.contains_key(&extent.block) => {
+            FileExtent::Block(extent)
+                if seen.insert(extent.block) && !self.blocks.blocks.contains_key(&extent.block) =>
+            {
                 Some(extent)
             }
             _ => None,

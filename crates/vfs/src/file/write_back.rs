@@ -215,7 +215,8 @@ impl Vfs {
         if let (true, [piece]) = (state.appending, update.ranges.as_mut_slice()) {
             piece.offset = size;
         }
-        update.created_in = local.tree.covered(lin).map(|file| file.directory).filter(|_| size == 0 && purpose != Purpose::Sync);
+        update.created_in =
+            local.tree.covered(lin).map(|file| file.directory).filter(|_| size == 0 && purpose != Purpose::Sync);
         let written: Vec<_> = update.ranges.iter().map(Piece::range).collect();
         let time = state.changed;
         local.tree.write(lin, &written, update.mtime, time)?;
@@ -232,7 +233,12 @@ impl Vfs {
     }
 
     /// Commits a single write. Its failure loses nothing that has been acknowledged, so it does not affect the file's handles.
-    pub(super) async fn write_through(self: &Arc<Self>, file: &Arc<OpenFile>, piece: Piece, appending: bool) -> Result<()> {
+    pub(super) async fn write_through(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        piece: Piece,
+        appending: bool,
+    ) -> Result<()> {
         let (sender, result) = oneshot::channel();
         {
             let mut state = file.writes.lock();
@@ -245,7 +251,13 @@ impl Vfs {
             let created_in = state.created_in.take();
             let batch = Batch {
                 number: state.batches_started,
-                update: FileUpdate { lin: file.lin, created_in, ranges: vec![piece], mtime: state.mtime, attributes: None },
+                update: FileUpdate {
+                    lin: file.lin,
+                    created_in,
+                    ranges: vec![piece],
+                    mtime: state.mtime,
+                    attributes: None,
+                },
                 appending,
                 is_chunked: false,
                 writer: Requester::current(),
@@ -276,7 +288,8 @@ impl Vfs {
             file.wait_for_batch(batch.number - 1).await;
             let mut state = file.writes.lock();
             // Before the batch leaves `in_flight`, so that no reader combines stale cache entries with a clean state.
-            let is_cached = matches!(&result, Ok(Some(published)) if vfs.learn_write(&batch, published, started).is_some());
+            let is_cached =
+                matches!(&result, Ok(Some(published)) if vfs.learn_write(&batch, published, started).is_some());
             if !is_cached {
                 vfs.invalidate(file.lin);
             }
@@ -356,7 +369,8 @@ impl Vfs {
     /// Commits the buffers of all files, and the log.
     pub(crate) async fn flush_all(self: &Arc<Self>) -> Result<()> {
         let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
-        let written = futures::future::join_all(files.iter().map(|file| self.write_back(file)).collect::<Vec<_>>()).await;
+        let written =
+            futures::future::join_all(files.iter().map(|file| self.write_back(file)).collect::<Vec<_>>()).await;
         let drained = self.drain_log().await;
         written.into_iter().collect::<Result<()>>().and(drained)
     }
@@ -369,7 +383,8 @@ impl Vfs {
             for file in files {
                 let mut state = file.writes.lock();
                 let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
-                let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
+                let is_partial =
+                    state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
                 if is_old && !is_partial && state.in_flight.is_empty() {
                     self.start_write_back(&file, &mut state, Purpose::Flush);
                 }

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use types::{
-    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Name, Removal, Rename, RenameMode,
-    Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
+    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Name, Removal, Rename,
+    RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
 };
 
 use super::tree::{Covered, Entry, LeasedTree, Listed};
@@ -185,9 +185,8 @@ impl LeasedTree {
         let &Attributes { lin, kind, nlink, .. } = self.owned_entry(*from_parent, from_name)?;
         let is_directory = kind == FileKind::Directory;
         // A move could form a cycle, cross a quota, or separate two links.
-        let may_move = !is_directory
-            && nlink == 1
-            && self.directory(*from_parent)?.origin == self.directory(*to_parent)?.origin;
+        let may_move =
+            !is_directory && nlink == 1 && self.directory(*from_parent)?.origin == self.directory(*to_parent)?.origin;
         if *mode == RenameMode::Exchange || (from_parent != to_parent && !may_move) {
             return None;
         }

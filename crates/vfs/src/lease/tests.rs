@@ -75,7 +75,13 @@ fn listing_does_not_undo_logged_changes() {
     tree.learn_entry(DIRECTORY, &name("old"), old, stamps.stamp());
     tree.learn_entry(DIRECTORY, &name("new"), Entry::Absent, stamps.stamp());
     tree.learn_attributes(&attributes(FILE, FileKind::File), stamps.stamp());
-    let rename = Rename { from_parent: DIRECTORY, from_name: name("old"), to_parent: DIRECTORY, to_name: name("new"), mode: RenameMode::Replace };
+    let rename = Rename {
+        from_parent: DIRECTORY,
+        from_name: name("old"),
+        to_parent: DIRECTORY,
+        to_name: name("new"),
+        mode: RenameMode::Replace,
+    };
     tree.apply(&Change::Rename(rename), NOW).unwrap();
     for _ in 0..2 {
         tree.learn_page(DIRECTORY, None, &[(name("old"), old)], Listed::Everything, stamps.stamp());
@@ -138,7 +144,10 @@ fn only_the_newest_record_absorbs_a_change() {
     let record = |body| Record { sequence: 0, body, time: NOW, requester: None, affected: vec![FILE] };
     let piece = Piece { offset: 0, bytes: Bytes::from_static(b"data") };
     let write = FileUpdate { lin: FILE, created_in: None, ranges: vec![piece], mtime: NOW, attributes: None };
-    let chmod = Change::SetAttributes { lin: FILE, changes: AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() } };
+    let chmod = Change::SetAttributes {
+        lin: FILE,
+        changes: AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() },
+    };
     let mut queue = Queue::default();
     queue.push(record(Body::Change(create(FILE, DIRECTORY, "f", FileKind::File))), now);
     queue.push(record(Body::Write(write)), now);

@@ -250,7 +250,14 @@ impl LeasedTree {
     }
 
     /// Caches the page of a listing that starts after `after` and ends at `through`.
-    pub fn learn_page(&mut self, parent: Lin, after: Option<&Name>, page: &[(Name, Entry)], through: Listed, sent: Stamp) {
+    pub fn learn_page(
+        &mut self,
+        parent: Lin,
+        after: Option<&Name>,
+        page: &[(Name, Entry)],
+        through: Listed,
+        sent: Stamp,
+    ) {
         if !self.accepts(parent, sent) {
             return;
         }

@@ -103,12 +103,21 @@ impl Vfs {
     }
 
     /// Like [`Self::append`], in the name of another requester than the current one.
-    pub(crate) fn append_for(&self, local: &mut Local, requester: Option<Requester>, body: Body, time: Timestamp, affected: Vec<Lin>) {
+    pub(crate) fn append_for(
+        &self,
+        local: &mut Local,
+        requester: Option<Requester>,
+        body: Body,
+        time: Timestamp,
+        affected: Vec<Lin>,
+    ) {
         affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
         let was_idle = local.log.age().is_none();
         let record = Record { sequence: 0, body, time, requester, affected };
         // A create that absorbs a later change happens at the time of that change.
-        if let Some(Record { body: Body::Change(Change::Create(create)), .. }) = local.log.push(record, self.clock.now()) {
+        if let Some(Record { body: Body::Change(Change::Create(create)), .. }) =
+            local.log.push(record, self.clock.now())
+        {
             local.tree.touch(create.parent, time);
         }
         if was_idle || local.log.is_urgent() {

@@ -66,9 +66,10 @@ impl Record {
             {
                 set_attributes(&mut create.inode, changes);
             }
-            (Change::SetAttributes { lin, changes }, Body::Change(Change::SetAttributes { lin: same, changes: later }))
-                if lin == same && changes.size.is_none() && later.size.is_none() =>
-            {
+            (
+                Change::SetAttributes { lin, changes },
+                Body::Change(Change::SetAttributes { lin: same, changes: later }),
+            ) if lin == same && changes.size.is_none() && later.size.is_none() => {
                 *changes = combine(changes, later);
             }
             _ => return false,

@@ -62,7 +62,8 @@ impl Sender {
     async fn run(&mut self) {
         loop {
             if self.batch.is_empty() {
-                self.batch = self.next_batch().await.into_iter().map(|record| Outgoing { record, staged: None }).collect();
+                self.batch =
+                    self.next_batch().await.into_iter().map(|record| Outgoing { record, staged: None }).collect();
             }
             let requester = self.batch.front().and_then(|first| first.record.requester.clone());
             match Requester::scope_of(requester, Box::pin(self.send())).await {
@@ -162,7 +163,9 @@ impl Sender {
             // A read that was sent while the record was pending may have missed it.
             record.affected.iter().for_each(|lin| vfs.attributes.invalidate(*lin));
             match &record.body {
-                Body::Change(change) => local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance()),
+                Body::Change(change) => {
+                    local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance())
+                }
                 Body::Write(update) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
             }
         }
@@ -175,14 +178,16 @@ impl Sender {
         let is_repaired = match self.batch.front_mut() {
             _ if failure.code == code::FENCED => false,
             Some(Outgoing { staged: Some(staged), .. }) => self.session.repair(staged, &failure).await?,
-            Some(Outgoing { record, .. }) if record.affected.is_empty() => {
+            Some(Outgoing { record: Record { body: Body::Change(change), affected, .. }, .. })
+                if affected.is_empty() =>
+            {
                 // For example, the handle of a file that another client has deleted. The position must stay occupied, or a
                 // delayed copy of the request could pass for the next record.
                 tracing::debug!(%failure, "skipping a rejected record");
                 let no_change = Change::ReleaseLeases { recalls: Vec::new() };
-                let rejected = std::mem::replace(&mut record.body, Body::Change(no_change));
+                let rejected = std::mem::replace(change, no_change);
                 self.vfs.local.lock().learn_rejection(&rejected);
-                !matches!(rejected, Body::Change(Change::ReleaseLeases { .. }))
+                !matches!(rejected, Change::ReleaseLeases { .. })
             }
             _ => false,
         };
@@ -222,7 +227,9 @@ impl Sender {
         }
         // These need no lease, and nothing else would repeat them.
         for record in records.into_iter().filter(|_| !is_denied) {
-            if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) = record.body {
+            if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) =
+                record.body
+            {
                 local.log.push(Record { affected: Vec::new(), ..record }, vfs.clock.now());
             }
         }
