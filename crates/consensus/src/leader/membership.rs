@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, RaftError};
+use openraft::metrics::RaftMetrics;
 use openraft::raft::Precondition;
 use openraft::{BasicNode, ChangeMembers, ServerState};
 use runtime::{OnError, Tasks};
@@ -127,7 +128,13 @@ pub(crate) fn plan(change: &Change, status: &Status) -> Result<Option<Members>, 
 pub(crate) async fn propose_change(raft: &Raft, members: Members, at: Option<LogId>) -> Result<(), Rejection> {
     let unchanged: Precondition<TypeConfig> = Precondition::LastMembershipLogId { last_membership_log_id: at };
     match raft.change_membership_if(members, KEEP_AS_LEARNER, [unchanged]).await {
-        Ok(_) => Ok(()),
+        Ok(response) => {
+            // The response can overtake the metrics, from which the next change is planned. Stale ones would make
+            // that change look invalid, or already in effect.
+            let is_shown =
+                |metrics: &RaftMetrics<TypeConfig>| *metrics.membership_config.log_id() >= Some(response.log_id);
+            raft.wait(None).metrics(is_shown, "membership").await.map(drop).map_err(|_| Rejection::OutcomeUnknown)
+        }
         Err(RaftError::APIError(WriteError::ForwardToLeader(forward))) => Err(not_leader(forward.leader_id)),
         Err(RaftError::APIError(WriteError::LogEntryDiscarded(_))) | Err(RaftError::Fatal(_)) => {
             Err(Rejection::OutcomeUnknown)

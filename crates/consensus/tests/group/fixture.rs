@@ -217,11 +217,12 @@ pub async fn add_voter(leader: &Handle, node: &Node) {
 /// Waits until each node sees one of `nodes` as leader, and returns the leader known to the first.
 pub async fn leader(nodes: &[&Node]) -> NodeId {
     let ids: Vec<_> = nodes.iter().map(|node| node.id).collect();
-    for node in nodes {
+    let mut leader = None;
+    for node in nodes.iter().rev() {
         let found = node.handle.wait_status(|status| status.leader.is_some_and(|leader| ids.contains(&leader)));
-        Clock::real().timeout(TIMEOUT, found).await.expect("timed out").unwrap();
+        leader = Clock::real().timeout(TIMEOUT, found).await.expect("timed out").unwrap().leader;
     }
-    nodes[0].handle.status().leader.unwrap()
+    leader.unwrap()
 }
 
 /// Returns a linearizable view, retrying through elections, which can be slow on a loaded machine.

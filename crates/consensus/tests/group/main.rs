@@ -40,8 +40,8 @@ async fn acknowledged_write_is_visible_on_all_members() {
             assert!(has_file(&view, name), "node {} does not see {name}", reader.id);
         }
     }
+    membership::wait_for_voters(&nodes[1], &[1, 2, 3]).await;
     let status = nodes[1].handle.status();
-    assert_eq!(status.voters().collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(3)]);
     assert_eq!((status.leader, status.role), (Some(NodeId(1)), Role::Follower));
     assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
 }
@@ -460,8 +460,7 @@ async fn voter_can_be_replaced() {
     fourth.handle.remove(NodeId(1)).await.unwrap();
     nodes.remove(0).stop().await;
     create_file(&fourth, "after").await;
-    let voters: Vec<_> = fourth.handle.status().voters().collect();
-    assert_eq!(voters, [NodeId(2), NodeId(3), NodeId(4)]);
+    membership::wait_for_voters(&fourth, &[2, 3, 4]).await;
     assert_converged(&[&nodes[0], &nodes[1], &fourth]).await;
 }
 

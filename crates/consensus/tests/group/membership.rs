@@ -14,7 +14,7 @@ use crate::fixture::{
 };
 
 /// Waits until a member sees exactly these voters and no joint configuration.
-async fn wait_for_voters(node: &Node, voters: &[u64]) {
+pub async fn wait_for_voters(node: &Node, voters: &[u64]) {
     let voters: Vec<_> = voters.iter().map(|voter| NodeId(*voter)).collect();
     let settled = node.handle.wait_status(|status| !status.is_changing && status.voters().eq(voters.iter().copied()));
     Clock::real().timeout(TIMEOUT, settled).await.expect("timed out").unwrap();
@@ -68,6 +68,17 @@ async fn concurrent_changes_are_serialized() {
     }
     assert_eq!(nodes[0].handle.status().learners().count(), 6);
     wait_for_voters(&nodes[0], &[1, 2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_change_is_planned_from_the_one_before() {
+    let node = Node::start(&Net::default(), 1, &Setup::default()).await;
+    node.handle.initialize().await.unwrap();
+    for learner in (2..200).map(NodeId) {
+        node.handle.add_learner(learner, "nowhere:1").await.unwrap();
+        node.handle.remove(learner).await.unwrap();
+        assert_eq!(node.handle.status().learners().next(), None);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +136,8 @@ async fn leader_removes_itself() {
     let rest: Vec<_> = remaining.iter().map(|node| node.id.get()).collect();
     for node in &remaining {
         wait_for_voters(node, &rest).await;
-        assert_eq!(node.handle.status().members.len(), 2);
+        let without_old = node.handle.wait_status(|status| status.members.len() == 2);
+        Clock::real().timeout(TIMEOUT, without_old).await.expect("timed out").unwrap();
     }
     assert_converged(&remaining.iter().collect::<Vec<_>>()).await;
 }
