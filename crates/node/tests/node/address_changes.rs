@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use runtime::Clock;
 
-use crate::bootstrap::leader;
 use crate::harness::{Daemons, content, get, put, small};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +44,7 @@ async fn nodes_are_found_after_address_change() {
 async fn leader_is_elected_after_two_nodes_move_together() {
     let mut daemons = Daemons::start(3);
     daemons.form().await;
-    let stays = leader(&daemons).await;
+    let stays = daemons.leader().await;
     let movers = [(stays + 1) % 3, (stays + 2) % 3];
     let session = daemons.client(stays).await.open_session("test").await.unwrap();
     session.create_small_files(vec![small("before", b"in all logs")]).await.unwrap();

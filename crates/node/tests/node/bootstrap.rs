@@ -33,7 +33,7 @@ async fn three_nodes_survive_restarts_and_leader_loss() {
     daemons.spawn(2);
     daemons.ready(2).await;
 
-    let leader = leader(&daemons).await;
+    let leader = daemons.leader().await;
     daemons.kill(leader);
     let survivor = (leader + 1) % 3;
     let client = daemons.client(survivor).await;
@@ -47,13 +47,6 @@ async fn three_nodes_survive_restarts_and_leader_loss() {
     let client = daemons.client(leader).await;
     let read = daemons.until("the file is read", || get(&client, "after the leader")).await;
     assert!(read == large);
-}
-
-/// Returns the index of the leader. Node IDs increase in join order.
-pub async fn leader(daemons: &Daemons) -> usize {
-    let status = daemons.ready(0).await;
-    let numbers: Vec<u64> = status.nodes.iter().filter_map(|node| Some(node.node.as_ref()?.id)).collect();
-    numbers.iter().position(|number| Some(*number) == status.leader).expect("the leader is a node")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +97,7 @@ async fn five_nodes_survive_loss_of_two() {
     let status = daemons.until("all three replicas are written", is_replicated).await;
     assert_eq!((status.nodes.len(), status.pools[0].replicas), (5, 3), "{status:?}");
 
-    let leader = leader(&daemons).await;
+    let leader = daemons.leader().await;
     let another = (leader + 1) % 5;
     daemons.kill(leader);
     daemons.kill(another);

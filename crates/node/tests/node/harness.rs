@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -268,13 +267,16 @@ impl Daemons {
 
     /// Returns the index of the leader.
     pub async fn leader(&self) -> usize {
-        for number in 0..self.processes.len() {
-            let status = self.ready(number).await;
-            if status.leader == Some(status.answered_by) {
-                return number;
+        let poll = || async {
+            for number in 0..self.processes.len() {
+                let status = self.ready(number).await;
+                if status.leader == Some(status.answered_by) {
+                    return Ok(number);
+                }
             }
-        }
-        panic!("no node is the leader\n{}", self.logs());
+            Err("the leader changed meanwhile".to_owned())
+        };
+        self.until("a node is the leader", poll).await
     }
 
     /// Scrapes a node's metrics.
@@ -329,15 +331,8 @@ impl Drop for Daemons {
     }
 }
 
-/// Returns a free port below the ephemeral range (32768 and up), so that no outgoing connection takes it before the
-/// daemon binds.
 fn free_port() -> u16 {
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    // The process ID spreads concurrent test processes over the range.
-    let next = || 10_000 + (std::process::id() % 20_000 * 131 + TAKEN.fetch_add(1, Ordering::Relaxed)) % 20_000;
-    let candidates = std::iter::repeat_with(|| u16::try_from(next()).expect("below 30000"));
-    candidates.take(20_000).find(is_free).expect("a free port")
+    testkit::cluster::free_ports(1).expect("a free port")[0]
 }
 
 /// Returns the inode of an empty regular file.
