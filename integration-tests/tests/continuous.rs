@@ -84,8 +84,10 @@ fn survive_outage(cluster: &mut Cluster, admin: &Admin, proxy: &FaultProxy) -> P
     for line in ["fs put DIR/block /data/counted/one", "fs put DIR/block /data/two"] {
         admin.ok(line);
     }
-    let behind = exposure(admin, |exposure| exposure["problem"].is_string() && exposure["unprotected_seconds"] != 0);
-    assert_eq!((&behind["unprotected_files"], &behind["unprotected_bytes"]), (&json!(2), &json!(600_000)), "{behind}");
+    let behind = exposure(admin, |exposure| {
+        exposure["problem"].is_string() && exposure["unprotected_seconds"] != 0 && exposure["unprotected_files"] == 2
+    });
+    assert_eq!(behind["unprotected_bytes"], 600_000, "{behind}");
     admin.fails("status", "cannot write the journal");
     let path = admin.json("status /data/counted");
     assert_eq!(path["policies"][0]["exposure"]["unprotected_bytes"], 300_000, "{path}");

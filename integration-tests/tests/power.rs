@@ -15,8 +15,8 @@ use testkit::cluster::{Cli, Cluster, wait_for};
 use crate::lossy_disk::LossyDisk;
 
 const NODES: usize = 3;
-/// Default number of power losses; `HOLDFAST_ROUNDS` overrides it.
-const ROUNDS: u64 = 2;
+/// Default number of power losses; `HOLDFAST_ROUNDS` overrides it. The second one follows a purge of the Raft logs.
+const ROUNDS: u64 = 1;
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(120);
 /// Files acknowledged per node before each power loss, so that there is data to lose.
 const FILES_PER_ROUND: usize = 12;

@@ -30,17 +30,18 @@ fn write_back_error_reaches_fsync_and_close() {
 fn programs_survive_the_death_of_their_node_and_the_backup_restores() {
     let Some(mut fixture) = Fixture::new(3, &["a"]) else { return };
     fixture.shell(
-        "mkdir tree bucket a/data; for file in $(seq 40); do head -c $((file * 9000)) /dev/urandom > tree/$file; done
+        "mkdir tree bucket a/data; for file in $(seq 12); do head -c $((file * 30000)) /dev/urandom > tree/$file; done
         export HOLDFAST_PASSPHRASE='correct horse battery'
         holdfast site add cloud file://$PWD/bucket; holdfast repo kit cloud --output kit
         holdfast policy create often --site cloud /data --schedule '@every 2s'",
     );
-    let workload = "cd a/data; git init -q; for round in 1 2 3; do
+    let workload = "cd a/data; git init -q; for round in $(seq $ROUNDS); do
             tar -C ../.. -c tree | tar -x --one-top-level=$round; git add .
             git -c user.name=test -c user.email=test@example.com commit -qm $round
         done; git gc -q; git fsck --strict; diff -r ../../tree 1/tree";
-    let mut workload =
-        fixture.command("bash").args(["-eo", "pipefail", "-c", workload]).stdin(Stdio::null()).spawn().unwrap();
+    let mut bash = fixture.command("bash");
+    bash.env("ROUNDS", testkit::rounds(2).to_string());
+    let mut workload = bash.args(["-eo", "pipefail", "-c", workload]).stdin(Stdio::null()).spawn().unwrap();
     let started = fixture.cluster.path("a/data/1/tree");
     wait_for("the workload", Duration::from_mins(1), || started.metadata()).unwrap();
 

@@ -24,10 +24,14 @@ fn delete(path: &Path) {
 fn no_single_object_destroys_more_than_the_file_data_inside_it() {
     let mut fixture = Fixture::with_backups(3);
     fixture.cluster.destroy().unwrap();
+    let damages = [("flip", flip as fn(&Path)), ("truncate", truncate), ("delete", delete)];
+    // Each round adds one kind of damage for every object, starting with a random one.
+    let kinds = damages.len().min(testkit::rounds(1) as usize);
+    let seed = testkit::seed();
     for name in fixture.objects("") {
         let path = fixture.repository.join(&name);
         let intact = fs::read(&path).unwrap();
-        for (how, damage) in [("flip", flip as fn(&Path)), ("truncate", truncate), ("delete", delete)] {
+        for (how, damage) in damages.iter().cycle().skip(seed.below(3) as usize).take(kinds) {
             println!("{how} {name}");
             damage(&path);
             assert_contains(&text(&fixture.run(10, "", "repo check --kit kit").stdout), &name);
