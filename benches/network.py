@@ -128,9 +128,11 @@ class SlowLink:
 class RoutedCluster(Cluster):
     """Nodes on the hosts of a `Network`. A node is addressed by its host's number, and named n1, n2, … as it is created."""
 
-    def __init__(self, directory, nodes, hosts, settings="", in_memory=False):
+    def __init__(self, directory, nodes, hosts, settings="", in_memory=False, client_hosts=0):
         super().__init__(directory, settings)
-        self.network = Network(directory, hosts)
+        self.network = Network(directory, hosts + client_hosts)
+        # Hosts for clients that need to be cut off one at a time.
+        self.client_hosts = range(hosts + 1, hosts + client_hosts + 1)
         self.nodes, self.hosts, self.in_memory = nodes, range(1, hosts + 1), in_memory
         self.daemons, self.names, self.created = {}, {}, 0
         # The host of a node that is being removed, and may stop at any time.

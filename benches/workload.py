@@ -35,18 +35,32 @@ def write(path, data, offset=0, flags=0):
         os.close(descriptor)
 
 
+def fsync(path):
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 class Workload:
     """Repeats `step` in the directory `name` of a mount. An error of the mount is a problem, and ends the workload."""
 
     pause = 0.3
+    # The attributes that the workload's process hands back.
+    record = ["steps", "slowest", "problems"]
 
     def __init__(self, mount, name, seed):
         self.root, self.name, self.seed = mount / name, name, seed
         self.steps, self.slowest, self.problems = 0, 0, []
 
-    def start(self):
+    def prepare(self):
         for number in range(DIRECTORIES):
             (self.root / str(number)).mkdir(parents=True)
+        fsync(self.root)
+
+    def start(self):
+        self.prepare()
         context = multiprocessing.get_context("fork")
         pipe, child_pipe = context.Pipe()
         process = context.Process(target=self.run, args=[child_pipe], daemon=True)
@@ -67,7 +81,7 @@ class Workload:
         except OSError as error:
             self.problems.append(f"{self.name}: step {self.steps} failed at {time.strftime('%T')}: {error}")
             pipe.recv()
-        pipe.send({name: value for name, value in vars(self).items() if not callable(value)})
+        pipe.send({name: getattr(self, name) for name in self.record})
 
     def finish(self):
         """Stops the workload and takes over its record."""
@@ -76,6 +90,9 @@ class Workload:
             raise SystemExit(f"{self.name}: a system call hangs")
         vars(self).update(self.pipe.recv())
         self.process.join()
+
+    def differences(self, found):
+        return differences(self.expected(), found)
 
 
 class Archive(Workload):
@@ -92,6 +109,7 @@ class Archive(Workload):
         path, data = self.file(self.steps)
         write(self.root / "new", data)
         os.rename(self.root / "new", self.root / path)
+        fsync((self.root / path).parent)
         if self.steps % 10 == 9:
             path, data = self.file(rng.randrange(self.steps))
             result = self.cat(f"/{self.name}/{path}")
@@ -104,6 +122,8 @@ class Archive(Workload):
 
 class Edits(Workload):
     """Creates, overwrites, appends to, truncates, renames and removes a few files."""
+
+    record = [*Workload.record, "files"]
 
     def __init__(self, mount, name, seed):
         super().__init__(mount, name, seed)
@@ -130,6 +150,7 @@ class Edits(Workload):
         else:
             os.remove(self.root / path)
             del self.files[path]
+        fsync((self.root / path).parent)
 
     def expected(self):
         return self.files
