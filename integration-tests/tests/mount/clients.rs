@@ -61,7 +61,8 @@ fn locks_exclude_wait_and_are_interruptible() {
             first, second = os.open('a/file', os.O_RDWR | os.O_CREAT), os.open('b/file', os.O_RDWR)
             lock(first, fcntl.LOCK_EX)
             fails(errno.EAGAIN, lock, second, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            assert subprocess.run(['timeout', '0.3', 'flock', 'b/file', 'true']).returncode == 124
+            blocked = f'import fcntl; fcntl.{lock.__name__}(open(\"b/file\", \"r+\"), fcntl.LOCK_EX)'
+            assert subprocess.run(['timeout', '1', 'python3', '-c', blocked]).returncode == 124
             os.pread(second, 100, 0)
             waiter = threading.Thread(target=lock, args=(second, fcntl.LOCK_EX))
             waiter.start()
@@ -97,6 +98,106 @@ fn sqlite_transactions_serialize_across_clients() {
         list(ThreadPoolExecutor().map(work, 'ab'))
         assert connect('a').execute('pragma integrity_check').fetchall() == [('ok',)]
         assert connect('b').execute('select count(*) from t').fetchone() == (60,)
+        ",
+    );
+}
+
+#[test]
+fn open_never_uses_a_stale_name() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    // The first round of each pair recalls leases; the second runs without any.
+    fixture.python(
+        "
+        for round in range(6):
+            top = f'{round // 2}'
+            os.makedirs(f'b/{top}/d', exist_ok=True)
+            write(f'b/{top}/r', b'old')
+            os.rename(f'a/{top}/r', f'a/{top}/r.bak')
+            write(f'b/{top}/r', b'new')
+            assert (read(f'a/{top}/r.bak'), read(f'a/{top}/r')) == (b'old', b'new'), round
+
+            write(f'b/{top}/d/r', b'old')
+            os.rename(f'a/{top}/d', f'a/{top}/d{round}')
+            os.mkdir(f'a/{top}/d')
+            write(f'b/{top}/d/r', b'new')
+            assert (read(f'a/{top}/d{round}/r'), read(f'a/{top}/d/r')) == (b'old', b'new'), round
+
+            assert not os.path.exists(f'b/{top}/absent{round}')
+            write(f'a/{top}/absent{round}', b'')
+            os.stat(f'b/{top}/absent{round}')
+        ",
+    );
+}
+
+#[test]
+fn appended_records_stay_whole() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        def append(mount, opens_for_append):
+            file = os.open(f'{mount}/log', os.O_RDWR | (os.O_APPEND if opens_for_append else 0))
+            fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+            for _ in range(150):
+                os.write(file, mount.encode() * 2999 + b'.')
+            os.close(file)
+        for opens_for_append in True, False:
+            write('a/log', b'')
+            watcher = subprocess.Popen(['python3', '-c', 'import os\\nwhile True: os.stat(\"a/log\"), os.stat(\"b/log\")'])
+            try:
+                in_parallel(lambda: append('a', opens_for_append), lambda: append('b', opens_for_append))
+            finally:
+                watcher.kill()
+            records = read('a/log').split(b'.')[:-1]
+            assert sorted(records) == [b'a' * 2999] * 150 + [b'b' * 2999] * 150, opens_for_append
+        ",
+    );
+}
+
+#[test]
+fn lock_file_that_its_holder_removes_has_one_holder() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        holders = []
+        def take_turns(path):
+            turns = 0
+            while turns < 20:
+                file = os.open(path, os.O_RDWR | os.O_CREAT)
+                fcntl.flock(file, fcntl.LOCK_EX)
+                try:
+                    is_current = os.stat(path).st_ino == os.fstat(file).st_ino
+                except FileNotFoundError:
+                    is_current = False
+                if is_current:
+                    holders.append(path)
+                    time.sleep(0.005)
+                    assert holders == [path]
+                    holders.pop()
+                    os.unlink(path)
+                    turns += 1
+                os.close(file)
+        in_parallel(*[lambda mount=mount: take_turns(f'{mount}/lock') for mount in 'aab'])
+        ",
+    );
+}
+
+#[test]
+fn rewrite_with_the_same_size_and_time_is_noticed() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        def rewrite(data):
+            with open('a/file', 'r+b') as file:
+                file.write(data)
+            os.utime('a/file', (1, 1))
+        write('a/file', b'')
+        rewrite(b'1' * 50_000)
+        kept = os.open('b/file', os.O_RDONLY)
+        assert os.pread(kept, 50_000, 0) == b'1' * 50_000
+        rewrite(b'2' * 50_000)
+        eventually(lambda: os.pread(kept, 50_000, 0) == b'2' * 50_000)
+        rewrite(b'3' * 50_000)
+        assert read('b/file') == b'3' * 50_000
         ",
     );
 }

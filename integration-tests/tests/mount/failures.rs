@@ -8,20 +8,59 @@ use testkit::cluster::wait_for;
 use super::Fixture;
 
 #[test]
-fn write_back_error_reaches_fsync_and_close() {
-    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
-    fixture.shell("mkdir a/limited; holdfast quota set /limited --bytes 1MiB");
+fn write_beyond_a_quota_fails_at_once() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.mount("s", &["--sync"]);
     fixture.python(
         "
-        file = os.open('a/limited/file', os.O_WRONLY | os.O_CREAT)
+        for mount in 'as':
+            top = f'{mount}/{mount}'
+            shell(f'mkdir -p {top}/bytes/sub {top}/inodes {top}/user; echo x > {top}/bytes/sub/file')
+            shell(f'holdfast quota set /{mount}/bytes --bytes 1KiB; holdfast quota set /{mount}/inodes --inodes 3')
+            eventually(lambda: b'counting' not in shell('holdfast quota list'))
+            file = os.open(f'{top}/bytes/sub/file', os.O_WRONLY)
+            fails(errno.EDQUOT, os.write, file, bytes(2000))
+            fails(errno.EDQUOT, os.pwrite, file, b'x', 2000)
+            # Nothing was lost, so the descriptor remains usable.
+            os.write(file, b'fits')
+            os.close(file)
+            assert shell(f'holdfast fs cat /{mount}/bytes/sub/file') == b'fits'
+            fails(errno.EDQUOT, lambda: [os.mkdir(f'{top}/inodes/{number}') for number in range(4)])
+            write(f'{top}/user/file', bytes(5000))
+            shell('holdfast quota set --user 1234 --bytes 1KiB')
+            fails(errno.EDQUOT, os.chown, f'{top}/user/file', 1234, 1234)
+            fsync(top)
+        ",
+    );
+}
+
+#[test]
+fn write_back_error_reaches_fsync_and_close() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "holdfast fs mkdir /limited /limited/own /limited/other; holdfast quota set /limited --bytes 10MiB
+        head -c 9400000 /dev/urandom > filler",
+    );
+    fixture.python(
+        "
+        eventually(lambda: b'counting' not in shell('holdfast quota list'))
+        file = os.open('a/limited/own/file', os.O_WRONLY | os.O_CREAT)
         os.write(file, bytes(1_000_000))
+        write('a/limited/own/good', b'good')
         os.fsync(file)
+        # Another client takes the room after this write has been accepted, and before it is committed.
+        os.write(file, bytes(1_040_000))
         os.write(file, bytes(100_000))
-        os.close(os.open('a/limited/good', os.O_CREAT))
-        fails(errno.EDQUOT, os.rename, 'a/limited/file', 'a/limited/good')
+        signal_mount('a', signal.SIGSTOP)
+        try:
+            shell('holdfast fs put filler /limited/other/filler')
+        finally:
+            signal_mount('a', signal.SIGCONT)
+        fails(errno.EDQUOT, os.rename, 'a/limited/own/file', 'a/limited/own/good')
         fails(errno.EDQUOT, os.fsync, file)
         fails(errno.EDQUOT, os.close, file)
-        assert len(read('a/limited/file')) == 1_000_000
+        assert len(read('a/limited/own/file')) == 1_000_000
+        assert read('a/limited/own/good') == b'good'
         ",
     );
 }
@@ -59,9 +98,9 @@ fn programs_survive_the_death_of_their_node_and_the_backup_restores() {
 fn unavailable_cluster_gives_eio_and_the_mount_recovers() {
     let Some(mut fixture) = Fixture::new(1, &[]) else { return };
     fixture.mount("a", &["--timeout", "1s"]);
-    fixture.shell("echo hello > a/file");
+    fixture.shell("echo hello > a/file; sync a/file");
     fixture.cluster.node(1).kill().unwrap();
-    fixture.python("\n        fails(errno.EIO, os.mkdir, 'a/directory')");
+    fixture.python("\n        fails(errno.EIO, lambda: (os.mkdir('a/directory'), fsync('a')))");
     fixture.cluster.node(1).start().unwrap();
     fixture.cluster.wait_until_ready().unwrap();
     fixture.shell("test $(cat a/file) = hello");
@@ -75,6 +114,7 @@ fn client_that_lost_its_lock_cannot_write() {
         stalled = int(os.environ['PID_a'])
         first, second = os.open('a/file', os.O_RDWR | os.O_CREAT), os.open('b/file', os.O_RDWR)
         fcntl.lockf(first, fcntl.LOCK_EX)
+        os.fsync(first)
         os.kill(stalled, signal.SIGSTOP)
         try:
             fcntl.lockf(second, fcntl.LOCK_EX)
@@ -99,6 +139,7 @@ fn locks_of_a_dead_client_are_released_and_those_of_an_idle_one_are_not() {
         def locked(path, flags=0):
             file = os.open(path, os.O_RDWR | os.O_CREAT)
             fcntl.flock(file, fcntl.LOCK_EX | flags)
+            os.fsync(file)
         locked('a/idle')
         locked('b/dead')
         os.kill(int(os.environ['PID_b']), signal.SIGKILL)
@@ -150,4 +191,24 @@ fn mount_outlives_the_only_node_that_it_knew() {
     );
     fixture.cluster.node(1).kill().unwrap();
     fixture.shell("cp a/before a/after; holdfast --socket n2/admin.sock fs cat /after | cmp - data");
+}
+
+#[test]
+fn blocked_calls_can_be_interrupted() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    // The mount cannot see the processes that use it, and they are the only ones to receive a signal.
+    fixture.shell(
+        "mkdir hidden; unshare --pid --fork --kill-child holdfast mount hidden > mounted &
+        trap 'umount -l hidden' EXIT
+        until grep -q mounted mounted; do sleep 0.1; done
+        exec 3> a/lock; flock 3
+        status=0; flock -w 1 hidden/lock true 3>&- || status=$?; test $status = 1",
+    );
+    fixture.cluster.node(1).kill().unwrap();
+    // Without interruption, each call takes the mount's timeout of two minutes, and `timeout` kills the script.
+    fixture.shell(
+        "for call in 'df a' 'cat a/missing' 'mkdir a/new'; do
+            status=0; timeout -s KILL 100 sh -c \"timeout --foreground 1 $call\" || status=$?; test $status != 137
+        done",
+    );
 }

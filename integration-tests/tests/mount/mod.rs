@@ -1,8 +1,11 @@
 //! `holdfast mount`, exercised through the kernel by ordinary programs.
 
 mod clients;
+mod costs;
+mod durability;
 mod exports;
 mod failures;
+mod leases;
 mod posix;
 mod recovery;
 mod rolling_restart;
@@ -19,7 +22,7 @@ use testkit::cluster::Cluster;
 
 /// Helpers for the Python snippets.
 const PYTHON_PRELUDE: &str = "
-import errno, fcntl, json, mmap, os, random, signal, sqlite3, subprocess, threading, time
+import ctypes, errno, fcntl, json, mmap, os, random, signal, sqlite3, struct, subprocess, threading, time, urllib.request
 def fails(code, call, *arguments):
     try:
         call(*arguments)
@@ -30,12 +33,40 @@ def fails(code, call, *arguments):
 def read(path):
     with open(path, 'rb') as file:
         return file.read()
+def write(path, data):
+    with open(path, 'wb') as file:
+        file.write(data)
+def fsync(path):
+    file = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)
+def shell(script):
+    return subprocess.run(['bash', '-euo', 'pipefail', '-c', script], check=True, stdout=subprocess.PIPE).stdout
+def signal_mount(name, number):
+    os.kill(int(os.environ['PID_' + name]), number)
+def eventually(condition):
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, 'timed out'
+        time.sleep(0.05)
+def metric(prefix):
+    client = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    lines = client.open('http://127.0.0.1:' + os.environ['METRICS_PORT'] + '/metrics').read().decode().splitlines()
+    return sum(int(line.split()[-1]) for line in lines if line.startswith('holdfast_' + prefix))
+def in_parallel(*functions):
+    from concurrent.futures import ThreadPoolExecutor
+    with ThreadPoolExecutor(len(functions)) as pool:
+        return [future.result() for future in [pool.submit(function) for function in functions]]
 ";
 
 /// A cluster, and mounts of it inside the cluster's temporary directory.
 struct Fixture {
     mounts: Vec<(&'static str, Child)>,
     cluster: Cluster,
+    /// That of the first node.
+    metrics_port: u16,
 }
 
 impl Fixture {
@@ -57,9 +88,10 @@ impl Fixture {
             testkit::skip("mounting needs root and /dev/fuse");
             return None;
         }
-        let cluster = Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
+        let mut cluster = Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
         fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).unwrap();
-        Some(Self { mounts: Vec::new(), cluster })
+        let metrics_port = cluster.node(1).metrics_port();
+        Some(Self { mounts: Vec::new(), cluster, metrics_port })
     }
 
     fn mount(&mut self, name: &'static str, options: &[&str]) {
@@ -80,6 +112,7 @@ impl Fixture {
         command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
         command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
         command.envs(self.mounts.iter().map(|(name, child)| (format!("PID_{name}"), child.id().to_string())));
+        command.env("METRICS_PORT", self.metrics_port.to_string());
         command.current_dir(self.cluster.dir());
         command
     }

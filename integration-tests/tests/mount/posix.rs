@@ -114,6 +114,7 @@ fn copy_file_range_shares_blocks() {
         data = random.randbytes(8_000_001)
         with open('a/source', 'wb') as file:
             file.write(data)
+        fsync('a/source')
         before = stored()
         source, target = os.open('a/source', os.O_RDONLY), os.open('a/target', os.O_WRONLY | os.O_CREAT)
         assert os.copy_file_range(source, target, 1 << 40) == len(data)
@@ -168,9 +169,10 @@ fn snapshot_diff_lists_changes_by_path() {
 }
 
 #[test]
-fn unpacking_takes_two_commits_per_file() {
+fn synchronous_mount_unpacks_with_two_commits_per_file() {
     const FILES: u64 = 100;
-    let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    let Some(mut fixture) = Fixture::new(1, &["b"]) else { return };
+    fixture.mount("a", &["--sync"]);
     fixture.shell(
         "mkdir tree; for n in $(seq 100); do head -c $((n * 80)) /dev/urandom > tree/$n; done
         chmod 754 tree/*; touch -d 2001-02-03 tree/*; tar -cf tree.tar tree",
@@ -183,4 +185,88 @@ fn unpacking_takes_two_commits_per_file() {
     // The margin covers the directory, batched closes and the cluster's own ticks. Without batching it is six per file.
     assert!((2 * FILES..3 * FILES).contains(&commits), "{commits}");
     fixture.shell("tar -df tree.tar -C b");
+}
+
+#[test]
+fn removed_inode_works_while_it_is_in_use() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        for remover in 'ab':
+            os.mkfifo('a/pipe')
+            os.mkdir('a/directory')
+            write('a/small', b'small')
+            pipe = os.open('a/pipe', os.O_RDWR)
+            directory = os.open('a/directory', os.O_RDONLY)
+            small = os.open('a/small', os.O_RDONLY)
+            shell(f'rm -r {remover}/pipe {remover}/directory {remover}/small')
+            for file in pipe, directory, small:
+                eventually(lambda: os.fstat(file).st_nlink == 0)
+            subprocess.run(['cat'], input=b'data', stdout=pipe, check=True)
+            os.fchmod(pipe, 0o600)
+            assert os.fstat(pipe).st_mode & 0o777 == 0o600
+            assert (os.read(pipe, 10), os.listdir(directory), os.read(small, 10)) == (b'data', [], b'small')
+        ",
+    );
+}
+
+#[test]
+fn set_id_bits_are_cleared_as_on_a_local_file_system() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "cd a; as() { setpriv --reuid 1234 --regid 1234 --groups $1 sh -c \"$2\"; }
+        mode() { test $(stat -c %a file) = $1; holdfast fs ls -l /file | grep -- ^$2; }
+        for change in 'echo more >> file' 'echo x | dd of=file conv=notrunc' 'truncate -s 1 file' 'fallocate -l 9000 file'; do
+            echo program > file; chmod 6777 file
+            sh -c \"$change\"; mode 6777 -rwsrwsrwx
+            as 99 \"$change\"; mode 777 -rwxrwxrwx
+        done
+        chown 1234:99 file; chmod 2755 file
+        as 99 'setfacl -m u:1:r file'; mode 2755 -rwxr-sr-x
+        as 98 'setfacl -m u:2:r file'; mode 755 -rwxr-xr-x",
+    );
+}
+
+#[test]
+fn locks_of_an_open_file_description_end_with_it() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        request = struct.pack('hhqqi4x', fcntl.F_WRLCK, 0, 0, 0, 0)
+        def conflict(file):
+            return struct.unpack('hhqqi4x', fcntl.fcntl(file, fcntl.F_OFD_GETLK, request))[0]
+        other = os.open('a/file', os.O_RDWR | os.O_CREAT)
+        for round in range(20):
+            if round == 10:
+                write('b/file', b'this ends the lease')
+            file = os.open('a/file', os.O_RDWR)
+            fcntl.fcntl(file, fcntl.F_OFD_SETLK, request)
+            assert conflict(other) == fcntl.F_WRLCK
+            # As on a local file system, the two kinds of lock are independent.
+            fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.close(file)
+            assert conflict(other) == fcntl.F_UNLCK
+        ",
+    );
+}
+
+#[test]
+fn file_handle_opens_an_inode_that_the_kernel_has_not_cached() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        libc = ctypes.CDLL(None, use_errno=True)
+        def reopen(path):
+            handle = ctypes.create_string_buffer(struct.pack('I', 128), 136)
+            assert libc.name_to_handle_at(-100, b'a/' + path, handle, ctypes.byref(ctypes.c_int()), 0) == 0
+            file = libc.open_by_handle_at(os.open('b', os.O_RDONLY), handle, os.O_RDONLY)
+            assert file >= 0, os.strerror(ctypes.get_errno())
+            return file
+        os.makedirs('a/one/two')
+        write('a/one/two/file', b'data')
+        fsync('a')
+        assert os.read(reopen(b'one/two/file'), 10) == b'data'
+        assert os.listdir(reopen(b'one/two')) == ['file']
+        ",
+    );
 }

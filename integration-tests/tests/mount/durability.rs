@@ -1,0 +1,82 @@
+//! What survives when a mount is killed.
+
+use super::Fixture;
+
+#[test]
+fn synchronous_writes_are_durable_in_every_open_mode() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    // One mount for each case, because any sync commits all earlier changes of its mount.
+    for name in ["0", "1", "2", "3", "4", "5"] {
+        fixture.mount(name, &[]);
+    }
+    fixture.python(
+        "
+        append = os.O_WRONLY | os.O_APPEND
+        cases = [
+            (append | os.O_SYNC, 0), (append | os.O_DSYNC, 0), (append, os.RWF_DSYNC),
+            (os.O_RDWR | os.O_APPEND | os.O_SYNC, 0), (os.O_WRONLY | os.O_SYNC, 0), (os.O_RDWR, os.RWF_SYNC),
+        ]
+        shell('holdfast fs mkdir /0 /1 /2 /3 /4 /5')
+        for number, (open_flags, write_flags) in enumerate(cases):
+            file = os.open(f'{number}/{number}/file', os.O_CREAT | open_flags)
+            for record in range(20):
+                os.pwritev(file, [b'record'], record * 6, write_flags)
+            signal_mount(str(number), signal.SIGKILL)
+        contents = in_parallel(*[lambda number=number: shell(f'holdfast fs cat /{number}/file') for number in range(6)])
+        assert contents == [b'record' * 20] * 6, contents
+        ",
+    );
+}
+
+#[test]
+fn killed_mount_leaves_a_prefix_that_includes_everything_synced() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        def content(number):
+            return str(number).encode() * (number % 7 * 1500 + 1)
+        os.mkdir('a/d')
+        for number in range(400):
+            write('a/d/temporary', content(number))
+            os.rename('a/d/temporary', f'a/d/{number}')
+            if number == 100:
+                fsync('a/d')
+        signal_mount('a', signal.SIGKILL)
+        survivors = sorted(int(name) for name in os.listdir('b/d') if name != 'temporary')
+        assert len(survivors) > 100 and survivors == list(range(len(survivors))), survivors
+        assert all(read(f'b/d/{number}') == content(number) for number in survivors)
+        assert metric('namespace_lease_revocations_total') == 1
+        ",
+    );
+}
+
+#[test]
+fn synchronous_mount_commits_every_change() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    fixture.mount("a", &["--sync"]);
+    fixture.shell(
+        "mkdir a/d; echo data > a/d/temporary; mv a/d/temporary a/d/file; kill -9 $PID_a
+        test $(holdfast fs cat /d/file) = data",
+    );
+}
+
+#[test]
+fn changes_outlast_an_outage_longer_than_the_timeout() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    fixture.mount("a", &["--timeout", "1s"]);
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        os.mkdir('a/d')
+        write('a/d/file', b'old')
+        fsync('a/d')
+        os.kill({node}, signal.SIGKILL)
+        os.rename('a/d/file', 'a/d/renamed')
+        fails(errno.EIO, fsync, 'a/d')
+        "
+    ));
+    fixture.cluster.node(1).kill().unwrap();
+    fixture.cluster.node(1).start().unwrap();
+    fixture.cluster.wait_until_ready().unwrap();
+    fixture.shell("test $(holdfast fs cat /d/renamed) = old");
+}

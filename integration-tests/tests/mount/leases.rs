@@ -1,0 +1,177 @@
+//! Directory leases, as other clients and administrators meet them.
+
+use rustix::mount::{UnmountFlags, unmount};
+
+use super::Fixture;
+
+#[test]
+fn another_client_sees_logged_changes_and_takes_the_lease_away() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.shell(
+        "mkdir a/d; echo one > a/d/file; sync a/d
+        holdfast fs leases | grep /d | grep exclusive | grep \"process $PID_a\"
+        echo two > a/d/file; test $(cat b/d/file) = two
+        holdfast fs leases | grep /d | grep shared | grep \"process $PID_a\"
+        echo three > b/d/file; test $(cat a/d/file) = three
+        test -z \"$(holdfast fs leases | grep /d)\"",
+    );
+}
+
+#[test]
+fn administration_sees_logged_changes() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "mkdir a/d; echo one > a/d/file; holdfast snapshot create now
+        echo two > a/d/file; test $(holdfast fs cat --at now /d/file) = one
+        mkdir a/d/export; holdfast export create new /d/export",
+    );
+}
+
+#[test]
+fn exclusive_create_has_one_winner() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        def claim(mount, directory):
+            won = set()
+            for name in range(30):
+                try:
+                    os.close(os.open(f'{mount}/{directory}/{name}', os.O_CREAT | os.O_EXCL))
+                    won.add(name)
+                except FileExistsError:
+                    pass
+            return won
+        for directory in range(4):
+            os.mkdir(f'a/{directory}')
+            first, second = in_parallel(lambda: claim('a', directory), lambda: claim('b', directory))
+            assert sorted([*first, *second]) == list(range(30))
+        ",
+    );
+}
+
+#[test]
+fn locks_and_open_files_outlive_the_lease_that_they_began_under() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        os.mkdir('a/d')
+        data = random.randbytes(100_000)
+        write('a/d/file', data)
+        file = os.open('a/d/file', os.O_RDWR)
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        other = os.open('b/d/file', os.O_RDWR)
+        fails(errno.EAGAIN, fcntl.lockf, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(other)
+        shell('holdfast fs rm /d/file')
+        os.pwrite(file, b'new', 0)
+        os.fsync(file)
+        os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+        assert os.pread(file, 200_000, 0) == b'new' + data[3:]
+        ",
+    );
+}
+
+#[test]
+fn lock_from_before_the_lease_is_respected() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.mount("s", &["--sync"]);
+    fixture.python(
+        "
+        # The lock moves with the file into a directory on which nobody else has a lease.
+        shell('holdfast fs mkdir /from /to')
+        held = os.open('s/from/file', os.O_RDWR | os.O_CREAT)
+        fcntl.lockf(held, fcntl.LOCK_EX)
+        shell('holdfast fs mv /from/file /to/file')
+        file = os.open('a/to/file', os.O_RDWR)
+        assert b'exclusive' in shell('holdfast fs leases')
+        fails(errno.EAGAIN, fcntl.lockf, file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        ",
+    );
+}
+
+#[test]
+fn revoked_holder_reports_its_lost_changes() {
+    let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        os.mkdir('a/d')
+        write('a/d/good', b'good')
+        write('a/d/temporary', b'')
+        fsync('a/d')
+        # With the node stopped, the first change occupies the log's only request, and the write stays behind it.
+        os.kill({node}, signal.SIGSTOP)
+        try:
+            os.utime('a/d/good')
+            time.sleep(0.2)
+            os.rename('a/d/temporary', 'a/d/renamed')
+            signal_mount('a', signal.SIGSTOP)
+        finally:
+            os.kill({node}, signal.SIGCONT)
+        try:
+            write('b/d/good', b'newer')
+        finally:
+            signal_mount('a', signal.SIGCONT)
+        fails(errno.EIO, fsync, 'a')
+        assert sorted(os.listdir('a/d')) == ['good', 'temporary']
+        fails(errno.EIO, os.rename, 'a/d/temporary', 'a/d/good')
+        assert read('a/d/good') == b'newer'
+        write('a/d/later', b'later')
+        fsync('a/d/later')
+        "
+    ));
+    unmount(fixture.cluster.path("a"), UnmountFlags::empty()).unwrap();
+    assert!(!fixture.mounts[0].1.wait().unwrap().success());
+}
+
+#[test]
+fn random_changes_from_two_mounts_match_a_local_file_system() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        def append(path, data):
+            with open(path, 'ab') as file:
+                file.write(data)
+        def describe(path):
+            found = os.lstat(path)
+            if os.path.isdir(path):
+                return found.st_mode, found.st_nlink, {name: describe(f'{path}/{name}') for name in os.listdir(path)}
+            return found.st_mode, found.st_nlink, found.st_size, read(path)
+        def outcome(operation, top):
+            try:
+                return operation(top)
+            except OSError as error:
+                return error.errno
+        def path():
+            return '/'.join(random.choices('xyz', k=random.choice([1, 2, 2, 3])))
+        for round in range(6):
+            local = f'local{round}'
+            os.mkdir(local)
+            os.mkdir(f'a/{round}')
+            for step in range(300):
+                one, other = path(), path()
+                data = random.randbytes(random.choice([0, 10, 5000, 70_000]))
+                mode = random.choice([0o700, 0o755])
+                operation = random.choice([
+                    lambda top: os.mkdir(f'{top}/{one}'),
+                    lambda top: os.mkdir(f'{top}/{one[:3]}'),
+                    lambda top: os.rmdir(f'{top}/{one}'),
+                    lambda top: os.unlink(f'{top}/{one}'),
+                    lambda top: write(f'{top}/{one}', data),
+                    lambda top: append(f'{top}/{one}', data),
+                    lambda top: os.truncate(f'{top}/{one}', len(data)),
+                    lambda top: os.chmod(f'{top}/{one}', mode),
+                    lambda top: os.link(f'{top}/{one}', f'{top}/{other}'),
+                    lambda top: os.rename(f'{top}/{one}', f'{top}/{other}'),
+                    lambda top: read(f'{top}/{one}'),
+                    lambda top: sorted(os.listdir(f'{top}/{one}')),
+                ])
+                mount = 'b' if random.random() < round / 100 else 'a'
+                assert outcome(operation, f'{mount}/{round}') == outcome(operation, local), (round, step, one, other)
+            assert describe(f'a/{round}') == describe(local), round
+            fsync('a')
+            time.sleep(1.1)
+            assert describe(f'b/{round}') == describe(local), round
+        ",
+    );
+}
