@@ -203,11 +203,8 @@ impl Sender {
     fn discard(&mut self, cause: ClientError) {
         let vfs = &self.vfs;
         let message = cause.to_string();
-        let is_denied = cause.kind() == ErrorKind::Denied;
-        let error = match cause.code() {
-            code::FENCED | code::NO_SESSION => Errno::IO.into(),
-            _ => Error::from(cause),
-        };
+        let is_revoked = [code::FENCED, code::NO_SESSION].contains(&cause.code());
+        let error = if is_revoked { Errno::IO.into() } else { Error::from(cause) };
         // Writers lock their file before the log, and must not add to the log what follows a discarded write.
         let files = vfs.open_files.lock();
         let mut writes: Vec<_> = files.values().map(|file| (file, file.writes.lock())).collect();
@@ -225,8 +222,8 @@ impl Sender {
             vfs.fail_writes(state, error);
             file.lose_locks();
         }
-        // These need no lease, and nothing else would repeat them.
-        for record in records.into_iter().filter(|_| !is_denied) {
+        // These need no lease, and nothing else would repeat them. If they were all there was, they would only fail again.
+        for record in records.into_iter().filter(|_| is_revoked || changes > 0) {
             if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) =
                 record.body
             {
