@@ -39,6 +39,8 @@ mod fsck;
 #[cfg(test)]
 mod guides;
 #[cfg(test)]
+mod leases;
+#[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
 mod membership;

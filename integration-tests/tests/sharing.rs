@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use testkit::cluster::{Cli, Cluster, free_ports, wait_for};
+use types::Change;
+
+use crate::leases::{Holder, create};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const HOSTILE: &str = "<img src=x onerror=alert(1)>\"&?#%41.html";
@@ -308,4 +311,20 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
     assert_eq!(json(cli, &format!("share show {}", counted.id))["views"], 5, "figures are stored at shutdown");
     cluster.node(1).kill().unwrap();
     assert_eq!(Link { port: ports[0], ..counted }.get("/note").status, 503, "nothing is served without a quorum");
+}
+
+#[test]
+fn links_see_the_buffered_changes_of_a_lease_holder() {
+    let listen = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+    let cluster = Cluster::start_prepared(1, |node| node.configure(&listen).unwrap()).unwrap();
+    cluster.form().unwrap();
+    let cli = &cluster.cli(1);
+    run(cli, "fs mkdir -p /public/sub");
+    let mut holder = Holder::new(&cluster);
+    let [public, sub] = ["/public", "/public/sub"].map(|path| holder.lin(path));
+    holder.lease(public);
+    holder.while_buffering(Change::Create(create(public, "new")), || Link::create(cli, "share create /public/new"));
+    let link = Link::create(cli, "share create /public");
+    holder.lease(sub);
+    assert_eq!(holder.while_buffering(Change::Create(create(sub, "note")), || link.get("/sub/note")).text(), "note");
 }

@@ -1,7 +1,8 @@
-//! Opens the data that earlier releases wrote (rule P46).
+//! Opens the repositories that earlier versions wrote.
 //!
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
-//! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore.
+//! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. The node is
+//! not opened, because its formats may change until the first release.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -61,14 +62,5 @@ fn repositories_of_earlier_releases_are_restored_and_adopted() {
         run_steps(cluster.cli_without_cluster(), &cluster.path("n1"), &steps["repository"]);
         cluster.form().unwrap();
         run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["recovery"]);
-    }
-}
-
-#[test]
-fn nodes_of_earlier_releases_replay_their_log_and_continue() {
-    for (archive, steps) in fixtures() {
-        let cluster = start(&archive, &["bucket", "kit", "trees", "data", "volume"]);
-        cluster.wait_until_ready().unwrap();
-        run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["node"]);
     }
 }

@@ -66,11 +66,33 @@ pub fn batch() -> Batch {
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
+    operations.extend(leases());
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
         Request { key: (sequence > bootstrapped).then_some(key), author: Some(author(sequence)), operation }
     });
     Batch { proposed_at: TIME, requests: requests.collect() }
+}
+
+fn leases() -> [Operation; 5] {
+    let change = Change::AcquireLeases { directories: vec![DIRECTORY], mode: types::LeaseMode::Exclusive };
+    let position = types::LogPosition::default();
+    let conflict = types::LeaseConflict { directories: vec![DIRECTORY], keep_shared: true, requester: None };
+    [
+        Operation::Change(Change::ReserveLins { count: 10 }),
+        Operation::Change(change.clone()),
+        Operation::Logged(Box::new(types::LoggedChange {
+            session: SESSION,
+            position,
+            time: TIME,
+            subject: None,
+            change,
+        })),
+        Operation::Lease(types::LeaseOperation::Recall(conflict)),
+        Operation::Change(Change::ReleaseLeases {
+            recalls: vec![types::Recall { directory: None, keep_shared: false }],
+        }),
+    ]
 }
 
 fn subject() -> types::Subject {
@@ -475,6 +497,11 @@ mod tests {
         Operation::Import(_),
         Operation::Relocate(_),
         Operation::ChangeAs { .. },
+        Operation::Logged(_),
+        Operation::Lease(_),
+        Operation::Change(Change::ReserveLins { .. }),
+        Operation::Change(Change::AcquireLeases { .. }),
+        Operation::Change(Change::ReleaseLeases { .. }),
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),
     }

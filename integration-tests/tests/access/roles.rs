@@ -13,7 +13,8 @@ use super::{Certificate, DENIED, json, run, words};
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
 const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
-    Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot";
+    Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
+    Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Backups/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \

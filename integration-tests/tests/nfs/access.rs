@@ -17,8 +17,21 @@ fn clients_are_confined_to_their_exports_and_permissions() {
     let (home, other) = (fixture.export("home"), fixture.export("other"));
     handles_stay_inside(&fixture, &home, &other);
     let secret = modes_are_enforced(&fixture, &home);
+    unprivileged_writes_clear_set_id(&fixture, &home);
     snapshots_are_read_only(&fixture, &home, &secret);
     export_changes_apply_at_once(&fixture, &home, &secret);
+}
+
+#[test]
+fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
+    let fixture = Fixture::new(1);
+    let home = fixture.export("home");
+    let file = fixture.client(1, 1000).create(&home, "file", 0o644).unwrap();
+    let mut holder = crate::leases::Holder::new(&fixture.cluster);
+    holder.lease(holder.lin("/home"));
+    let changes = types::AttributeChanges { mode: Some(0o600), ..Default::default() };
+    let chmod = types::Change::SetAttributes { lin: holder.lin("/home/file"), changes };
+    assert_eq!(holder.while_buffering(chmod, || fixture.client(1, 1001).read(&file)), Err(NFS3ERR_ACCES));
 }
 
 fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
@@ -61,6 +74,17 @@ fn modes_are_enforced(fixture: &Fixture, home: &nfs_fh3) -> nfs_fh3 {
     assert_eq!(alice.access(&secret), ACCESS3_READ | ACCESS3_MODIFY | ACCESS3_EXTEND);
     assert_eq!(fixture.client(1, 0).read(&secret).unwrap(), b"monday");
     secret
+}
+
+fn unprivileged_writes_clear_set_id(fixture: &Fixture, home: &nfs_fh3) {
+    let alice = fixture.client(1, 1000);
+    let program = alice.create(home, "program", 0o777).unwrap();
+    for (uid, expected) in [(0, 0o6777), (1001, 0o777)] {
+        alice.set_attributes(&program, mode(0o6777)).unwrap();
+        fixture.client(1, uid).write(&program, 0, b"code", FILE_SYNC).unwrap();
+        assert_eq!(alice.stat(&program).unwrap().mode, expected, "after a write by user {uid}");
+    }
+    alice.remove(home, "program").unwrap();
 }
 
 fn snapshots_are_read_only(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {

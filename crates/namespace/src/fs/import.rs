@@ -34,7 +34,7 @@ pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import)
     tx.check_leases_for_import(step)?;
     tx.imported.extend(tiered.iter().cloned());
     match step {
-        ImportStep::ReserveLins { count } => return Ok(Outcome::Lin(tx.skip_revisions(*count)?)),
+        ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
         ImportStep::SetBase { policy, taken } => policy::set_base(tx, policy, *taken),
         ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
@@ -84,6 +84,14 @@ pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, StoreError> {
 
 fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
     Ok(tx.row::<Records>(&RecordKey { kind: ImportLock::KIND.to_owned(), name: name.to_owned() })?.is_some())
+}
+
+fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
+    // A recovery keeps the LINs of the backup, which clients of the empty cluster may have reserved.
+    if is_recovering(tx)? {
+        tx.cancel_reservations()?;
+    }
+    Ok(Outcome::Lin(tx.skip_revisions(count)?))
 }
 
 fn create(

@@ -12,7 +12,7 @@ use types::{
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
-use crate::schema::rows::{HeldLeases, LeaseRow, Present, RecallRow, SessionRow};
+use crate::schema::rows::{HeldLeases, LeaseRow, Present, RecallRow, SessionLeases};
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
@@ -159,12 +159,12 @@ impl Transaction<'_> {
         recalls.into_iter().try_for_each(|(key, _)| self.clear_recall(key))
     }
 
-    /// Drops all leases of a session, which may have expired, and fences the rest of its log.
+    /// Drops all leases and reservations of a session, which may have expired, and fences the rest of its log.
     fn end_epoch(&mut self, session: SessionId) -> Result<(), StoreError> {
         let Some(mut row) = self.row::<Sessions>(&session)? else { return Ok(()) };
         self.drop_leases_of(session)?;
-        row.leases.held = HeldLeases::default();
-        row.leases.next = LogPosition { epoch: row.leases.next.epoch + 1, index: 0 };
+        let next = LogPosition { epoch: row.leases.next.epoch + 1, index: 0 };
+        row.leases = SessionLeases { next, ..SessionLeases::default() };
         self.put::<Sessions>(&session, &row);
         Ok(())
     }
@@ -193,12 +193,22 @@ impl Transaction<'_> {
     }
 
     fn request_flush(&mut self) -> Result<(), StoreError> {
-        let exclusive = |(session, row): (SessionId, SessionRow)| (session, row.leases.held.exclusive);
+        let mut holders = self.sessions_where(|leases| leases.held.exclusive > 0)?.into_iter();
+        holders.try_for_each(|session| self.issue_recall(RecallKey { session, directory: None }, false))
+    }
+
+    /// Cancels all reservations of LINs. Their sessions learn of it by the end of their epoch.
+    pub fn cancel_reservations(&mut self) -> Result<(), StoreError> {
+        let sessions = self.sessions_where(|leases| !leases.reserved.is_empty())?;
+        sessions.into_iter().try_for_each(|session| self.end_epoch(session))
+    }
+
+    fn sessions_where(&mut self, wanted: impl Fn(&SessionLeases) -> bool) -> Result<Vec<SessionId>, StoreError> {
+        let sessions = self.rows::<Sessions>(KeyRange::all());
         let sessions: Vec<_> =
-            self.rows::<Sessions>(KeyRange::all()).map(|row| row.map(exclusive)).collect::<Result<_, _>>()?;
+            sessions.map(|row| row.map(|(id, row)| wanted(&row.leases).then_some(id))).collect::<Result<_, _>>()?;
         self.budget.charge(sessions.len());
-        let mut holders = sessions.into_iter().filter(|&(_, exclusive)| exclusive > 0);
-        holders.try_for_each(|(session, _)| self.issue_recall(RecallKey { session, directory: None }, false))
+        Ok(sessions.into_iter().flatten().collect())
     }
 
     /// Issues a recall, unless one that demands as much is outstanding.

@@ -21,7 +21,7 @@ fn chmod(lin: Lin, mode: u32) -> Request {
 }
 
 /// Returns a rewrite that scans a full tail (weight 272) and is then rejected because its range is too long.
-fn expensive(fixture: &mut Fixture, session: SessionId) -> Request {
+pub fn expensive(fixture: &mut Fixture, session: SessionId) -> Request {
     let lin = fixture.file(Lin::ROOT, "tiring");
     fixture.append(lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into())).unwrap();
     let length = TAIL_LENGTH_MAX as u64 + 1;

@@ -26,6 +26,7 @@ mod handles;
 mod histories;
 mod holes;
 mod large_histories;
+mod leases;
 mod limits;
 mod locks;
 mod model;

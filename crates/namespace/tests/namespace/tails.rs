@@ -91,7 +91,8 @@ fn full_tail_rejects_appends_until_flushed() {
     let before = fixture.view().attributes(lin).unwrap();
     fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, length)]).unwrap();
     assert_eq!(fixture.tails(lin), []);
-    assert_eq!(fixture.view().attributes(lin).unwrap(), before, "a rewrite changes no attributes, not even ctime");
+    let after = types::Attributes { revision: fixture.view().revision(), ..before };
+    assert_eq!(fixture.view().attributes(lin).unwrap(), after, "a rewrite changes only the revision, not even ctime");
     assert_eq!(fixture.append_bytes(lin, b"more"), TAIL_LENGTH_MAX as u64);
     let long = fixture.append(lin, bytes(TAIL_LENGTH_MAX + 1));
     assert!(matches!(long, Err(OperationError::OutOfRange { .. })), "{long:?}");

@@ -256,7 +256,7 @@ fn setting_atime_updates_ctime_but_reads_do_not() {
     let changes = AttributeChanges { atime: Some(atime), ..AttributeChanges::default() };
     let now = attributes(fixture.change(Change::SetAttributes { lin: f, changes }));
     assert!(now.ctime > before.ctime);
-    assert_eq!(now, Attributes { atime, ctime: now.ctime, ..before });
+    assert_eq!(now, Attributes { atime, ctime: now.ctime, revision: now.revision, ..before });
 }
 
 #[test]
@@ -281,7 +281,11 @@ fn write_and_chown_clear_setid_and_capabilities() {
                 let (name, value) = (Bytes::from(name), Bytes::from_static(b"v"));
                 fixture.change(Change::SetXattr { lin, name, value, mode: XattrMode::Any }).unwrap();
             }
-            fixture.change(change.clone()).unwrap();
+            // Only the superuser may give a file away; only it keeps the bits when it writes.
+            let is_chown = matches!(&change, Change::SetAttributes { changes, .. } if changes.size.is_none());
+            let credentials = types::Credentials { uid: u32::from(!is_chown), gid: 2, groups: Vec::new() };
+            let subject = Box::new(types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None });
+            fixture.run(types::Operation::ChangeAs { subject, change: change.clone() }).unwrap();
             assert_eq!(fixture.view().attributes(lin).unwrap().mode, after, "{change:?}");
             let kept = [(Bytes::from_static(b"user.kept"), Bytes::from_static(b"v"))];
             assert_eq!(fixture.view().xattrs(lin).unwrap(), kept, "{change:?}");

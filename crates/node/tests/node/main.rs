@@ -19,6 +19,7 @@ mod harness;
 mod idempotency;
 mod joining;
 mod kills;
+mod leases;
 mod listeners;
 mod low_space;
 mod missing_identity;

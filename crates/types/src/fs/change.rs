@@ -171,7 +171,7 @@ pub enum Change {
         /// The new modification time; defaults to state time.
         mtime: Option<Timestamp>,
     },
-    /// Reserves consecutive LINs for [`Create::lin`]. A session keeps its last four reservations. Returns
+    /// Reserves consecutive LINs for [`Create::lin`]. A session keeps the last four of its epoch. Returns
     /// [`crate::Outcome::Lin`] with the first LIN.
     ReserveLins {
         /// The number of LINs, from 1 to 65,536.

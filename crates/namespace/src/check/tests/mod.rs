@@ -5,6 +5,7 @@ mod blocks;
 mod fixture;
 mod flags;
 mod handles;
+mod leases;
 mod locks;
 mod pins;
 mod quotas;

@@ -24,6 +24,7 @@ impl History {
         self.model.audit.compare(&view.audit_log(None, usize::MAX).unwrap());
         self.compare_snapshots(&view);
         self.compare_handles(&view);
+        self.model.compare_leases(&view);
         self.compare_holes(&view);
         self.compare_differences(&view);
         let freed = self.compare_freed(&view);
@@ -229,6 +230,7 @@ fn differences(base: &Tree, to: &Tree) -> Vec<(Lin, ChangeFlags)> {
     lins.into_iter().map(difference).filter(|(_, flags)| *flags != ChangeFlags::default()).collect()
 }
 
+/// Omits what the `ATTRIBUTES` flag does not cover.
 fn without_ctime(attributes: Attributes) -> Attributes {
-    Attributes { ctime: Timestamp::default(), ..attributes }
+    Attributes { ctime: Timestamp::default(), revision: types::Revision(0), xattrs: 0, ..attributes }
 }

@@ -1,13 +1,14 @@
 //! Randomized model test: every result, snapshot and block is compared with a reference model.
 //!
 //! Entries have several requests, so snapshots are taken and dropped within an entry. Histories include retries, clock
-//! jumps, lease expiry, unlinked open files, pins and concurrent snapshot deletion. Each ends by deleting everything
+//! jumps, session expiry, directory leases, unlinked open files, pins and concurrent snapshot deletion. Each ends by deleting everything
 //! and checking for leaked rows.
 //!
 //! A failure prints its seed; rerun it with `HOLDFAST_SEED=<seed>`. `HOLDFAST_HISTORIES=<number>` runs that many
 //! histories at ten times the length.
 
 mod compare;
+mod leases;
 mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,7 +23,7 @@ use types::{
 use crate::fixture::Fixture;
 use crate::model::{ByteSource, Model, OperationResult};
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 20;
 const STEPS: u64 = 250;
 const FILE_BYTES_MAX: u64 = 60;
 /// Maximum requests per entry.
@@ -53,6 +54,8 @@ struct History {
     follower_backlog: Vec<namespace::Entry>,
     model: Model,
     session: SessionId,
+    /// Whether sessions take leases, which makes many changes fail.
+    has_leases: bool,
     sequence: u64,
     block: u64,
     /// The source bytes of each rewritten block.
@@ -74,6 +77,7 @@ impl History {
         fixture.store.checkpoint(&copy).unwrap();
         let model = Model::new(&fixture.view(), session);
         Self {
+            has_leases: seed.below(5) < 2,
             seed,
             follower: Store::open(copy).unwrap(),
             follower_backlog: Vec::new(),
@@ -110,8 +114,16 @@ impl History {
         self.follower_backlog.push(entry.clone());
         let results = self.fixture.store.apply(&[entry]).unwrap().remove(0);
         self.model.time.observe(proposed_at);
+        self.model.leader_clock = proposed_at;
+        let mut waiting = None;
         for (request, result) in requests.iter().zip(&results) {
+            let session = request.key.map(|key| key.session);
+            if session.is_some() && session == waiting {
+                assert_eq!(*result, Err(OperationError::Deferred), "{request:?} overtook a change of its session");
+                continue;
+            }
             self.compare_answer(request, result);
+            waiting = session.filter(|_| matches!(result, Err(OperationError::Leased(_))));
         }
         self.model.time.compare(&self.fixture.view());
         results
@@ -223,6 +235,9 @@ impl History {
 
     /// Returns the next cleanup operation: for a leaf, snapshot or root xattr, and finally a session.
     fn next_removal(&self) -> Option<Operation> {
+        if let Some(&(_, session)) = self.model.leases.held.keys().next() {
+            return Some(Operation::CloseSession { session });
+        }
         let unread = |snapshot| self.model.reader(snapshot).is_none();
         if self.below(6) == 0
             && let Some(deletion) = self.deletion_of_a_snapshot(unread)

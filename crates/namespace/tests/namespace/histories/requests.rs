@@ -26,6 +26,9 @@ impl History {
         if self.below(6) == 0 && !dying.is_empty() {
             return self.drop_step(&dying);
         }
+        if self.has_leases && self.below(3) == 0 {
+            return self.lease_request();
+        }
         let request = self.new_request();
         if request.key.is_some() {
             self.sent.truncate(SENT_MAX - 1);
@@ -147,7 +150,7 @@ impl History {
         }
     }
 
-    fn change(&mut self) -> Change {
+    pub fn change(&mut self) -> Change {
         let (parent, name) = (self.directory(), self.name());
         match self.below(31) {
             0..=3 => {
@@ -247,7 +250,7 @@ impl History {
         Some(Rewrite { lin, offset, length: length.into(), as_of, extents })
     }
 
-    fn inode(&mut self) -> NewInode {
+    pub fn inode(&mut self) -> NewInode {
         let common = [FileKind::File, FileKind::File, FileKind::Directory, FileKind::Symlink][self.below(4) as usize];
         let special =
             [FileKind::Pipe, FileKind::Socket, FileKind::CharDevice, FileKind::BlockDevice][self.below(4) as usize];
@@ -351,7 +354,7 @@ impl History {
         Timestamp { seconds: i64::try_from(self.below(1000)).unwrap() - 500, nanoseconds: 999_999_999 }
     }
 
-    fn name(&self) -> Name {
+    pub fn name(&self) -> Name {
         name(["a", "b", "c", "dd", "d"][self.below(5) as usize])
     }
 
@@ -365,7 +368,7 @@ impl History {
         lins.get(index).copied().unwrap_or(Lin::ROOT)
     }
 
-    fn directory(&self) -> Lin {
+    pub fn directory(&self) -> Lin {
         self.some(|inode| inode.kind == FileKind::Directory)
     }
 

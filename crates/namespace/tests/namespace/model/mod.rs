@@ -4,6 +4,7 @@
 //! bugs.
 
 mod audit;
+mod leases;
 mod rows;
 mod snapshots;
 mod time;
@@ -14,10 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use namespace::{LEASE_TICKS, View};
 use types::{
     Author, BlockId, Change, Content, Lin, NewExtent, NodeId, Operation, OperationError, Outcome, PgId, RecordKind,
-    ReplicaOperation, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId,
+    ReplicaOperation, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId, Timestamp,
 };
 
 pub use audit::AuditModel;
+pub use leases::Leases;
 use snapshots::ModelSnapshot;
 use time::StateTime;
 pub use tree::{ByteSource, Inode, Tree};
@@ -45,6 +47,11 @@ pub struct Model {
     pub pins: BTreeMap<(SessionId, SnapshotId), String>,
     /// The session of the current request.
     caller: Option<SessionId>,
+    /// The leader's clock in the current entry.
+    pub leader_clock: Timestamp,
+    /// The time of the current change, if it is logged.
+    client_time: Option<Timestamp>,
+    pub leases: Leases,
     /// The author of the next request.
     pub author: Option<Author>,
     /// The audit log.
@@ -74,6 +81,9 @@ impl Model {
             handles: BTreeSet::new(),
             pins: BTreeMap::new(),
             caller: None,
+            leader_clock: Timestamp::default(),
+            client_time: None,
+            leases: Leases::default(),
             author: None,
             audit: AuditModel::default(),
             published: BTreeSet::new(),
@@ -88,6 +98,7 @@ impl Model {
     pub fn request(&mut self, key: Option<RequestKey>, operation: &Operation) -> OperationResult {
         self.revision = self.revision.next();
         self.caller = key.map(|key| key.session);
+        self.client_time = None;
         let Some(key) = key else { return self.attempt(operation) };
         let ticks = self.ticks;
         let session = self.live_session(key.session)?;
@@ -102,7 +113,9 @@ impl Model {
         (session.renewed, session.low_water) = (ticks, low_water);
         session.results.retain(|&sequence, _| sequence >= low_water);
         let result = self.attempt(operation);
-        if let Some(session) = self.sessions.get_mut(&key.session) {
+        if let Some(session) = self.sessions.get_mut(&key.session)
+            && !matches!(result, Err(OperationError::Leased(_)))
+        {
             session.results.insert(key.sequence, result.clone());
         }
         result
@@ -129,13 +142,20 @@ impl Model {
     /// Applies an operation atomically.
     fn atomically(&mut self, operation: &Operation) -> OperationResult {
         let (head, published) = (self.head.clone(), self.published.clone());
-        let result = self.perform(operation);
+        let leases = self.leases.clone();
+        let mut result = self.perform(operation);
         if result.is_err() {
+            self.leases = leases;
             (self.head, self.published) = (head, published);
             self.placed.retain(|block, _| self.published.contains(block));
         } else {
             let held = self.handles.iter().map(|(_, lin)| *lin).collect();
             self.head.delete_unreferenced(&held);
+            self.head.stamp(self.revision);
+            self.drop_stale_leases();
+            if let Ok(Outcome::Inode(attributes)) = &mut result {
+                attributes.revision = self.head.0[&attributes.lin].revision;
+            }
         }
         result
     }
@@ -164,6 +184,8 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Operation::Change(change) => self.change(change),
+            Operation::Logged(logged) => self.logged(logged),
+            Operation::Lease(operation) => self.lease_operation(operation),
             Operation::Replicas(ReplicaOperation::Repaired { node, blocks, .. }) => {
                 Ok(self.report_replicas(*node, blocks, true))
             }
@@ -243,6 +265,8 @@ impl Model {
     }
 
     fn change(&mut self, change: &Change) -> OperationResult {
+        self.check_leases(change)?;
+        let now = self.client_time.unwrap_or(self.time.now());
         match change {
             Change::CreateSnapshot { name } => self.take(name),
             Change::PinSnapshot { snapshot, label } => self.pin(*snapshot, label),
@@ -251,6 +275,9 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Change::DeleteSnapshot { snapshot } => self.delete(*snapshot),
+            Change::ReserveLins { count } => self.reserve(*count),
+            Change::AcquireLeases { directories, mode } => self.acquire(directories, *mode),
+            Change::ReleaseLeases { recalls } => self.release(recalls),
             Change::DropStep { .. } => panic!("drop steps are checked separately"),
             Change::AcknowledgeFreed { node, replicas: copies } => {
                 self.acknowledged.entry(*node).or_default().extend(copies.iter().map(|replica| replica.block));
@@ -258,22 +285,23 @@ impl Model {
             }
             Change::Create(create) => {
                 self.head.prepare_create(create)?;
+                self.use_reserved(create)?;
                 self.publish(&create.inode.content)?;
-                let made = self.head.create(create, self.revision, self.time.now())?;
+                let made = self.head.create(create, self.revision, now)?;
                 if create.open {
-                    self.hold(Lin(self.revision.0))?;
+                    self.hold(create.lin.unwrap_or(Lin(self.revision.0)))?;
                 }
                 Ok(made)
             }
             Change::Write { lin, content, .. } => {
                 self.head.file(*lin)?;
                 self.publish(content)?;
-                self.head.change(change, self.time.now())
+                self.head.change(change, now)
             }
             Change::Append(append) => {
                 self.head.file(append.lin)?;
                 self.publish(&append.content)?;
-                self.head.append(append, self.time.now())
+                self.head.append(append, now)
             }
             Change::Rewrite(rewrite) => {
                 self.head.file(rewrite.lin)?;
@@ -288,14 +316,14 @@ impl Model {
                     None => &self.head,
                 };
                 let source = tree.file(clone.from)?.clone();
-                self.head.clone_range(&source, clone, self.time.now())
+                self.head.clone_range(&source, clone, now)
             }
             Change::OpenHandle { lin } => self.hold(*lin),
             Change::CloseHandle { lin } => {
                 self.handles.remove(&(self.calling_session()?, *lin));
                 Ok(Outcome::Done)
             }
-            _ => self.head.change(change, self.time.now()),
+            _ => self.head.change(change, now),
         }
     }
 

@@ -27,7 +27,7 @@ fn a() -> String {
 
 /// Returns one rejection of each kind, ordered by tag (the first byte).
 fn rejections() -> Vec<Stored> {
-    let all = [first_rejections().as_slice(), &later_rejections()].concat();
+    let all = [first_rejections().as_slice(), &later_rejections(), &lease_rejections()].concat();
     assert!(all.is_sorted_by_key(|(_, bytes)| bytes[0]));
     all
 }
@@ -108,6 +108,17 @@ fn later_rejections() -> [Stored; 32] {
         (OperationError::NotPermitted { lin: LIN }, &[53, 1, 2]),
         (OperationError::ReadOnlyExport, &[54]),
         (OperationError::WrongPool { lin: LIN, pg: PG }, &[55, 3, 2, 1]),
+    ]
+}
+
+fn lease_rejections() -> [Stored; 5] {
+    let conflict = types::LeaseConflict { directories: vec![LIN], keep_shared: true, requester: Some(SESSION) };
+    [
+        (OperationError::Leased(conflict), &[56, 7, 1, 2, 1, 1, 3]),
+        (OperationError::Deferred, &[57]),
+        (OperationError::LogFenced { session: SESSION, given: 1, current: 2 }, &[58, 7, 3, 1, 2]),
+        (OperationError::LogGap { session: SESSION, given: 5, next: 4 }, &[59, 7, 3, 5, 4]),
+        (OperationError::LinNotReserved { lin: LIN }, &[60, 1, 2]),
     ]
 }
 

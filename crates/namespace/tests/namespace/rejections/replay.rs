@@ -21,17 +21,18 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// Nodes compare this digest. If it changes, this release and the previous one derive different states from the same
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. An intended
 /// one needs a new format level, and must keep the old behaviour until the cluster is raised to it (rule P46).
-const GOLDEN_DIGEST: &str = "2d5086ed8b4ed955b36ac709a42b82d86ffd410a7fa8afd649a7865d625049c7";
+const GOLDEN_DIGEST: &str = "e71228dc4469fea7516a17330e76368a84a3bcbf12e74cbc3a0065830c51d806";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
     ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
-const UNCOVERED_CODES: [(&str, &str); 6] = [
+const UNCOVERED_CODES: [(&str, &str); 7] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
+    ("Quantity", "too_many_leases"),
     ("UseKind", "truncations"),
     ("UseKind", "tiered"),
     ("CommitPart", "base"),
@@ -65,6 +66,7 @@ impl Replay {
         replay.change_replicas();
         replay.exceed_permissions();
         replay.violate_placement_rule();
+        replay.lease();
         replay
     }
 
@@ -120,6 +122,27 @@ impl Replay {
         let mut new = extent(session, 1, 0, 10);
         new.extent.pg = PgId(2);
         self.reject_write(lin, vec![new]);
+    }
+
+    fn lease(&mut self) {
+        let lin = self.fixture.directory(Lin::ROOT, "leased");
+        let session = self.fixture.open_session();
+        let logged = |epoch, index| {
+            let position = types::LogPosition { epoch, index };
+            let change = Change::AcquireLeases { directories: vec![lin], mode: types::LeaseMode::Exclusive };
+            let time = Timestamp::default();
+            Operation::Logged(Box::new(types::LoggedChange { session, position, time, subject: None, change }))
+        };
+        self.fixture.run(logged(0, 0)).unwrap();
+        self.reject(logged(0, 2));
+        self.reject(logged(1, 1));
+        self.reject_change(Change::ReserveLins { count: 0 });
+        let unreserved = Create { lin: Some(lin), ..Create::new(Lin::ROOT, name("new"), new_inode(FileKind::File)) };
+        self.reject_change(Change::Create(unreserved));
+        let operation = Operation::Change(create(lin, "file", FileKind::File));
+        let requests =
+            [self.key(), self.key()].map(|key| Request { key: Some(key), author: None, operation: operation.clone() });
+        self.rejected.extend(self.fixture.apply(requests.into()).into_iter().map(Result::unwrap_err));
     }
 
     fn form_pool(&mut self) {

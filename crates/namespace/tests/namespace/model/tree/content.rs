@@ -61,7 +61,9 @@ impl Tree {
     /// Applies a rewrite whose precondition is already checked.
     pub fn rewrite(&mut self, rewrite: &Rewrite) -> OperationResult {
         self.file(rewrite.lin)?;
-        put_extents(self.inode_mut(rewrite.lin)?, &rewrite.extents);
+        let inode = self.inode_mut(rewrite.lin)?;
+        put_extents(inode, &rewrite.extents);
+        inode.changed(inode.ctime);
         self.attributes(rewrite.lin).map(Outcome::Inode)
     }
 

@@ -16,6 +16,8 @@ use super::OperationResult;
 
 type Checked<T = ()> = Result<T, OperationError>;
 
+const UNSTAMPED: Revision = Revision(0);
+
 /// The source of one byte of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByteSource {
@@ -35,6 +37,8 @@ pub struct Inode {
     pub atime: Timestamp,
     pub mtime: Timestamp,
     pub ctime: Timestamp,
+    /// [`UNSTAMPED`] from a change until the end of its operation.
+    pub revision: Revision,
     /// Directories only.
     pub entries: BTreeMap<Name, Lin>,
     /// Symbolic links only.
@@ -62,6 +66,7 @@ impl Inode {
             atime: times,
             mtime: times,
             ctime: times,
+            revision: UNSTAMPED,
             entries: BTreeMap::new(),
             target: Bytes::new(),
             device: None,
@@ -73,8 +78,15 @@ impl Inode {
 
     /// Updates timestamps and privileges after a write.
     fn written(&mut self, mtime: Timestamp, now: Timestamp) {
-        (self.mtime, self.ctime) = (mtime, now);
-        self.drop_privileges();
+        self.mtime = mtime;
+        self.changed(now);
+        // No export confines the histories, so writes keep the set-ID bits.
+        self.xattrs.remove(b"security.capability".as_slice());
+    }
+
+    fn changed(&mut self, now: Timestamp) {
+        self.ctime = now;
+        self.revision = UNSTAMPED;
     }
 
     /// Clears the set-ID bits and capabilities.
@@ -89,8 +101,15 @@ impl Inode {
 
 impl Tree {
     pub fn new() -> Self {
-        let root = Inode::new(FileKind::Directory, 0o755, Timestamp::default());
+        let root =
+            Inode { revision: namespace::GENESIS, ..Inode::new(FileKind::Directory, 0o755, Timestamp::default()) };
         Self(BTreeMap::from([(Lin::ROOT, Arc::new(root))]))
+    }
+
+    /// Gives the inodes that an operation has changed its revision.
+    pub fn stamp(&mut self, revision: Revision) {
+        let changed = self.0.values_mut().filter(|inode| inode.revision == UNSTAMPED);
+        changed.for_each(|inode| Arc::make_mut(inode).revision = revision);
     }
 
     pub fn inode(&self, lin: Lin) -> Checked<&Inode> {
@@ -137,7 +156,7 @@ impl Tree {
             FileKind::Symlink => (links, inode.target.len()),
             _ => (links, 0),
         };
-        let Inode { kind, mode, uid, gid, atime, mtime, ctime, .. } = *inode;
+        let Inode { kind, mode, uid, gid, atime, mtime, ctime, revision, .. } = *inode;
         Ok(Attributes {
             lin,
             kind,
@@ -150,6 +169,8 @@ impl Tree {
             atime,
             mtime,
             ctime,
+            revision,
+            xattrs: u32::try_from(inode.xattrs.len()).unwrap(),
         })
     }
 
@@ -199,7 +220,7 @@ impl Tree {
             Content::Extents(extents) => content::put_extents(&mut inode, extents),
             Content::Device(device) => inode.device = Some(*device),
         }
-        let lin = Lin(revision.0);
+        let lin = create.lin.unwrap_or(Lin(revision.0));
         self.0.insert(lin, Arc::new(inode));
         self.add(create.parent, &create.name, lin, now)?;
         self.attributes(lin).map(Outcome::Inode)
@@ -220,13 +241,13 @@ impl Tree {
                     (false, XattrMode::Replace) => return Err(no_xattr(*lin, name)),
                     _ => inode.xattrs.insert(name.clone(), value.clone()),
                 };
-                inode.ctime = now;
+                inode.changed(now);
                 Ok(Outcome::Done)
             }
             Change::RemoveXattr { lin, name } => {
                 let inode = self.inode_mut(*lin)?;
                 inode.xattrs.remove(name).ok_or_else(|| no_xattr(*lin, name))?;
-                inode.ctime = now;
+                inode.changed(now);
                 Ok(Outcome::Done)
             }
             Change::ClearRange { lin, offset, length, clearing, mtime } => {
@@ -328,9 +349,9 @@ impl Tree {
             let size = usize::try_from(size).unwrap();
             inode.bytes.resize(size, None);
             inode.inline.truncate(size);
-            inode.mtime = now;
+            inode.written(now, now);
         }
-        if changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some() {
+        if changes.uid.is_some() || changes.gid.is_some() {
             inode.drop_privileges();
         }
         inode.mode = changes.mode.unwrap_or(inode.mode);
@@ -338,7 +359,7 @@ impl Tree {
         inode.gid = changes.gid.unwrap_or(inode.gid);
         inode.atime = changes.atime.unwrap_or(inode.atime);
         inode.mtime = changes.mtime.unwrap_or(inode.mtime);
-        inode.ctime = now;
+        inode.changed(now);
         self.attributes(lin).map(Outcome::Inode)
     }
 
@@ -364,8 +385,9 @@ impl Tree {
     fn add(&mut self, parent: Lin, name: &Name, lin: Lin, now: Timestamp) -> Checked {
         let directory = self.directory(parent)?;
         directory.entries.insert(name.clone(), lin);
-        (directory.mtime, directory.ctime) = (now, now);
-        self.inode_mut(lin)?.ctime = now;
+        directory.mtime = now;
+        directory.changed(now);
+        self.inode_mut(lin)?.changed(now);
         Ok(())
     }
 
@@ -373,8 +395,9 @@ impl Tree {
         let lin = self.existing(parent, name)?;
         let directory = self.directory(parent)?;
         directory.entries.remove(name);
-        (directory.mtime, directory.ctime) = (now, now);
-        self.inode_mut(lin)?.ctime = now;
+        directory.mtime = now;
+        directory.changed(now);
+        self.inode_mut(lin)?.changed(now);
         Ok(lin)
     }
 

@@ -32,6 +32,7 @@ fn read_inode(view: &View, lin: Lin) -> Inode {
     let mut inode = Inode::new(attributes.kind, attributes.mode, attributes.ctime);
     (inode.uid, inode.gid) = (attributes.uid, attributes.gid);
     (inode.atime, inode.mtime) = (attributes.atime, attributes.mtime);
+    inode.revision = attributes.revision;
     inode.xattrs = view.xattrs(lin).unwrap().into_iter().collect();
     if attributes.kind == FileKind::File {
         inode.bytes.resize(usize::try_from(attributes.size).unwrap(), None);
