@@ -111,7 +111,6 @@ impl Fixture {
         let written = writes * PAGE;
         let costs = [stored, uploaded, read];
         assert!(costs.iter().all(|bytes| (written / 4..8 * written).contains(bytes)), "{costs:?} for {written} bytes");
-        eprintln!("COSTS {costs:?} {written}");
         assert!(self.extents().await.iter().all(|extent| matches!(extent, FileExtent::Block(_))));
         self.assert_content().await;
     }
