@@ -238,19 +238,17 @@ class Sharing(Workload):
 
     def resume(self, holder, private, cached):
         """Checks that the holder no longer relies on its leases. Returns whether it reports lost changes."""
-        is_revoked = False
-        self.check_synced(holder, cached)
-        try:
+
+        def create_again():
             if holder.create_exclusively(f"{private}/exclusive"):
                 self.report(f"{holder.name} created {private}/exclusive exclusively, although it existed")
-        except OSError as error:
-            is_revoked = is_eio(error)
-        try:
-            fsync(holder.root / private)
-        except OSError as error:
-            is_revoked = is_eio(error)
+
+        # Any call may fail while the holder discards its changes, but only a sync counts as a report.
+        fails_with_eio(lambda: self.check_synced(holder, cached))
+        reports = [fails_with_eio(create_again), fails_with_eio(lambda: fsync(holder.root / private))]
+        self.check_synced(holder, cached)
         self.check_synced(holder, f"{private}/b")
-        return is_revoked
+        return any(reports)
 
     def check_synced(self, client, path):
         if client.read(path) != self.synced[path]:
@@ -275,8 +273,11 @@ class Sharing(Workload):
         return differences(self.synced, {path: data for path, data in found.items() if path in self.synced})
 
 
-def is_eio(error):
-    """Raises any other error."""
-    if error.errno != errno.EIO:
-        raise error
-    return True
+def fails_with_eio(call):
+    try:
+        call()
+        return False
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return True
