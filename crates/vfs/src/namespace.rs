@@ -79,10 +79,15 @@ impl Vfs {
     }
 
     async fn lookup_entry(&self, parent: Node, name: &Name) -> Result<Stat> {
-        match self.leased_entry(parent, name).await {
+        let result = match self.leased_entry(parent, name).await {
             Entry::Present { lin, .. } => self.stat(Node::head(lin)).await,
             Entry::Absent => Err(Errno::NOENT.into()),
             Entry::Unknown => Box::pin(self.fetch_entry(parent, name)).await,
+        };
+        match result {
+            // The file may have been deleted between the requests for its name and its attributes.
+            Err(error) if error.0 == Errno::STALE => Box::pin(self.fetch_entry(parent, name)).await,
+            result => result,
         }
     }
 

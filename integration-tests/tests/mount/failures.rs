@@ -44,6 +44,8 @@ fn write_back_error_reaches_fsync_and_close() {
     fixture.python(
         "
         eventually(lambda: b'counting' not in shell('holdfast quota list'))
+        # Started first, because a child would close its copy of the descriptor, and wait for the stopped mount.
+        other = subprocess.Popen('read go; holdfast fs put filler /limited/other/filler', shell=True, stdin=subprocess.PIPE)
         file = os.open('a/limited/own/file', os.O_WRONLY | os.O_CREAT)
         os.write(file, bytes(1_000_000))
         write('a/limited/own/good', b'good')
@@ -53,7 +55,7 @@ fn write_back_error_reaches_fsync_and_close() {
         os.write(file, bytes(100_000))
         signal_mount('a', signal.SIGSTOP)
         try:
-            shell('holdfast fs put filler /limited/other/filler')
+            other.communicate(b'go')
         finally:
             signal_mount('a', signal.SIGCONT)
         fails(errno.EDQUOT, os.rename, 'a/limited/own/file', 'a/limited/own/good')

@@ -41,7 +41,7 @@ impl Filesystem {
             .0
             .vfs
             .export()
-            .map(|export| Requester { export: export.to_owned(), credentials: credentials(request) });
+            .map(|export| Requester { export: export.to_owned(), credentials: Process::of(request).credentials() });
         self.call(request, requester)
     }
 
@@ -124,15 +124,29 @@ impl State {
     }
 }
 
-/// Returns the credentials of the calling process.
-pub(super) fn credentials(request: &fuser::Request) -> Credentials {
-    // The IDs are missing only in ID-mapped mounts, which are not enabled.
-    const NOBODY: u32 = 65_534;
-    let mut credentials = Credentials::new(request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
-    if !credentials.is_root() {
-        credentials.groups = supplementary_groups(request.pid());
+/// The thread that made a system call.
+#[derive(Clone, Copy)]
+pub(super) struct Process {
+    pub uid: u32,
+    gid: u32,
+    /// 0 if it is outside the mount's PID namespace.
+    pub thread: u32,
+}
+
+impl Process {
+    pub(super) fn of(request: &fuser::Request) -> Self {
+        // The IDs are missing only in ID-mapped mounts, which are not enabled.
+        const NOBODY: u32 = 65_534;
+        Self { uid: request.uid().unwrap_or(NOBODY), gid: request.gid().unwrap_or(NOBODY), thread: request.pid() }
     }
-    credentials
+
+    pub(super) fn credentials(self) -> Credentials {
+        let mut credentials = Credentials::new(self.uid, self.gid);
+        if !credentials.is_root() {
+            credentials.groups = supplementary_groups(self.thread);
+        }
+        credentials
+    }
 }
 
 /// FUSE requests carry only the effective group. A thread in another PID namespace appears to have no others.

@@ -3,6 +3,7 @@
 mod call;
 mod directory;
 mod inodes;
+mod open;
 mod requests;
 
 pub use requests::xattr;
@@ -14,15 +15,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use fuser::{FileAttr, FopenFlags, Generation, INodeNo, Notifier, RequestId};
+use fuser::{FileAttr, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
 use runtime::{OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, Lock, Name, Permissions};
-use vfs::{DirectoryReader, FileHandle, NewFile, Node, OpenMode, Result, Stat, Vfs, View, WriteMode};
+use types::{AttributeChanges, Lock, Name};
+use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, WriteMode};
 
 use self::inodes::{KernelInodes, Stale};
+use self::open::Retries;
 use crate::inode_numbers::InodeNumbers;
 use crate::{convert, lock_wait};
 
@@ -41,6 +43,7 @@ struct State {
     notifier: OnceLock<Notifier>,
     numbers: InodeNumbers,
     inodes: KernelInodes,
+    retries: Retries,
     files: Handles<OpenFile>,
     /// The inode and handle numbers of releases in progress.
     releasing: Mutex<BTreeSet<(u64, u64)>>,
@@ -103,33 +106,6 @@ impl OpenFile {
     }
 }
 
-/// A file that has been opened for a request. It is released again if the request has been interrupted meanwhile.
-struct Opened {
-    state: Arc<State>,
-    stat: Stat,
-    file: Option<OpenFile>,
-}
-
-impl Opened {
-    /// Hands the file over to the kernel.
-    fn register(mut self, ino: INodeNo) -> (fuser::FileHandle, FopenFlags) {
-        let file = self.file.take().expect("only this method and `drop` take the file");
-        // Stale pages have been dropped already.
-        let flags = if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
-        self.state.inodes.open(ino, &self.stat, file.is_writer());
-        (self.state.files.insert(file), flags)
-    }
-}
-
-impl Drop for Opened {
-    fn drop(&mut self) {
-        if let Some(file) = self.file.take() {
-            let vfs = Arc::clone(&self.state.vfs);
-            self.state.tasks.spawn("release", OnError::Log, async move { vfs.release(&file.handle).await });
-        }
-    }
-}
-
 /// A name's inode, as the kernel may cache it.
 struct Found {
     stat: Stat,
@@ -146,6 +122,7 @@ impl Filesystem {
             runtime: tokio::runtime::Handle::current(),
             notifier: OnceLock::new(),
             inodes: KernelInodes::default(),
+            retries: Retries::default(),
             files: Handles::new(),
             releasing: Mutex::default(),
             directories: Handles::new(),
@@ -184,7 +161,7 @@ impl State {
     }
 
     /// Returns the entry for a name, or how long its absence may be cached.
-    async fn lookup(&self, parent: INodeNo, name: &OsStr) -> Result<Result<Found, Duration>> {
+    async fn lookup(self: &Arc<Self>, thread: u32, parent: INodeNo, name: &OsStr) -> Result<Result<Found, Duration>> {
         let parent = self.node(parent)?;
         // `open_by_handle_at` and the kernel's NFS server look these up.
         let node = match name.as_bytes() {
@@ -192,7 +169,7 @@ impl State {
             b".." => Box::pin(self.vfs.parent(parent)).await?,
             _ => {
                 let name = convert::name(name)?;
-                return match self.vfs.lookup(parent, &name).await {
+                return match self.lookup_for(thread, parent, &name).await {
                     Ok(stat) => self.found(parent, &name, stat).map(Ok),
                     Err(error) if error.0 == Errno::NOENT => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
                     Err(error) => Err(error),
@@ -226,41 +203,6 @@ impl State {
                 let _ = notifier.inval_entry(parent, name);
             }
         });
-    }
-
-    async fn open(self: &Arc<Self>, ino: INodeNo, flags: OFlags) -> Result<Opened> {
-        let node = self.node(ino)?;
-        let wanted = open_permissions(flags);
-        let mode = if wanted.contains(Permissions::WRITE) { OpenMode::Write } else { OpenMode::Read };
-        if node.view != View::Head && mode == OpenMode::Write {
-            return Err(Errno::ROFS.into());
-        }
-        self.vfs.check_open(node, wanted).await?;
-        let (stat, handle) = self.vfs.open(node, mode).await?;
-        let opened = Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags }) };
-        self.revalidate(ino, &opened.stat).await;
-        Ok(opened)
-    }
-
-    async fn create_and_open(
-        self: &Arc<Self>,
-        parent: INodeNo,
-        name: Name,
-        new: NewFile,
-        flags: OFlags,
-    ) -> Result<(Found, Opened)> {
-        let parent = self.node(parent)?;
-        match self.vfs.create_and_open(parent, name.clone(), new).await {
-            Ok((stat, handle)) => {
-                let opened =
-                    Opened { state: Arc::clone(self), stat: stat.clone(), file: Some(OpenFile { handle, flags }) };
-                Ok((self.found(parent, &name, stat)?, opened))
-            }
-            // Another client created the file after the kernel's lookup. `ESTALE` makes the kernel look it up again, and
-            // check permissions before it opens it.
-            Err(error) if error.0 == Errno::EXIST && !flags.contains(OFlags::EXCL) => Err(Errno::STALE.into()),
-            Err(error) => Err(error),
-        }
     }
 
     async fn write(
@@ -388,13 +330,5 @@ impl State {
             // Dropping pages waits for reads in flight, which the FUSE thread must be free to answer.
             let _ = runtime::blocking(move || notifier.inval_inode(ino, 0, 0)).await;
         }
-    }
-}
-
-fn open_permissions(flags: OFlags) -> Permissions {
-    match (flags.contains(OFlags::WRONLY), flags.contains(OFlags::RDWR)) {
-        (_, true) => Permissions::READ | Permissions::WRITE,
-        (true, false) => Permissions::WRITE,
-        (false, false) => Permissions::READ,
     }
 }

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, NAME_LENGTH_MAX, Removal, RenameMode, Seek};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
 
-use super::call::credentials;
+use super::call::Process;
 use super::directory::{ENTRY_BYTES, ENTRY_PLUS_BYTES};
 use super::{Filesystem, Found, GENERATION, State};
 use crate::convert;
@@ -117,7 +117,8 @@ impl fuser::Filesystem for Filesystem {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
-        serve!(self.caller(request), reply, |fs| fs.lookup(parent, &name).await, |result| match result {
+        let thread = request.pid();
+        serve!(self.caller(request), reply, |fs| fs.lookup(thread, parent, &name).await, |result| match result {
             Ok(found) => entry(fs, &found, reply),
             Err(Duration::ZERO) => reply.error(fuser::Errno::ENOENT),
             Err(ttl) => reply.entry(&ttl, &convert::NEGATIVE_ENTRY, GENERATION),
@@ -151,7 +152,7 @@ impl fuser::Filesystem for Filesystem {
         let now = self.0.vfs.now();
         let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| convert::timestamp(time, now)));
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
-        let caller = request.uid().unwrap_or(u32::MAX);
+        let caller = Process::of(request).uid;
         let call = fh.map_or_else(|| self.caller(request), |fh| self.opener(request, fh));
         serve!(call.changing(), reply, |fs| fs.set_attributes(ino, changes, caller, clears_set_id).await, |attr| {
             reply.attr(&CACHE_TTL, &attr);
@@ -258,7 +259,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        serve!(self.caller(request), reply, |fs| fs.open(ino, oflags(flags.0)).await, |opened| {
+        let thread = request.pid();
+        serve!(self.caller(request), reply, |fs| fs.open(thread, ino, oflags(flags.0)).await, |opened| {
             let (handle, flags) = opened.register(ino);
             reply.opened(handle, flags);
         });
@@ -279,7 +281,9 @@ impl fuser::Filesystem for Filesystem {
         let name = convert::name(name);
         let new = convert::new_file(owner, FileKind::File, mode, umask);
         let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.create_and_open(parent, name?, new, oflags(flags)).await, |(found, opened)| {
+        let caller = Process::of(request);
+        let flags = oflags(flags);
+        serve!(call, reply, |fs| fs.create_and_open(caller, parent, name?, new, flags).await, |(found, opened)| {
             fs.hand_out(&found);
             let (handle, flags) = opened.register(found.attr.ino);
             reply.created_with_ttls(&CACHE_TTL, &found.name_ttl, &found.attr, GENERATION, handle, flags);
@@ -424,7 +428,7 @@ impl fuser::Filesystem for Filesystem {
         let name = convert::xattr_name(name);
         let value = Bytes::copy_from_slice(value);
         let mode = convert::xattr_mode(flags);
-        let caller = credentials(request);
+        let caller = Process::of(request).credentials();
         let call = self.caller(request).changing();
         serve!(call, reply, |fs| fs.vfs.set_xattr(fs.node(ino)?, name?, value, mode, &caller).await);
     }

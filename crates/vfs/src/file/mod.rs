@@ -186,35 +186,22 @@ impl Vfs {
         let is_leased = self.leases().is_some_and(|local| local.tree.covered(node.lin).is_some());
         let is_small =
             self.attributes.get(node).is_some_and(|file| (1..=INLINE_LENGTH_MAX as u64).contains(&file.size));
-        let mut inode = None;
         if is_leased || (mode == OpenMode::Read && is_small) {
-            let fetched = self.fetch_inode(node, mode == OpenMode::Read).await?;
+            let inode = self.fetch_inode(node, mode == OpenMode::Read).await?;
             if let Some(attributes) = self.attributes_while_covered(node.lin) {
                 return Ok(attributes);
             }
-            if let Some(StoredContent::Inline(bytes)) = &fetched.content
-                && bytes.len() as u64 == fetched.attributes.size
+            if let Some(StoredContent::Inline(bytes)) = inode.content
+                && bytes.len() as u64 == inode.attributes.size
             {
-                handle.inline = Some(bytes.clone());
-                inode = Some(fetched);
+                handle.inline = Some(bytes);
+                return Ok(inode.attributes);
             }
         }
-        let attributes = match inode {
-            Some(inode) => inode.attributes,
-            None => {
-                self.register(file);
-                self.drain_log().await?;
-                self.attributes.invalidate(node.lin);
-                self.fetch_inode(node, mode == OpenMode::Read).await?.attributes
-            }
-        };
-        // If another client removed the last name, the caller came through a stale one and must look it up again. If the file
-        // was open here at the time, the caller is reopening a descriptor through `/proc`.
-        let was_open = file.unlinked_here.load(Ordering::Relaxed);
-        if attributes.nlink == 0 && !was_open {
-            return Err(Errno::STALE.into());
-        }
-        Ok(attributes)
+        // If the file has been deleted, the registration is skipped and the read fails.
+        self.register(file);
+        self.drain_log().await?;
+        Ok(self.fetch_inode(node, mode == OpenMode::Read).await?.attributes)
     }
 
     /// Creates a regular file and opens it, in at most one commit.
