@@ -14,7 +14,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    pub fn new(cluster: &Cluster) -> Self {
+    pub fn new(cluster: &mut Cluster) -> Self {
         let runtime = Runtime::new().unwrap();
         let options = Options::new(vec![wire::Endpoint::Unix(cluster.node(1).socket())], runtime::Tasks::new("test"));
         let client = runtime.block_on(Client::connect(options)).unwrap();
@@ -69,7 +69,7 @@ pub fn create(parent: Lin, name: &'static str) -> Create {
 
 #[test]
 fn incremental_backup_includes_buffered_file_with_lin_older_than_its_base() {
-    let cluster = Cluster::formed(1).unwrap();
+    let mut cluster = Cluster::formed(1).unwrap();
     let cli = &cluster.cli(1);
     let run = |line: &str| String::from_utf8(cli.ok(&line.split(' ').collect::<Vec<_>>()).unwrap()).unwrap();
     let [bucket, kit, passphrase] =
@@ -81,7 +81,7 @@ fn incremental_backup_includes_buffered_file_with_lin_older_than_its_base() {
     run(&format!("repo kit local --passphrase-file {passphrase} --output {kit}"));
     run("policy create daily --site local /data");
 
-    let mut holder = Holder::new(&cluster);
+    let mut holder = Holder::new(&mut cluster);
     let Outcome::Lin(lin) = holder.log(Change::ReserveLins { count: 10 }) else { panic!("no reservation") };
     run("backup run daily");
     let directory = holder.lin("/data/sub");

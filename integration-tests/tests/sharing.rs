@@ -316,11 +316,11 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
 #[test]
 fn links_see_the_buffered_changes_of_a_lease_holder() {
     let listen = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
-    let cluster = Cluster::start_prepared(1, |node| node.configure(&listen).unwrap()).unwrap();
+    let mut cluster = Cluster::start_prepared(1, |node| node.configure(&listen).unwrap()).unwrap();
     cluster.form().unwrap();
     let cli = &cluster.cli(1);
     run(cli, "fs mkdir -p /public/sub");
-    let mut holder = Holder::new(&cluster);
+    let mut holder = Holder::new(&mut cluster);
     let [public, sub] = ["/public", "/public/sub"].map(|path| holder.lin(path));
     holder.lease(public);
     holder.while_buffering(Change::Create(create(public, "new")), || Link::create(cli, "share create /public/new"));

@@ -156,10 +156,11 @@ impl Attack {
         let codes = [
             code(to.read_directory(v1::ReadDirectoryRequest { lin: outside, ..Default::default() }).await),
             code(to.stat_fs(v1::StatFsRequest { directory: Some(outside) }).await),
+            code(self.to.leases().headroom(v1::HeadroomRequest { lin: outside, uid: 0 }).await),
             code(to.list_locks(v1::ListLocksRequest { lin: secret.0 }).await),
             code(to.test_lock(v1::TestLockRequest { lin: secret.0, session: 0, lock: Some(lock.into()) }).await),
         ];
-        assert_eq!(codes, ["no_inode"; 4]);
+        assert_eq!(codes, ["no_inode"; 5]);
         let lookup = |names: &[&'static str]| {
             let names = names.iter().map(|name| (*name).into()).collect();
             v1::LookupRequest { start: home.0, names, snapshot: None }
@@ -245,9 +246,12 @@ impl Attack {
             code(to.close_session(v1::CloseSessionRequest { session }).await),
             code(to.raise_block_mark(v1::RaiseBlockMarkRequest { session, mark: u64::MAX }).await),
             code(to.execute(v1::ExecuteRequest { session, low_water: 9, changes: Vec::new() }).await),
+            code(self.to.leases().apply_log(v1::ApplyLogRequest { session, ..Default::default() }).await),
+            code(self.to.leases().poll_recalls(v1::PollRecallsRequest { session }).await),
+            code(self.to.leases().reset(v1::ResetLeasesRequest { session, epoch: 0 }).await),
             self.replicate(BlockId { session: victim.id(), sequence: 1 }).await.unwrap_err().code,
         ];
-        assert_eq!(codes, ["denied"; 4]);
+        assert_eq!(codes, ["denied"; 7]);
 
         let (secret, data) = (self.lin("/secret/data").await, self.lin("/home/data").await);
         let (stolen, readable) = (self.first_extent(secret).await, self.first_extent(data).await);

@@ -24,14 +24,15 @@ fn clients_are_confined_to_their_exports_and_permissions() {
 
 #[test]
 fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
-    let fixture = Fixture::new(1);
+    let mut fixture = Fixture::new(1);
     let home = fixture.export("home");
     let file = fixture.client(1, 1000).create(&home, "file", 0o644).unwrap();
-    let mut holder = crate::leases::Holder::new(&fixture.cluster);
+    let mut holder = crate::leases::Holder::new(&mut fixture.cluster);
     holder.lease(holder.lin("/home"));
     let changes = types::AttributeChanges { mode: Some(0o600), ..Default::default() };
     let chmod = types::Change::SetAttributes { lin: holder.lin("/home/file"), changes };
-    assert_eq!(holder.while_buffering(chmod, || fixture.client(1, 1001).read(&file)), Err(NFS3ERR_ACCES));
+    let bob = fixture.client(1, 1001);
+    assert_eq!(holder.while_buffering(chmod, move || bob.read(&file)), Err(NFS3ERR_ACCES));
 }
 
 fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
