@@ -115,7 +115,13 @@ impl AttributeCache {
     }
 
     pub fn insert(&self, node: Node, stamp: Stamp, value: Attributes) {
-        self.entries.insert(node, (stamp, value));
+        // Responses can overtake each other.
+        let is_newer = |(cached, attributes): (Stamp, Attributes)| {
+            self.is_fresh(node.lin, cached) && attributes.revision > value.revision
+        };
+        if !self.entries.peek(&node).is_some_and(is_newer) {
+            self.entries.insert(node, (stamp, value));
+        }
     }
 
     /// Replaces an entry that was read by [`Self::get_stamped`] before a local change, without extending its lifetime.

@@ -122,7 +122,11 @@ impl Vfs {
             let state = self.headroom.0.lock();
             (state.committed, state.generation)
         };
-        let Ok(Headroom { bytes, inodes }) = self.client.headroom(account.lin, uid).await else { return false };
+        let Ok(Headroom { bytes, inodes }) = self.client.headroom(account.lin, uid).await else {
+            // Another client may have removed the origin, after moving the directory out of it.
+            self.local.lock().tree.reset_origin_of(lin);
+            return false;
+        };
         let limit = committed.plus(Usage { bytes: (bytes / 2).into(), inodes: (inodes / 2).into() });
         let mut state = self.headroom.0.lock();
         if state.allowances.len() >= ALLOWANCES_MAX {

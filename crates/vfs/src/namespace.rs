@@ -16,7 +16,7 @@ use crate::cache::Stamp;
 use crate::headroom::Usage;
 use crate::lease::tree::{Entry, Listed};
 use crate::node::SNAPSHOT_DIRECTORY;
-use crate::{CACHE_TTL, Node, Result, Stat, Vfs, View};
+use crate::{Node, Result, Stat, Vfs, View};
 
 /// The first lookup in a leased directory fetches this many entries, which saves requests for its other names.
 const LOOKUP_PAGE_ENTRIES: u32 = 256;
@@ -144,8 +144,7 @@ impl Vfs {
         if local.has_room() {
             local.tree.learn_entry(parent, name, entry, sent);
         }
-        let recent = if self.attributes.is_fresh(parent, sent) { entry } else { Entry::Unknown };
-        self.recent_lookups.insert((parent, name.clone()), (sent, recent));
+        self.recent_lookups.insert((parent, name.clone()), (sent, entry));
     }
 
     /// Turns attributes from a request sent at `sent` into a [`Stat`], refetching them if they may be stale.
@@ -244,7 +243,7 @@ impl Vfs {
         let before = before.or_else(|| self.attributes.get_stamped(directory));
         let result = self.commit_inode("create the file", Change::Create(create)).await;
         let entry = result.as_ref().map(|new| Entry::Present { lin: new.lin, kind: new.kind }).map_err(|error| *error);
-        self.replace_entry(parent, &name, entry);
+        self.replace_entry(parent, &name, stamp, entry);
         // The kernel asks for the directory's attributes after every create.
         match (before, &result) {
             (Some((read, before)), Ok(entry)) => {
@@ -281,13 +280,14 @@ impl Vfs {
         let parent = parent.writable()?;
         let lin = node.writable().map_err(|_| Errno::XDEV)?;
         // git publishes a file under its final name this way.
-        if let Some(error) = self.write_back_node(node).await.or_else(|| self.local.lock().losses.of(lin)) {
-            return Err(error);
-        }
+        self.flush_intact(lin).await?;
         let change = Change::Link { lin, parent, name: name.clone() };
         if self.log_link(&change, lin, parent, &name).await.is_none() {
+            self.drain_log().await?;
+            self.flush_intact(lin).await?;
+            let sent = self.attributes.stamp();
             let result = self.commit("create the link", change).await;
-            self.replace_entry(parent, &name, result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error));
+            self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error));
             self.invalidate_attributes(parent);
             self.invalidate_attributes(lin);
             result?;
@@ -295,7 +295,13 @@ impl Vfs {
         self.stat(node).await
     }
 
-    async fn log_link(&self, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
+    /// Flushes a file that is about to get another name, and fails if it has lost data.
+    async fn flush_intact(self: &Arc<Self>, lin: Lin) -> Result<()> {
+        let error = self.write_back_node(Node::head(lin)).await;
+        error.or_else(|| self.local.lock().losses.of(lin)).map_or(Ok(()), Err)
+    }
+
+    async fn log_link(self: &Arc<Self>, change: &Change, lin: Lin, parent: Lin, name: &Name) -> Option<()> {
         if self.leases()?.tree.covered(lin)?.directory != parent {
             return None;
         }
@@ -303,7 +309,9 @@ impl Vfs {
         let file = self.own(lin).await?;
         self.load_entry(parent, name).await.ok()?;
         let is_owner = self.credentials().is_none_or(|who| who.owns(&file));
-        (is_owner && self.may_change_entry(&directory, None).await).then(|| self.log_change(change))?.map(drop)
+        // Not a quota but the metadata's own disk may be full.
+        let fits = self.reserve(parent, file.uid, Usage { bytes: 0, inodes: 1 }).await;
+        (is_owner && fits && self.may_change_entry(&directory, None).await).then(|| self.log_change(change))?.map(drop)
     }
 
     /// Removes a name (`unlink(2)`, `rmdir(2)`). An open file remains accessible until its last handle is released.
@@ -321,8 +329,9 @@ impl Vfs {
         if self.own_entry(parent, removed).await && self.log_change(&change).is_some() {
             return Ok(());
         }
+        let sent = self.attributes.stamp();
         let result = self.commit("remove the file", change).await;
-        self.replace_entry(parent, &name, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
+        self.replace_entry(parent, &name, sent, result.as_ref().map(|_| Entry::Absent).map_err(|error| *error));
         self.invalidate_attributes(parent);
         if let Some(removed) = removed {
             self.invalidate_attributes(removed);
@@ -343,12 +352,8 @@ impl Vfs {
         let source = self.load_entry(from_parent, &from.1).await?;
         let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.
-        if let Some(source) = source
-            && let Some(error) =
-                self.write_back_node(Node::head(source)).await.or_else(|| self.local.lock().losses.of(source))
-            && target.is_some()
-        {
-            return Err(error);
+        if let Some(source) = source {
+            self.flush_intact(source).await.or_else(|error| if target.is_some() { Err(error) } else { Ok(()) })?;
         }
         let _unlinking = target.filter(|_| mode == RenameMode::Replace).map(|lin| self.prepare_unlink(lin));
         let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
@@ -359,10 +364,18 @@ impl Vfs {
         {
             return Ok(());
         }
+        // Asking for leases may have sent the log, and lost the source's data.
+        self.drain_log().await?;
+        if let Some(source) = source.filter(|_| target.is_some()) {
+            self.flush_intact(source).await?;
+        }
+        // An open file may be leaving the protection of a lease.
+        source.into_iter().chain(target).for_each(|lin| self.register_if_open(lin));
+        let sent = self.attributes.stamp();
         let result = self.commit("rename the file", change).await;
         let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
-        self.replace_entry(from_parent, &rename.from_name, entry);
-        self.replace_entry(to_parent, &rename.to_name, entry);
+        self.replace_entry(from_parent, &rename.from_name, sent, entry);
+        self.replace_entry(to_parent, &rename.to_name, sent, entry);
         for lin in [from_parent, to_parent].into_iter().chain(source).chain(target) {
             self.invalidate_attributes(lin);
         }
@@ -402,9 +415,10 @@ impl Vfs {
     /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.
     async fn load_entry(&self, parent: Lin, name: &Name) -> Result<Option<Lin>> {
         let is_leased = self.leases().is_some_and(|local| local.tree.directory(parent).is_some());
+        // Any change of the directory by this client invalidates its attributes.
         let recent = || {
             let (sent, entry) = self.recent_lookups.get(&(parent, name.clone()))?;
-            (self.clock.now() < sent.time() + CACHE_TTL).then_some(entry)
+            self.attributes.is_fresh(parent, sent).then_some(entry)
         };
         let known = if is_leased { self.cached_entry(parent, name) } else { recent().unwrap_or(Entry::Unknown) };
         match known {
@@ -418,14 +432,19 @@ impl Vfs {
         }
     }
 
-    /// Records the result of a synchronous change of a name.
-    fn replace_entry(&self, parent: Lin, name: &Name, result: Result<Entry>) {
-        self.recent_lookups.remove(&(parent, name.clone()));
+    /// Records the result of a synchronous change of a name, which was sent at `sent`.
+    fn replace_entry(&self, parent: Lin, name: &Name, sent: Stamp, result: Result<Entry>) {
         let mut local = self.local.lock();
         match result {
             // The change may yet be applied.
             Err(error) if error.0 == Errno::IO => local.forget_lease(parent),
-            _ => local.tree.replace_entry(parent, name, result.unwrap_or(Entry::Unknown), self.attributes.advance()),
+            _ => local.tree.replace_entry(
+                parent,
+                name,
+                result.unwrap_or(Entry::Unknown),
+                sent,
+                self.attributes.advance(),
+            ),
         }
     }
 }

@@ -59,7 +59,7 @@ impl MetadataSpace {
 
 /// Returns whether requests of this kind can grow the state without bound.
 ///
-/// Snapshot pins and leases are allowed: they are small and limited per session. Hole punches and rewrites
+/// Handles, locks, pins and leases are allowed: they are small and limited per session. Hole punches and rewrites
 /// can add extents, and are not needed to free space.
 fn grows(request: &types::Request) -> bool {
     match request.operation.change() {
@@ -71,17 +71,17 @@ fn grows(request: &types::Request) -> bool {
             | Change::WriteInline { .. }
             | Change::MarkRead { .. }
             | Change::Clone(_)
-            | Change::OpenHandle { .. }
             | Change::Append(_)
             | Change::Rewrite(_)
             | Change::Patch { .. }
             | Change::ClearRange { .. }
-            | Change::Lock { .. }
             | Change::CreateSnapshot { .. } => true,
             Change::Remove { .. }
             | Change::Rename(_)
             | Change::SetAttributes { .. }
             | Change::RemoveXattr { .. }
+            | Change::OpenHandle { .. }
+            | Change::Lock { .. }
             | Change::CloseHandle { .. }
             | Change::Unlock { .. }
             | Change::ReserveLins { .. }

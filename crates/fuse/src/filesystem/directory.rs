@@ -3,7 +3,6 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use rustix::io::Errno;
@@ -73,17 +72,17 @@ impl State {
     ) -> Result<Listing<Found>> {
         let parent = self.node(ino)?;
         let Listing { directory, offset, entries: listed } = self.list(ino, handle, offset, limit).await?;
-        let mut entries = Vec::with_capacity(listed.len());
-        for (name, entry) in listed {
-            let found = match self.vfs.stat_entry(&entry).await {
+        let mut stats = Vec::with_capacity(listed.len());
+        for (_, entry) in &listed {
+            stats.push(match self.vfs.stat_entry(entry).await {
                 // Deleted since it was listed. Omitting it could yield an empty reply, which would end the listing early.
-                Err(error) if error.0 == Errno::STALE => {
-                    Found { name_ttl: Duration::ZERO, ..self.found(parent, &name, self.vfs.listed_stat(&entry))? }
-                }
-                stat => self.found(parent, &name, stat?)?,
-            };
-            entries.push((name, found));
+                Err(error) if error.0 == Errno::STALE => self.vfs.listed_stat(entry),
+                stat => stat?,
+            });
         }
+        // Only now, so that no wait comes between granting a name's lifetime and the reply.
+        let found = |((name, _), stat): ((Name, _), _)| Ok((name.clone(), self.found(parent, &name, stat)?));
+        let entries = listed.into_iter().zip(stats).map(found).collect::<Result<_>>()?;
         Ok(Listing { directory, offset, entries })
     }
 

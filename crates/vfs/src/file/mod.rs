@@ -78,6 +78,10 @@ impl OpenFile {
     fn is_idle(&self) -> bool {
         self.handles.load(Ordering::SeqCst) == 0
     }
+
+    fn is_stateless(&self) -> bool {
+        !self.needs_registration.load(Ordering::Relaxed)
+    }
 }
 
 /// An open file description. Pass it to [`Vfs::release`] when done.
@@ -261,10 +265,17 @@ impl Vfs {
         }
     }
 
+    pub(crate) fn register_if_open(&self, lin: Lin) {
+        let open_files = self.open_files.lock();
+        if let Some(file) = open_files.get(&lin).filter(|file| !file.is_idle() && !file.is_stateless()) {
+            self.register(file);
+        }
+    }
+
     fn register_unless_covered(&self, file: &OpenFile) {
         // A lease whose validity has lapsed counts too: it ends only with a recall, or with a revocation that it is too late for.
         let is_covered = self.local.lock().tree.attributes(file.lin).is_some();
-        if !is_covered && file.needs_registration.load(Ordering::Relaxed) {
+        if !is_covered && !file.is_stateless() {
             self.register(file);
         }
     }
@@ -341,7 +352,7 @@ impl Vfs {
             }
             Some(file) => {
                 file.unlinked_here.store(true, Ordering::SeqCst);
-                if file.needs_registration.load(Ordering::Relaxed) {
+                if !file.is_stateless() {
                     self.register(file);
                 }
             }

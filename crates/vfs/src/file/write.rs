@@ -212,8 +212,7 @@ impl Vfs {
             (range, usage)
         };
         // The clients of a stateless server buffer writes themselves, and expect errors when they commit them.
-        let is_stateless = !file.needs_registration.load(Ordering::Relaxed);
-        if is_stateless || self.reserve(file.lin, inode.uid, usage).await {
+        if file.is_stateless() || self.reserve(file.lin, inode.uid, usage).await {
             // Another writer may have come first meanwhile.
             loop {
                 {

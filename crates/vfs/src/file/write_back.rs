@@ -301,6 +301,10 @@ impl Vfs {
                     tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
                     vfs.fail_writes(&mut state, error);
                     vfs.discard_cached_data();
+                    // A stateless server has its clients write the data again. Nobody can miss the data of a deleted file.
+                    if !file.is_stateless() && error.0 != Errno::STALE {
+                        vfs.local.lock().losses.record([file.lin], error);
+                    }
                 }
                 _ => {}
             }

@@ -11,6 +11,7 @@ use types::{Change, LEASE_VALIDITY, LeaseMode, Recall};
 use wire::code;
 
 use super::{DIRECTORIES_PER_REQUEST, DIRECTORIES_TARGET, ENTRIES_TARGET, Epoch, Local};
+use crate::log::NO_CHANGE;
 use crate::{Result, Vfs};
 
 /// The kernel counts a name's lifetime from the arrival of the reply, in scheduler ticks.
@@ -41,7 +42,7 @@ impl Vfs {
                     local.valid_until = sent;
                     if result.is_ok() {
                         // The cluster will reject this, and the sender then starts a new epoch.
-                        let sequence = self.append_control(&mut local, Change::ReleaseLeases { recalls: Vec::new() });
+                        let sequence = self.append_control(&mut local, NO_CHANGE);
                         self.expedite(&mut local, sequence);
                     }
                 }

@@ -68,6 +68,15 @@ fn response_from_before_the_grant_is_not_cached() {
 }
 
 #[test]
+fn synchronous_change_from_before_the_grant_is_not_cached() {
+    let stamps = stamps();
+    let early = stamps.stamp();
+    let mut tree = leased(LeaseMode::Shared, Listed::Everything, &stamps);
+    tree.replace_entry(DIRECTORY, &name("f"), Entry::Absent, early, stamps.advance());
+    assert_eq!(tree.entry(DIRECTORY, &name("f")), Entry::Unknown);
+}
+
+#[test]
 fn listing_does_not_undo_logged_changes() {
     let stamps = stamps();
     let mut tree = leased(LeaseMode::Exclusive, Listed::Nothing, &stamps);

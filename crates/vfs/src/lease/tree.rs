@@ -205,6 +205,14 @@ impl LeasedTree {
         }
     }
 
+    /// Makes the directory that covers an inode its own origin.
+    pub fn reset_origin_of(&mut self, lin: Lin) {
+        let Some(covering) = self.covered(lin).map(|covered| covered.directory) else { return };
+        if let Some(directory) = self.directories.get_mut(&covering) {
+            directory.origin = covering;
+        }
+    }
+
     /// Sets an entry of a leased directory, without touching the inodes.
     pub(super) fn set_entry(&mut self, parent: Lin, name: &Name, entry: Entry) {
         let Some(directory) = self.directories.get_mut(&parent) else { return };
@@ -293,11 +301,15 @@ impl LeasedTree {
     pub fn forget_attributes(&mut self, lin: Lin) {
         if let Some(covered) = self.inodes.get_mut(&lin) {
             covered.attributes = None;
+            // It may have had too many links to be covered.
+            covered.has_no_foreign_locks = false;
         }
     }
 
-    /// Records that a synchronous change has set a name to `entry`, which may be unknown, at `now`.
-    pub fn replace_entry(&mut self, parent: Lin, name: &Name, entry: Entry, now: Stamp) {
+    /// Records that a synchronous change has set a name to `entry`, which may be unknown. If the lease is newer
+    /// than the request, another client may have changed the name again in between.
+    pub fn replace_entry(&mut self, parent: Lin, name: &Name, entry: Entry, sent: Stamp, now: Stamp) {
+        let entry = if self.accepts(parent, sent) { entry } else { Entry::Unknown };
         self.uncover(parent, self.entry(parent, name));
         self.set_entry(parent, name, entry);
         if let Some(directory) = self.directories.get_mut(&parent) {

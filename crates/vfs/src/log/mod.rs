@@ -11,7 +11,7 @@
 pub mod queue;
 mod sender;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
@@ -22,6 +22,8 @@ use self::queue::{Body, Record};
 use crate::lease::Local;
 use crate::{Error, Result, Vfs};
 
+/// A record that only takes up a position.
+pub const NO_CHANGE: Change = Change::ReleaseLeases { recalls: Vec::new() };
 /// How many inodes are remembered to have lost changes.
 const LOST_INODES_MAX: usize = 65_536;
 
@@ -62,13 +64,13 @@ struct Loss {
 }
 
 impl Losses {
-    fn record(&mut self, inodes: &HashSet<Lin>, error: Error) {
+    pub fn record(&mut self, inodes: impl IntoIterator<Item = Lin>, error: Error) {
         self.first.get_or_insert(error);
         self.unreported = Some(error);
         if self.inodes.len() >= LOST_INODES_MAX {
             self.inodes.clear();
         }
-        self.inodes.extend(inodes.iter().map(|lin| (*lin, Loss { error, is_reported: false })));
+        self.inodes.extend(inodes.into_iter().map(|lin| (lin, Loss { error, is_reported: false })));
     }
 
     pub const fn first(&self) -> Option<Error> {
@@ -77,11 +79,10 @@ impl Losses {
 
     /// Returns the error for an `fsync` of an inode. Each is reported once for the mount, and once for each inode.
     fn report(&mut self, lin: Lin) -> Option<Error> {
-        let loss = self.inodes.get_mut(&lin).filter(|loss| !loss.is_reported);
-        let own = loss.map(|loss| {
-            loss.is_reported = true;
-            loss.error
-        });
+        // A program that syncs again after an error has had the chance to write its data again.
+        let unreported = self.inodes.remove(&lin).filter(|loss| !loss.is_reported);
+        let own = unreported.map(|loss| loss.error);
+        self.inodes.extend(own.map(|error| (lin, Loss { error, is_reported: true })));
         own.or(self.unreported.take())
     }
 

@@ -5,6 +5,7 @@
 //! then forgets all leases, starts a new epoch, and reports the loss.
 
 use std::collections::{HashSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use rustix::io::Errno;
 use types::{Change, ErrorKind, LogPosition, Outcome};
 use wire::{Failure, Requester, code};
 
+use super::NO_CHANGE;
 use super::queue::{Body, Record};
 use crate::lease::Epoch;
 use crate::{Error, Vfs};
@@ -22,6 +24,7 @@ use crate::{Error, Vfs};
 const QUIET_TIME: Duration = Duration::from_millis(20);
 /// No record waits longer than this for the log to become quiet.
 const DELAY_MAX: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A record that is being sent.
@@ -47,13 +50,16 @@ struct Sender {
     /// The position of the first record of `batch`.
     position: LogPosition,
     batch: VecDeque<Outgoing>,
+    /// Whether a request has carried records of `batch`, which fixes their positions.
+    is_sent: bool,
 }
 
 impl Vfs {
     pub(crate) async fn send_log(self: Arc<Self>) {
         let shutdown = self.tasks.shutdown();
         let session = self.sessions.current();
-        let mut sender = Sender { vfs: self, session, position: LogPosition::default(), batch: VecDeque::new() };
+        let mut sender =
+            Sender { vfs: self, session, position: LogPosition::default(), batch: VecDeque::new(), is_sent: false };
         shutdown.unless_cancelled(Box::pin(sender.run())).await;
     }
 }
@@ -62,6 +68,7 @@ impl Sender {
     async fn run(&mut self) {
         loop {
             if self.batch.is_empty() {
+                self.is_sent = false;
                 self.batch =
                     self.next_batch().await.into_iter().map(|record| Outgoing { record, staged: None }).collect();
             }
@@ -110,6 +117,7 @@ impl Sender {
         if changes.is_empty() {
             return staged;
         }
+        self.is_sent = true;
         let mut rejection = None;
         let mut outcomes = Vec::new();
         for result in self.session.apply_logged(self.position, changes).await? {
@@ -144,11 +152,19 @@ impl Sender {
                 slots.push(staged);
             }
         }
-        if !updates.is_empty() {
-            for (slot, staged) in slots.into_iter().zip(self.session.stage(updates).await?) {
-                *slot = Some(staged);
-            }
+        if updates.is_empty() {
+            return Ok(());
         }
+        let vfs = &self.vfs;
+        let mut staging = pin!(self.session.stage(updates));
+        let staged = loop {
+            match vfs.clock.timeout(HEARTBEAT_INTERVAL, &mut staging).await {
+                Ok(staged) => break staged?,
+                Err(_) if self.is_sent => {}
+                Err(_) => heartbeat(vfs, &self.session, &mut self.position).await?,
+            }
+        };
+        slots.into_iter().zip(staged).for_each(|(slot, staged)| *slot = Some(staged));
         Ok(())
     }
 
@@ -184,8 +200,7 @@ impl Sender {
                 // For example, the handle of a file that another client has deleted. The position must stay occupied, or a
                 // delayed copy of the request could pass for the next record.
                 tracing::debug!(%failure, "skipping a rejected record");
-                let no_change = Change::ReleaseLeases { recalls: Vec::new() };
-                let rejected = std::mem::replace(change, no_change);
+                let rejected = std::mem::replace(change, NO_CHANGE);
                 self.vfs.local.lock().learn_rejection(&rejected);
                 !matches!(rejected, Change::ReleaseLeases { .. })
             }
@@ -215,7 +230,7 @@ impl Sender {
         local.forget_leases();
         if changes > 0 {
             tracing::error!(changes, error = %message, "discarded changes that had not been synced");
-            local.losses.record(&affected, error);
+            local.losses.record(affected.iter().copied(), error);
             vfs.discard_cached_data();
         }
         for (file, state) in writes.iter_mut().filter(|(file, _)| affected.contains(&file.lin)) {
@@ -257,6 +272,27 @@ impl Sender {
             vfs.clock.sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Advances the log by a record without effect. It shows that the client is alive while its blocks are slow to store, and the
+/// cluster then waits longer for a recalled lease.
+async fn heartbeat(vfs: &Vfs, session: &Session, position: &mut LogPosition) -> Result<(), ClientError> {
+    loop {
+        match session.apply_logged(*position, vec![(vfs.now(), NO_CHANGE)]).await.map(|mut results| results.pop()) {
+            Ok(Some(Ok(_))) => break,
+            Ok(Some(Err(failure))) => return Err(ClientError::Rejected { action: "commit changes", failure }),
+            Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
+            // The position cannot be given to another record while the outcome is unknown.
+            _ => {
+                vfs.signals
+                    .progress
+                    .send_modify(|progress| progress.update(progress.completed, Some(Errno::IO.into())));
+                vfs.clock.sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+    position.index += 1;
+    Ok(())
 }
 
 impl super::Progress {

@@ -8,7 +8,7 @@ use wire::v1::leases_server::Leases;
 use wire::{InvalidMessage, Numbered as _, v1};
 
 use super::admission::admit;
-use super::namespace::{CHANGES_MAX, check_changes};
+use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::rpc::{service, too_many};
 
 /// Directories per response. Each can have 256 holders and a path of 4 KiB.
@@ -67,7 +67,7 @@ impl Leases for LeasesService {
             Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), uid)?)
         };
         let Headroom { bytes, inodes } = member.state.read_leased(read).await?;
-        if member.metadata_space.check_growth().is_err() {
+        if check_space(member, member.metadata_space.check_growth()).is_err() {
             return Ok(Response::new(v1::HeadroomResponse { bytes: 0, inodes: 0 }));
         }
         let space = cluster::balance::pool_space(&member.state, &member.survey, Lin(lin)).await?;

@@ -318,8 +318,8 @@ fn online_nodes(member: &Member) -> Vec<v1::NodeAddress> {
 
 /// Checks that there is space for changes. This node's own lack of it does not count while a majority of the voters has
 /// some: their clients' changes reach its log anyway, and its own clients may have no other node to turn to.
-fn check_space(member: &Member, requests: &[types::Request]) -> Result<(), ClusterError> {
-    member.metadata_space.check(requests).or_else(|full| {
+pub fn check_space(member: &Member, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
+    local.or_else(|full| {
         let raft = member.state.consensus.status();
         let with_space = raft.voters().filter(|voter| member.peers.liveness.has_metadata_space(*voter)).count();
         if 2 * with_space > raft.voters().count() { Ok(()) } else { Err(full) }
@@ -356,7 +356,7 @@ pub async fn check_changes(
     if admission.client.is_some() {
         Box::pin(member.acknowledgements.verify(own_extents(requests, session), &member.state, &member.reader)).await?;
     }
-    check_space(member, requests)
+    check_space(member, member.metadata_space.check(requests))
 }
 
 /// Returns the new extents whose blocks belong to `session`. The state machine rejects all others.
