@@ -54,3 +54,24 @@ fn client_works_inside_its_export() {
         helper = std::path::absolute("../packaging/mount.holdfast").unwrap().display()
     ));
 }
+
+#[test]
+fn changes_below_a_directory_that_became_unsearchable_are_not_discarded() {
+    let Some(mut fixture) = Fixture::new(1, &["setup"]) else { return };
+    fixture.shell(
+        "mkdir -p setup/home/private/shared; chmod 777 setup/home/private/shared; touch setup/home/private/shared/{one,two}
+        holdfast export create home /home --clients 127.0.0.0/8; holdfast user create laptop --role client --export home
+        umount setup",
+    );
+    fixture.mounts[0].1.wait().unwrap();
+    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
+    fixture.mount("all", &[]);
+    fixture.shell(&format!(
+        r#"{AS}
+        top=$PWD; cd nas/private/shared
+        as 1000:1000 'rm one; sync .'
+        chmod 700 $top/all/home/private; sync $top/all
+        as 1000:1000 'rm two; sync .'
+        cd $top; test -z $(holdfast fs ls /home/private/shared)"#
+    ));
+}

@@ -214,3 +214,64 @@ fn blocked_calls_can_be_interrupted() {
         done",
     );
 }
+
+#[test]
+fn file_that_lost_its_data_replaces_no_other() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell("head -c 9400000 /dev/urandom > filler");
+    // The small write is lost with the change log, when the rename asks for a lease. The large one is lost at `close`.
+    fixture.python(
+        "
+        for size in 1_000_000, 2_000_000:
+            top = f'a/{size}'
+            shell(f'holdfast fs mkdir /{size} /{size}/stage /{size}/final /{size}/other')
+            shell(f'holdfast quota set /{size} --bytes 10MB; echo good | holdfast fs put - /{size}/final/file')
+            eventually(lambda: b'counting' not in shell('holdfast quota list'))
+            other = subprocess.Popen(f'read go; holdfast fs put filler /{size}/other/filler', shell=True, stdin=subprocess.PIPE)
+            os.stat(f'{top}/final/file')
+            file = os.open(f'{top}/stage/file', os.O_WRONLY | os.O_CREAT)
+            fsync(top)
+            os.write(file, bytes(size))
+            signal_mount('a', signal.SIGSTOP)
+            try:
+                other.communicate(b'go')
+            finally:
+                signal_mount('a', signal.SIGCONT)
+            try:
+                os.close(file)
+            except OSError:
+                pass
+            fails(errno.EDQUOT, os.rename, f'{top}/stage/file', f'{top}/final/file')
+            fails(errno.EDQUOT, fsync, top)
+            assert read(f'{top}/final/file').strip() == b'good'
+        ",
+    );
+    fixture.shell("umount a");
+    assert!(!fixture.mounts[0].1.wait().unwrap().success());
+}
+
+#[test]
+fn files_can_be_removed_and_locked_while_metadata_space_is_low() {
+    const ENOUGH: &str = "[metadata]\nreserve_mib = 1\n";
+    let Some(mut fixture) = Fixture::configured(1, ENOUGH, &[]) else { return };
+    fixture.shell("head -c 100000 /dev/urandom | holdfast fs put - /file");
+    let node = fixture.cluster.node(1);
+    node.kill().unwrap();
+    let path = node.dir().join("holdfastd.toml");
+    let configuration = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, configuration.replace(ENOUGH, "[metadata]\nreserve_mib = 1000000000\n")).unwrap();
+    node.start().unwrap();
+    fixture.mount("a", &[]);
+    fixture.python(
+        "
+        eventually(lambda: subprocess.run('holdfast fs mkdir /$$', shell=True).returncode != 0)
+        file = os.open('a/file', os.O_RDWR)
+        fails(errno.ENOSPC, os.mkdir, 'a/directory')
+        fails(errno.ENOSPC, os.link, 'a/file', 'a/link')
+        fcntl.flock(file, fcntl.LOCK_EX)
+        os.unlink('a/file')
+        fsync('a')
+        assert len(os.read(file, 200_000)) == 100_000 and not os.path.exists('a/file')
+        ",
+    );
+}

@@ -175,3 +175,47 @@ fn random_changes_from_two_mounts_match_a_local_file_system() {
         ",
     );
 }
+
+#[test]
+fn open_file_survives_a_move_out_of_its_leased_directory() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        os.mkdir('a/spool')
+        write('b/spool/other', b'this ends the lease')
+        os.mkdir('a/work')
+        for round in range(5):
+            file = os.open('a/work/file', os.O_RDWR | os.O_CREAT)
+            os.rename('a/work/file', 'a/spool/file')
+            os.unlink('b/spool/file')
+            os.write(file, b'data')
+            os.fsync(file)
+        ",
+    );
+}
+
+#[test]
+fn holder_whose_blocks_are_slow_to_store_is_not_revoked() {
+    let Some(mut fixture) = Fixture::new(2, &["a"]) else { return };
+    // The first node is the only voter, and a block needs both.
+    let replica = fixture.cluster.node(2).pid().unwrap();
+    fixture.python(&format!(
+        "
+        data = random.randbytes(100_000)
+        os.mkdir('a/d')
+        write('a/d/first', data)
+        fsync('a/d')
+        os.kill({replica}, signal.SIGSTOP)
+        try:
+            write('a/d/second', data)
+            reader = subprocess.Popen('holdfast --socket n1/admin.sock fs ls /d', shell=True)
+            time.sleep(13)
+            assert reader.poll() is None
+        finally:
+            os.kill({replica}, signal.SIGCONT)
+        assert reader.wait() == 0
+        fsync('a/d')
+        assert shell('holdfast fs cat /d/second') == data
+        "
+    ));
+}

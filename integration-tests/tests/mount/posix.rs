@@ -270,3 +270,23 @@ fn file_handle_opens_an_inode_that_the_kernel_has_not_cached() {
         ",
     );
 }
+
+#[test]
+fn directory_that_is_too_deep_is_refused_at_once() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        directory = os.open('a', os.O_RDONLY)
+        try:
+            for _ in range(5000):
+                os.mkdir('d', dir_fd=directory)
+                parent, directory = directory, os.open('d', os.O_RDONLY, dir_fd=directory)
+                os.close(parent)
+        except OSError as error:
+            assert error.filename == 'd', error
+        else:
+            raise AssertionError('the depth is unlimited')
+        fsync('a')
+        ",
+    );
+}

@@ -19,7 +19,8 @@ use crate::storage::tree;
 pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Change, Failure> {
     let (mut change, cost) = (change.clone(), Cell::new(0));
     let now = tx.client_time.unwrap_or(tx.leader_clock);
-    let result = Guard::new(&*tx, ReadPoint::Head, subject, &cost)?.change(&mut change, now);
+    let guard = Guard { session: tx.caller, ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)? };
+    let result = guard.change(&mut change, now);
     tx.budget.charge(cost.get());
     result?;
     // Another session's unpublished block holds data that the subject has no right to read.

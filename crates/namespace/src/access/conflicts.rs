@@ -70,7 +70,7 @@ pub fn check_targets<'a>(
 }
 
 /// Returns the directories whose leases cover an inode.
-fn covering_directories(rows: &impl Rows, lin: Lin) -> Result<Vec<Lin>, Failure> {
+pub fn covering_directories(rows: &impl Rows, lin: Lin) -> Result<Vec<Lin>, Failure> {
     match version::<Inodes>(rows, ReadPoint::Head, &lin)?.map(|inode| inode.row) {
         Some(inode) if inode.kind == FileKind::Directory => Ok(vec![lin]),
         Some(inode) if inode.nlink <= LEASED_LINKS_MAX => {

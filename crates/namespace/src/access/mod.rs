@@ -15,12 +15,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 pub use change::authorize_change;
 pub use conflicts::{Accessor, check_targets};
-use types::{Acl, Attributes, FileKind, Lin, OperationError, Permissions, RecordKind, SnapshotId, Subject};
+use types::{
+    Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId, SnapshotId, Subject,
+};
 
 use crate::error::{Failure, StoreError, no_record};
 use crate::schema::keys::{Key as _, KeyRange, XattrKey};
 use crate::schema::rows::Stamped;
-use crate::schema::tables::{Opens, Sessions, Snapshots, Xattrs};
+use crate::schema::tables::{Leases, Opens, Sessions, Snapshots, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
@@ -60,6 +62,8 @@ pub struct Guard<'a, R> {
     subject: &'a Subject,
     /// The rows read so far, for the apply budget.
     cost: &'a Cell<usize>,
+    /// The session that makes a change.
+    session: Option<SessionId>,
 }
 
 impl<'a, R: Rows> Guard<'a, R> {
@@ -71,7 +75,7 @@ impl<'a, R: Rows> Guard<'a, R> {
                 return Err(no_record(RecordKind::Snapshot, id).into());
             }
         }
-        Ok(Self { rows, point, subject, cost })
+        Ok(Self { rows, point, subject, cost, session: None })
     }
 
     /// Checks the path to an inode and the permission on it.
@@ -129,7 +133,24 @@ impl<'a, R: Rows> Guard<'a, R> {
             return Ok(());
         }
         let is_inside = has_path(&|_| Ok(true))?;
+        if is_inside && self.has_exclusive_lease(lin)? {
+            return Ok(());
+        }
         Err(if is_inside { OperationError::AccessDenied { lin } } else { OperationError::NoInode { lin } }.into())
+    }
+
+    /// Returns whether the session has an exclusive lease that covers an inode. Like an open directory, a lease keeps working
+    /// when an ancestor loses its search permission: its holder is not told, and has acknowledged changes already.
+    fn has_exclusive_lease(&self, lin: Lin) -> Result<bool, Failure> {
+        let Some(session) = self.session else { return Ok(false) };
+        for directory in conflicts::covering_directories(self.rows, lin)? {
+            self.cost.set(self.cost.get() + 2);
+            let lease = self.rows.row::<Leases>(&directory)?;
+            if lease.is_some_and(|lease| lease.mode == LeaseMode::Exclusive && lease.holders.contains(&session)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a session of the subject has had the inode open in this export since before it was unlinked.

@@ -31,7 +31,8 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
         replace(tx, create, &key, existing)?;
         parent = tx.directory(create.parent)?;
     }
-    if new.kind == FileKind::Directory {
+    // A logged `mkdir` has been acknowledged already. Its client leaves every so many levels to be checked here.
+    if new.kind == FileKind::Directory && create.lin.is_none() {
         tx.walk_up(create.parent, |_| Ok(()))?;
     }
     let lin = create.lin.unwrap_or(Lin(tx.revision().0));
