@@ -43,7 +43,7 @@ impl OpenFiles {
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
     pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<u8>> {
         let (file, _) = self.open(stat.node, None).await;
-        Ok(self.vfs.read_version(&file.handle, stat, offset, length).await?.into())
+        Ok(self.vfs.read_version(&file.handle, stat, offset, length).await?.concat())
     }
 
     /// Buffers a write, and returns the verifier from before it.

@@ -1,7 +1,7 @@
 //! One method for each FUSE request.
 
 use std::ffi::OsStr;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -302,7 +302,9 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyData,
     ) {
         let call = self.opener(request, fh);
-        serve!(call, reply, |fs| fs.vfs.read(&fs.files.get(fh)?.handle, offset, size).await, |data| reply.data(&data));
+        serve!(call, reply, |fs| fs.vfs.read(&fs.files.get(fh)?.handle, offset, size).await, |parts| {
+            reply.data_vectored(&parts.iter().map(|part| IoSlice::new(part)).collect::<Vec<_>>());
+        });
     }
 
     fn write(

@@ -26,10 +26,13 @@ use crate::{Node, Result, Stat, Version, Vfs};
 
 const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 /// The maximum read-ahead in bytes. It grows with the read offset, so that reading a file's header prefetches little.
-const READ_AHEAD_MAX: u64 = 8 << 20;
+const READ_AHEAD_MAX: u64 = 16 << 20;
 const PREFETCHES_MAX: usize = 16;
-/// The kernel reorders its own read-ahead requests, so a read this close to the previous one counts as sequential.
-const SEQUENTIAL_DISTANCE: u64 = 1 << 20;
+/// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
+/// sequential.
+const SEQUENTIAL_DISTANCE: u64 = 8;
+/// The most parts that a read returns, well below `IOV_MAX`.
+const PARTS_MAX: usize = 512;
 /// How often a read lists the extents again because a block was garbage-collected after an overwrite.
 const RELISTS_MAX: u32 = 8;
 /// A program that reads several files of a leased directory gets this many of its other files prefetched, up to this size.
@@ -42,6 +45,8 @@ const SIBLINGS_IN_FLIGHT: usize = 4;
 pub struct BlockCache {
     blocks: Cache<BlockId, Bytes, Length>,
     prefetching: Mutex<HashSet<BlockId>>,
+    /// The files whose next page of extents is being prefetched.
+    listing: Mutex<HashSet<Node>>,
 }
 
 #[derive(Clone)]
@@ -60,7 +65,7 @@ impl BlockCache {
         options.shards(1).hot_allocation(0.5).estimated_items_capacity(8192).weight_capacity(BLOCK_CACHE_BYTES);
         let options = options.build().expect("the options are constants");
         let blocks = Cache::with_options(options, Length, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Self { blocks, prefetching: Mutex::default() }
+        Self { blocks, prefetching: Mutex::default(), listing: Mutex::default() }
     }
 }
 
@@ -71,11 +76,11 @@ enum Pattern {
 }
 
 impl Vfs {
-    /// Reads up to `length` bytes. The result is shorter only at the end of the file; holes read as zeros.
+    /// Reads up to `length` bytes, as consecutive parts. The result is shorter only at the end of the file; holes read as zeros.
     ///
     /// # Errors
     /// `EIO` if no intact replica is reachable.
-    pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Bytes> {
+    pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let result = match self.stat(handle.node).await {
             Ok(stat) => self.read_version(handle, &stat, offset, length).await,
             Err(error) => Err(error),
@@ -84,7 +89,7 @@ impl Vfs {
             // Another client has deleted the file before the cluster learned that it is open.
             (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
                 let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
-                Ok(bytes.slice(start..bytes.len().min(start + length as usize)))
+                Ok(vec![bytes.slice(start..bytes.len().min(start + length as usize))])
             }
             (result, _) => result,
         }
@@ -100,7 +105,7 @@ impl Vfs {
         stat: &Stat,
         offset: u64,
         length: u32,
-    ) -> Result<Bytes> {
+    ) -> Result<Vec<Bytes>> {
         self.check_locks(handle)?;
         if let Some(file) = &handle.file {
             self.accesses.record_read(file.lin, self.clock.now());
@@ -114,21 +119,33 @@ impl Vfs {
         self.read_range(handle, stat, offset, length).await
     }
 
-    async fn read_range(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, offset: u64, length: u32) -> Result<Bytes> {
+    async fn read_range(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        stat: &Stat,
+        offset: u64,
+        length: u32,
+    ) -> Result<Vec<Bytes>> {
         let range = offset..offset.saturating_add(length.into()).min(stat.attributes.size);
         if range.is_empty() {
-            return Ok(Bytes::new());
+            return Ok(Vec::new());
         }
         let previous = handle.read_position.swap(range.end, Ordering::Relaxed);
-        let pattern =
-            if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE { Pattern::Sequential } else { Pattern::Random };
+        let pattern = if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE * u64::from(length) {
+            Pattern::Sequential
+        } else {
+            Pattern::Random
+        };
         // Sampled first: whatever leaves the buffers meanwhile is in the extents.
         let uncommitted = handle.file.as_ref().map(|file| file.read_uncommitted(&range)).unwrap_or_default();
         let mut relists = 0;
         let committed = loop {
             let parts = self.extents_of(stat, range.clone()).await?;
             if pattern == Pattern::Sequential {
-                self.read_ahead(stat, range.end..range.end.saturating_add(range.start.min(READ_AHEAD_MAX)));
+                self.read_ahead(
+                    stat,
+                    range.end..range.end.saturating_add(range.start.saturating_mul(4).min(READ_AHEAD_MAX)),
+                );
             }
             match self.read_parts(stat.node, &parts, pattern).await {
                 Err(error) if error.code() == code::NO_BLOCK && relists < RELISTS_MAX => {
@@ -138,7 +155,7 @@ impl Vfs {
                 result => break result?,
             }
         };
-        Ok(assemble(range, committed.into_iter().chain(uncommitted).collect()))
+        Ok(assemble(range, committed, uncommitted))
     }
 
     /// Returns the extents within a range.
@@ -149,20 +166,25 @@ impl Vfs {
             position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
         }
         while position < range.end {
-            self.drain_changes_to(stat.node.lin).await?;
-            let stamp = self.stamp_extents(stat.node.lin);
-            let page = Box::pin(self.client.extent_map(stat.node.lin, position, stat.node.snapshot())).await?;
-            let end = page.next_offset.filter(|next| *next > position).unwrap_or(u64::MAX);
-            self.extents.learn(stat.node, stat.version, position..end, &page.extents, stamp);
+            let (page, end) = Box::pin(self.fetch_extents(stat, position)).await?;
             parts.extend(
-                page.extents
-                    .iter()
+                page.iter()
                     .filter(|extent| extent.end() > position)
                     .filter_map(|extent| extent.clip(position, range.end)),
             );
             position = self.extents.collect(stat.node, stat.version, end.min(range.end)..range.end, &mut parts);
         }
         Ok(parts)
+    }
+
+    /// Fetches and caches the page of extents that starts at `offset`. Returns them, and where the page ends.
+    async fn fetch_extents(&self, stat: &Stat, offset: u64) -> Result<(Vec<FileExtent>, u64)> {
+        self.drain_changes_to(stat.node.lin).await?;
+        let stamp = self.stamp_extents(stat.node.lin);
+        let page = self.client.extent_map(stat.node.lin, offset, stat.node.snapshot()).await?;
+        let end = page.next_offset.filter(|next| *next > offset).unwrap_or(u64::MAX);
+        self.extents.learn(stat.node, stat.version, offset..end, &page.extents, stamp);
+        Ok((page.extents, end))
     }
 
     /// Returns the stamp for a request for a file's extents, or `None` if the response would lack logged writes.
@@ -204,10 +226,8 @@ impl Vfs {
         self.blocks.blocks.get_or_insert_async(&extent.block, read).await
     }
 
-    /// Returns one extent for each block in a range that is known but not cached.
-    fn uncached_blocks(&self, node: Node, version: Version, range: Range<u64>) -> Vec<Extent> {
-        let mut parts = Vec::new();
-        self.extents.collect(node, version, range, &mut parts);
+    /// Returns one extent for each block that is not cached.
+    fn uncached_blocks(&self, parts: Vec<FileExtent>) -> Vec<Extent> {
         let mut seen = HashSet::new();
         let uncached = |part| match part {
             FileExtent::Block(extent)
@@ -222,7 +242,20 @@ impl Vfs {
 
     fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) {
         let node = stat.node;
-        let uncached = self.uncached_blocks(node, stat.version, range);
+        let end = range.end.min(stat.attributes.size);
+        let mut parts = Vec::new();
+        let known = self.extents.collect(node, stat.version, range, &mut parts);
+        if known < end && self.blocks.listing.lock().insert(node) {
+            let vfs = Arc::clone(self);
+            let stat = stat.clone();
+            let list = async move {
+                // The read that needs the extents reports any error.
+                let _ = Box::pin(vfs.fetch_extents(&stat, known)).await;
+                vfs.blocks.listing.lock().remove(&node);
+            };
+            self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(list));
+        }
+        let uncached = self.uncached_blocks(parts);
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in uncached {
             if prefetching.len() < PREFETCHES_MAX && prefetching.insert(extent.block) {
@@ -249,8 +282,9 @@ impl Vfs {
             let node = Node::head(file.lin);
             if let Some(content) = inode.ok().and_then(|inode| inode.content) {
                 self.extents.learn_content(node, file.version, &content, Some(file.sent));
-                let uncached = self.uncached_blocks(node, file.version, 0..SIBLING_BYTES_MAX);
-                blocks.extend(uncached.into_iter().map(|extent| (node, extent)));
+                let mut parts = Vec::new();
+                self.extents.collect(node, file.version, 0..SIBLING_BYTES_MAX, &mut parts);
+                blocks.extend(self.uncached_blocks(parts).into_iter().map(|extent| (node, extent)));
             }
         }
         let vfs = Arc::clone(self);
@@ -304,17 +338,20 @@ fn slice(node: Node, extent: &Extent, block: &Bytes) -> Result<Piece, ClientErro
     Ok(Piece { offset: extent.offset, bytes: block.slice(start..end) })
 }
 
-/// Joins pieces that lie within `range`. Later ones replace earlier ones, and gaps are holes.
-fn assemble(range: Range<u64>, pieces: Vec<Piece>) -> Bytes {
-    if let Some(last) = pieces.last().filter(|last| last.range() == range) {
-        return last.bytes.clone();
+/// Returns the bytes of a range. `uncommitted` pieces replace `committed` and earlier ones, and gaps are holes.
+fn assemble(range: Range<u64>, mut committed: Vec<Piece>, uncommitted: Vec<Piece>) -> Vec<Bytes> {
+    let length = (range.end - range.start) as usize;
+    let has_holes = committed.iter().map(|piece| piece.bytes.len()).sum::<usize>() < length;
+    if uncommitted.is_empty() && !has_holes && committed.len() <= PARTS_MAX {
+        committed.sort_unstable_by_key(|piece| piece.offset);
+        return committed.into_iter().map(|piece| piece.bytes).collect();
     }
-    let mut data = vec![0; (range.end - range.start) as usize];
-    for Piece { offset, bytes } in pieces {
+    let mut data = vec![0; length];
+    for Piece { offset, bytes } in committed.into_iter().chain(uncommitted) {
         let start = (offset - range.start) as usize;
         if let Some(target) = data.get_mut(start..start + bytes.len()) {
             target.copy_from_slice(&bytes);
         }
     }
-    data.into()
+    vec![data.into()]
 }
