@@ -218,14 +218,14 @@ fn blocked_calls_can_be_interrupted() {
 #[test]
 fn file_that_lost_its_data_replaces_no_other() {
     let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
-    fixture.shell("head -c 9400000 /dev/urandom > filler");
+    fixture.shell("head -c 9500000 /dev/urandom > filler");
     // The small write is lost with the change log, when the rename asks for a lease. The large one is lost at `close`.
     fixture.python(
         "
-        for size in 1_000_000, 2_000_000:
+        for size in 1_040_000, 2_000_000:
             top = f'a/{size}'
             shell(f'holdfast fs mkdir /{size} /{size}/stage /{size}/final /{size}/other')
-            shell(f'holdfast quota set /{size} --bytes 10MB; echo good | holdfast fs put - /{size}/final/file')
+            shell(f'holdfast quota set /{size} --bytes 10MiB; echo good | holdfast fs put - /{size}/final/file')
             eventually(lambda: b'counting' not in shell('holdfast quota list'))
             other = subprocess.Popen(f'read go; holdfast fs put filler /{size}/other/filler', shell=True, stdin=subprocess.PIPE)
             os.stat(f'{top}/final/file')

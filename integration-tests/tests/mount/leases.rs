@@ -196,13 +196,19 @@ fn open_file_survives_a_move_out_of_its_leased_directory() {
 
 #[test]
 fn holder_whose_blocks_are_slow_to_store_is_not_revoked() {
-    let Some(mut fixture) = Fixture::new(2, &["a"]) else { return };
+    let Some(mut fixture) = Fixture::unformed(2, "") else { return };
+    fixture.shell(
+        "holdfast --socket n1/admin.sock cluster init --bootstrap-expect 1; holdfast cluster status --wait
+        holdfast --socket n2/admin.sock cluster join $(holdfast cluster token); holdfast pool set default --replicas 2",
+    );
+    fixture.mount("a", &[]);
     // The first node is the only voter, and a block needs both.
     let replica = fixture.cluster.node(2).pid().unwrap();
     fixture.python(&format!(
         "
         data = random.randbytes(100_000)
         os.mkdir('a/d')
+        eventually(lambda: json.loads(shell('holdfast --json cluster status'))['health'] == 'healthy')
         write('a/d/first', data)
         fsync('a/d')
         os.kill({replica}, signal.SIGSTOP)

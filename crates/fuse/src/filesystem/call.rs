@@ -19,9 +19,10 @@ use vfs::{Requester, Result};
 
 use super::{Filesystem, State};
 
-/// A request is stuck if the cluster is unreachable, or after this long. It outlasts the revocation of a dead client's lease.
+/// A request is stuck if the cluster is unreachable, or this long after the signal. It outlasts the revocation of a dead client's lease.
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECKS_WITHOUT_CONTACT: u32 = 15;
 
 /// A request that is about to run.
 pub(super) struct Call {
@@ -116,11 +117,15 @@ impl State {
     /// Returns once the caller of a request has received a signal and the request is stuck.
     async fn give_up(&self, signal: &Shutdown) {
         let clock = Clock::real();
-        let deadline = clock.now() + STUCK_AFTER;
         signal.cancelled().await;
-        while self.vfs.is_connected() && clock.now() < deadline {
+        let deadline = clock.now() + STUCK_AFTER;
+        // Contact also lapses briefly when this process resumes from a pause.
+        let mut checks_without_contact = 0;
+        while checks_without_contact < CHECKS_WITHOUT_CONTACT && clock.now() < deadline {
             clock.sleep(STUCK_CHECK_INTERVAL).await;
+            checks_without_contact = if self.vfs.is_connected() { 0 } else { checks_without_contact + 1 };
         }
+        tracing::warn!("a signal has interrupted a system call that was waiting for the cluster");
     }
 }
 
