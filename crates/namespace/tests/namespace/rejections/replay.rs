@@ -206,7 +206,7 @@ impl Replay {
             vec![part(session, 2, 0, (0, 10, (4 << 20) + 1))],
             vec![part(session, 2, 0, (5, 10, 10))],
             vec![extent(session, 2, 0, 10), extent(session, 3, 5, 10)],
-            vec![part(session, 2, 0, (0, 10, 20)), part(session, 2, 10, (0, 10, 20))],
+            vec![part(session, 2, 0, (0, 10, 20)), part(session, 2, 10, (0, 10, 30))],
         ] {
             self.reject_write(lin, malformed);
         }
