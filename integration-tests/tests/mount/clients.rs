@@ -137,18 +137,19 @@ fn appended_records_stay_whole() {
         def append(mount, opens_for_append):
             file = os.open(f'{mount}/log', os.O_RDWR | (os.O_APPEND if opens_for_append else 0))
             fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
-            for _ in range(150):
+            for _ in range(1000):
                 os.write(file, mount.encode() * 2999 + b'.')
             os.close(file)
         for opens_for_append in True, False:
             write('a/log', b'')
-            watcher = subprocess.Popen(['python3', '-c', 'import os\\nwhile True: os.stat(\"a/log\"), os.stat(\"b/log\")'])
+            watcher = subprocess.Popen(['python3', '-c', 'import os\\nprint(flush=True)\\nwhile True: os.stat(\"a/log\"), os.stat(\"b/log\")'], stdout=subprocess.PIPE)
+            watcher.stdout.readline()
             try:
                 in_parallel(lambda: append('a', opens_for_append), lambda: append('b', opens_for_append))
             finally:
                 watcher.kill()
             records = read('a/log').split(b'.')[:-1]
-            assert sorted(records) == [b'a' * 2999] * 150 + [b'b' * 2999] * 150, opens_for_append
+            assert sorted(records) == [b'a' * 2999] * 1000 + [b'b' * 2999] * 1000, opens_for_append
         ",
     );
 }
