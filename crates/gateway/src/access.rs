@@ -193,7 +193,7 @@ impl Access {
     /// Renames an entry, replacing the target.
     pub async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<()> {
         let (from, to) = ((from.0, Name::new(from.1)?), (to.0, new_name(to.1)?));
-        self.as_caller(self.vfs().rename(from, to, RenameMode::Replace)).await
+        self.as_caller(self.vfs().rename(from, to, RenameMode::Replace)).await.map(drop)
     }
 
     /// Clears the set-ID bits before an unprivileged caller writes. The gateway commits buffered writes under its own authority,

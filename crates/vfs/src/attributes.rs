@@ -280,18 +280,18 @@ impl Vfs {
             && file.buffer_attributes(&AttributeChanges { mode, uid: None, gid: None, ..changes.clone() }, self.now())
     }
 
-    /// Clears a file's set-ID bits, before a process without `CAP_FSETID` changes its data.
+    /// Clears a file's set-ID bits, before a process without `CAP_FSETID` changes its data. Returns whether it had any.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
-    pub async fn clear_set_id(self: &Arc<Self>, node: Node) -> Result<()> {
+    pub async fn clear_set_id(self: &Arc<Self>, node: Node) -> Result<bool> {
         let current = self.attributes(node).await?.mode;
         let mode = without_set_id(current);
         if mode != current {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             Box::pin(self.set_attributes(node, changes)).await?;
         }
-        Ok(())
+        Ok(mode != current)
     }
 
     /// Returns the target of a symbolic link.

@@ -43,7 +43,7 @@ pub use cache::CACHE_TTL;
 pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
-pub use namespace::{Creator, NewFile};
+pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use wire::Requester;
 

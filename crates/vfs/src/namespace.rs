@@ -51,6 +51,15 @@ pub struct NewFile {
     pub mtime: Option<Timestamp>,
 }
 
+/// The inodes that the two names of a rename referred to before it.
+#[derive(Clone, Copy, Debug)]
+pub struct Renamed {
+    /// That of the old name.
+    pub source: Option<Lin>,
+    /// That of the new name.
+    pub target: Option<Lin>,
+}
+
 impl NewFile {
     /// Describes a file without a umask, target or device number.
     #[must_use]
@@ -346,7 +355,7 @@ impl Vfs {
     ///
     /// # Errors
     /// Those of the system call; `EXDEV` across directory quotas.
-    pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<()> {
+    pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<Renamed> {
         let from_parent = from.0.writable()?;
         let to_parent = to.0.writable()?;
         let source = self.load_entry(from_parent, &from.1).await?;
@@ -362,7 +371,7 @@ impl Vfs {
             && self.own_entry(to_parent, target).await
             && self.log_change(&change).is_some()
         {
-            return Ok(());
+            return Ok(Renamed { source, target });
         }
         // Asking for leases may have sent the log, and lost the source's data.
         self.drain_log().await?;
@@ -388,7 +397,7 @@ impl Vfs {
             local.tree.reset_origins();
             self.headroom.forget();
         }
-        result.map(drop)
+        result.map(|_| Renamed { source, target })
     }
 
     /// Forgets the lease of a directory that has been removed synchronously, if there is one.

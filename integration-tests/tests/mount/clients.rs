@@ -202,3 +202,19 @@ fn rewrite_with_the_same_size_and_time_is_noticed() {
         ",
     );
 }
+
+#[test]
+fn directory_can_be_moved_on_after_another_client_has_moved_it() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        shell('mkdir -p a/x/d/inner a/y a/z')
+        for first, second, third in 'xyz', 'zxy', 'yzx':
+            os.rename(f'b/{first}/d', f'b/{second}/d')
+            os.rename(f'a/{second}/d', f'a/{third}/d')
+        directory = os.open('a/x/d/inner', os.O_RDONLY)
+        os.rmdir('b/x/d/inner')
+        fails(errno.ENOENT, lambda: os.open('new', os.O_CREAT, dir_fd=directory))
+        ",
+    );
+}

@@ -225,6 +225,10 @@ fn set_id_bits_are_cleared_as_on_a_local_file_system() {
         as 99 'setfacl -m u:1:r file'; mode 2755 -rwxr-sr-x
         as 98 'setfacl -m u:2:r file'; mode 755 -rwxr-xr-x",
     );
+    fixture.shell(
+        "mkdir a/leased; cd a/leased; echo program > file; chmod 6777 file; stat file
+        setpriv --reuid 1234 --regid 1234 --clear-groups sh -c 'echo more >> file; test $(stat -c %a file) = 777'",
+    );
 }
 
 #[test]

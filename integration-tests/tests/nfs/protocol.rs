@@ -39,7 +39,13 @@ fn write_back_error_is_reported(fixture: &Fixture, home: &nfs_fh3) {
     let directory = client.mkdir(home, "limited").unwrap();
     fixture.holdfast("quota set /home/limited --bytes 64KiB");
     let file = client.create(&directory, "file", 0o644).unwrap();
-    let verifier = client.write(&file, 0, &vec![1; 100_000], UNSTABLE).unwrap();
+    assert_eq!(client.write(&file, 0, &vec![1; 100_000], UNSTABLE), Err(NFS3ERR_DQUOT));
+    // Another file takes the room after this write has been accepted, and before it is committed.
+    let filler = client.create(&directory, "filler", 0o644).unwrap();
+    let verifier = client.write(&file, 0, &vec![1; 20_000], UNSTABLE).unwrap();
+    client
+        .set_attributes(&filler, nfs3::sattr3 { size: nfs3::Nfs3Option::Some(60_000), ..Default::default() })
+        .unwrap();
     // If the file was closed as idle meanwhile, the new verifier alone reports the loss.
     let committed = client.commit(&file);
     assert!(committed == Err(NFS3ERR_DQUOT) || committed.is_ok_and(|new| new != verifier), "{committed:?}");

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use fuser::INodeNo;
 use parking_lot::Mutex;
-use types::FileKind;
-use vfs::{Stat, Version};
+use types::{FileKind, Name};
+use vfs::{Node, Stat, Version};
 
 #[derive(Default)]
 pub struct KernelInodes(Mutex<HashMap<INodeNo, KernelInode>>);
@@ -22,6 +22,14 @@ struct KernelInode {
     /// Stands in for an inode that is deleted while in use. The cluster keeps open regular files, but the kernel does not tell
     /// us when it opens a pipe, a device or a working directory.
     last_seen: Option<Box<Stat>>,
+    /// Where its entry for a directory is.
+    location: Option<Box<Location>>,
+}
+
+#[derive(Clone)]
+pub struct Location {
+    pub parent: Node,
+    pub name: Name,
 }
 
 /// What the kernel must drop to be up to date.
@@ -51,6 +59,7 @@ impl KernelInodes {
             handles: 0,
             writers: 0,
             last_seen: None,
+            location: None,
         };
         let mut inodes = self.0.lock();
         let inode = inodes.entry(ino).or_insert_with(new);
@@ -75,6 +84,19 @@ impl KernelInodes {
     /// Records that the kernel has been given an inode's attributes.
     pub fn report(&self, ino: INodeNo, stat: &Stat) {
         self.with(ino, |inode| inode.report(stat));
+    }
+
+    pub fn locate(&self, ino: INodeNo, location: Location) {
+        self.with(ino, |inode| inode.location = Some(Box::new(location)));
+    }
+
+    pub fn location(&self, ino: INodeNo) -> Option<Location> {
+        self.with(ino, |inode| inode.location.as_deref().cloned())?
+    }
+
+    /// Follows a rename that the kernel knows of.
+    pub fn relocate(&self, ino: INodeNo, to: Location) {
+        self.with(ino, |inode| inode.location.as_deref_mut().map(|location| *location = to));
     }
 
     pub fn open(&self, ino: INodeNo, stat: &Stat, is_writer: bool) {

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use fuser::{FileAttr, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
-use runtime::{OnError, Shutdown, Tasks};
+use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, Lock, Name};
+use types::{AttributeChanges, FileKind, Lock, Name, RenameMode};
 use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, WriteMode};
 
-use self::inodes::{KernelInodes, Stale};
+use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
 use crate::inode_numbers::InodeNumbers;
 use crate::{convert, lock_wait};
@@ -32,6 +32,7 @@ use crate::{convert, lock_wait};
 const GENERATION: Generation = Generation(0);
 /// The smallest page size of any architecture, in bytes.
 const PAGE_BYTES: u64 = 4096;
+const INVALIDATION_WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub struct Filesystem(Arc<State>);
@@ -111,6 +112,8 @@ struct Found {
     stat: Stat,
     attr: FileAttr,
     name_ttl: Duration,
+    /// Set for a directory that was found by its name.
+    location: Option<Location>,
 }
 
 impl Filesystem {
@@ -145,13 +148,22 @@ impl State {
     }
 
     fn found(&self, parent: Node, name: &Name, stat: Stat) -> Result<Found> {
-        Ok(Found { attr: self.attr(&stat)?, name_ttl: self.vfs.name_ttl(parent, name, Some(stat.node)), stat })
+        let location = (stat.attributes.kind == FileKind::Directory).then(|| Location { parent, name: name.clone() });
+        Ok(Found {
+            attr: self.attr(&stat)?,
+            name_ttl: self.vfs.name_ttl(parent, name, Some(stat.node)),
+            location,
+            stat,
+        })
     }
 
     /// Records that the kernel is being given an entry.
     fn hand_out(self: &Arc<Self>, found: &Found) {
         let ino = found.attr.ino;
         self.inodes.look_up(ino, &found.stat);
+        if let Some(location) = &found.location {
+            self.inodes.locate(ino, location.clone());
+        }
         // The entry renews the kernel's attributes, so it may never ask for them itself.
         if self.inodes.is_open_with_stale_pages(ino, found.stat.version) {
             let state = Arc::clone(self);
@@ -169,25 +181,57 @@ impl State {
             b".." => Box::pin(self.vfs.parent(parent)).await?,
             _ => {
                 let name = convert::name(name)?;
-                return match self.lookup_for(thread, parent, &name).await {
-                    Ok(stat) => self.found(parent, &name, stat).map(Ok),
+                return match self.lookup_for(thread, parent, &name).await.map_err(in_removed_directory) {
+                    Ok(stat) => {
+                        self.drop_former_entry(&stat, parent).await;
+                        self.found(parent, &name, stat).map(Ok)
+                    }
                     Err(error) if error.0 == Errno::NOENT => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
                     Err(error) => Err(error),
                 };
             }
         };
         let stat = Box::pin(self.vfs.stat(node)).await?;
-        Ok(Ok(Found { attr: self.attr(&stat)?, name_ttl: Duration::ZERO, stat }))
+        Ok(Ok(Found { attr: self.attr(&stat)?, name_ttl: Duration::ZERO, location: None, stat }))
+    }
+
+    /// Makes the kernel forget where it last saw a directory that another client has moved. It keeps only one entry for each
+    /// directory, and cannot move that during a `rename` of its own, which then fails with `ESTALE`.
+    async fn drop_former_entry(&self, stat: &Stat, parent: Node) {
+        let Ok(ino) = self.numbers.number(stat.node) else { return };
+        let Some(former) = self.inodes.location(ino).filter(|former| former.parent != parent) else { return };
+        let (Some(notifier), Ok(former_parent)) = (self.notifier.get().cloned(), self.numbers.number(former.parent))
+        else {
+            return;
+        };
+        let invalidate = move || notifier.inval_entry(former_parent, OsStr::from_bytes(former.name.as_bytes()));
+        // The caller may hold the lock that this needs. The kernel's second attempt then finds the entry gone.
+        let _ = Clock::real().timeout(INVALIDATION_WAIT_MAX, runtime::blocking(invalidate)).await;
     }
 
     async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
         let parent = self.node(parent)?;
-        self.found(parent, &name, self.vfs.create(parent, name.clone(), new).await?)
+        self.found(parent, &name, self.vfs.create(parent, name.clone(), new).await.map_err(in_removed_directory)?)
     }
 
     async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
         let parent = self.node(parent)?;
         self.found(parent, &name, self.vfs.link(self.node(ino)?, parent, name.clone()).await?)
+    }
+
+    async fn rename(&self, from: Location, to: Location, mode: RenameMode) -> Result<()> {
+        let renamed = self.vfs.rename((from.parent, from.name.clone()), (to.parent, to.name.clone()), mode).await?;
+        let is_move = from.parent != to.parent;
+        let exchanged = (mode == RenameMode::Exchange).then_some((renamed.target, from));
+        for (lin, location) in std::iter::once((renamed.source, to)).chain(exchanged) {
+            if is_move && !self.vfs.keep_moved_name(location.parent) {
+                self.expire_name(self.numbers.number(location.parent)?, location.name.clone());
+            }
+            if let Some(lin) = lin {
+                self.inodes.relocate(self.numbers.number(Node::head(lin))?, location);
+            }
+        }
+        Ok(())
     }
 
     /// Makes the kernel look a name up again. After a rename it keeps the entry, which had a lease in its old directory.
@@ -213,8 +257,9 @@ impl State {
         clears_set_id: bool,
         syncs: bool,
     ) -> Result<()> {
-        if clears_set_id {
-            self.vfs.clear_set_id(file.handle.node()).await?;
+        let node = file.handle.node();
+        if clears_set_id && self.vfs.clear_set_id(node).await? {
+            self.invalidate(self.numbers.number(node)?, Stale::Attributes).await;
         }
         self.vfs.write(&file.handle, mode, data).await?;
         if syncs {
@@ -239,7 +284,7 @@ impl State {
             if self.releasing.lock().range((ino, 0)..=(ino, u64::MAX)).next().is_none() {
                 return;
             }
-            runtime::Clock::real().sleep(Duration::from_millis(1)).await;
+            Clock::real().sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -331,4 +376,9 @@ impl State {
             let _ = runtime::blocking(move || notifier.inval_inode(ino, 0, 0)).await;
         }
     }
+}
+
+/// A directory that has been removed has no entries, and accepts none.
+fn in_removed_directory(error: vfs::Error) -> vfs::Error {
+    if error.0 == Errno::STALE { Errno::NOENT.into() } else { error }
 }

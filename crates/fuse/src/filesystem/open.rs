@@ -17,7 +17,7 @@ use types::{AttributeChanges, FileKind, Name, Permissions};
 use vfs::{NewFile, Node, OpenMode, Result, Stat, View};
 
 use super::call::Process;
-use super::{Found, OpenFile, State};
+use super::{Found, OpenFile, State, in_removed_directory};
 
 /// How long the kernel may take for the next request of a second attempt.
 const RETRY_WINDOW: Duration = Duration::from_secs(2);
@@ -131,7 +131,9 @@ impl State {
         for _ in 0..RACES_MAX {
             let opened = match self.vfs.create_and_open(parent, name.clone(), new.clone()).await {
                 Ok((stat, handle)) => self.opened(stat, handle, flags),
-                Err(error) if error.0 != Errno::EXIST || flags.contains(OFlags::EXCL) => return Err(error),
+                Err(error) if error.0 != Errno::EXIST || flags.contains(OFlags::EXCL) => {
+                    return Err(in_removed_directory(error));
+                }
                 // Another client created the file after the kernel's lookup.
                 Err(_) => match Box::pin(self.open_existing(caller, parent, &name, flags)).await {
                     Ok(Some(opened)) => opened,

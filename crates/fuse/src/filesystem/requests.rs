@@ -14,11 +14,12 @@ use fuser::{
 };
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, NAME_LENGTH_MAX, Removal, RenameMode, Seek};
+use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, NAME_LENGTH_MAX, Removal, Seek};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
 
 use super::call::Process;
 use super::directory::{ENTRY_BYTES, ENTRY_PLUS_BYTES};
+use super::inodes::Location;
 use super::{Filesystem, Found, GENERATION, State};
 use crate::convert;
 
@@ -238,17 +239,9 @@ impl fuser::Filesystem for Filesystem {
         let name = convert::name(name);
         let new_name = convert::name(new_name);
         serve!(self.caller(request).changing(), reply, |fs| {
-            let mode = convert::rename_mode(flags)?;
-            let from = (fs.node(parent)?, name?);
-            let to = (fs.node(new_parent)?, new_name?);
-            fs.vfs.rename(from.clone(), to.clone(), mode).await?;
-            if parent != new_parent && !fs.vfs.keep_moved_name(to.0) {
-                fs.expire_name(new_parent, to.1);
-            }
-            if parent != new_parent && mode == RenameMode::Exchange && !fs.vfs.keep_moved_name(from.0) {
-                fs.expire_name(parent, from.1);
-            }
-            Ok(())
+            let from = Location { parent: fs.node(parent)?, name: name? };
+            let to = Location { parent: fs.node(new_parent)?, name: new_name? };
+            fs.rename(from, to, convert::rename_mode(flags)?).await
         });
     }
 

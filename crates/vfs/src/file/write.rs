@@ -211,8 +211,7 @@ impl Vfs {
             let usage = state.usage_of(&range, inode.size);
             (range, usage)
         };
-        // The clients of a stateless server buffer writes themselves, and expect errors when they commit them.
-        if file.is_stateless() || self.reserve(file.lin, inode.uid, usage).await {
+        if self.reserve(file.lin, inode.uid, usage).await {
             // Another writer may have come first meanwhile.
             loop {
                 {
