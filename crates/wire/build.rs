@@ -19,6 +19,7 @@ const PUBLIC: &[&str] = &[
     "diagnosis",
     "exports",
     "files",
+    "jobs",
     "labels",
     "namespace",
     "nodes",

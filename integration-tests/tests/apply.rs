@@ -38,7 +38,7 @@ fn node_number(cli: &Cli, id: &Value) -> usize {
 }
 
 fn newest_job(cli: &Cli) -> Value {
-    list(cli, &["backup", "list"]).into_iter().next().unwrap_or_default()
+    list(cli, &["job", "list", "--kind", "backup"]).into_iter().next().unwrap_or_default()
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     let coordinator = node_number(&cli, &interrupted["coordinator"]);
     cluster.node(coordinator).kill().unwrap();
     proxy.set(|_| Action::Forward);
-    let resumed = cli.json(&["backup", "status", &interrupted["job"].to_string(), "--wait"]).unwrap();
+    let resumed = cli.json(&["job", "wait", interrupted["job"].as_str().unwrap()]).unwrap();
     assert!(resumed["phase"] == "succeeded" && resumed["coordinator"] != interrupted["coordinator"], "{resumed}");
     assert!(cli.run(&["status"]).unwrap().stderr.contains("cluster (degraded)"));
     cluster.node(coordinator).start().unwrap();

@@ -227,7 +227,7 @@ fn unreadable_file_yields_a_partial_backup() {
     for _ in 0..2 {
         f.assert_stderr("backup run p", 13, "cannot read /d/corrupt");
     }
-    assert!(f.ok("backup list").contains("partial"));
+    assert!(f.ok("backup list").contains("partial") && f.ok("job list").contains("partial"));
     assert!(f.ok("repo list --kit ~/kit").contains("partial (1 unreadable)"));
     f.assert_stderr("restore --kit ~/kit --dry-run ~/out", 0, "/d/corrupt");
     assert_eq!(f.restore("", 13), ["d/intact"]);
@@ -248,17 +248,17 @@ fn throttled_backup_can_be_cancelled_or_sped_up() {
     f.ok("policy create p --site cloud /d --bandwidth-limit 100");
     let start = || {
         f.ok("backup run p --no-wait");
-        let planned = || if f.json("backup status")["units"] == 0 { Err("no units yet") } else { Ok(()) };
+        let planned = || if f.json("job show")["units"] == 0 { Err("no units yet") } else { Ok(()) };
         wait_for("the first progress report", Duration::from_mins(1), planned).unwrap();
     };
     start();
-    assert_eq!(f.json("backup cancel p")["phase"], "cancelled");
-    f.assert_stderr("backup cancel p", 3, "no running backup");
+    assert_eq!(f.json("job cancel backup-1")["phase"], "cancelled");
+    f.assert_stderr("job show backup-2", 3, "does not exist");
 
     start();
     assert_eq!(files(&f.0.path("repository/objects")).len(), 0);
     f.ok("policy update p --bandwidth-limit 8MiB");
-    let job = f.json("backup status --wait");
+    let job = f.json("job wait");
     assert!(job["objects"].as_u64() > Some(1), "a low limit makes small objects: {job}");
     assert_eq!(job["objects"], files(&f.0.path("repository/objects")).len(), "the cancelled job uploaded nothing");
     f.restore("", 0);

@@ -393,9 +393,9 @@ fn repo_ls_matches_fs_ls_and_site_in_use_cannot_be_removed() {
     cli.ok(&["site", "add", "cloud", &url, "--passphrase-file", &path("passphrase")]).unwrap();
     cli.ok(&["repo", "kit", "cloud", "--passphrase-file", &path("passphrase"), "--output", &path("kit")]).unwrap();
     cli.ok(&["policy", "create", "daily", "--site", "cloud", "/a/tree"]).unwrap();
-    assert_eq!(cli.run(&["backup", "status"]).unwrap().code, Some(3), "no jobs yet");
+    assert_eq!(cli.run(&["job", "show"]).unwrap().code, Some(3), "no jobs yet");
     cli.ok(&["backup", "run", "daily"]).unwrap();
-    assert_eq!(cli.json(&["backup", "status"]).unwrap()["phase"], "succeeded");
+    assert_eq!(cli.json(&["job", "show"]).unwrap()["phase"], "succeeded");
 
     for options in [&["-lR"][..], &["-l"], &["-R"], &[]] {
         for listed in ["/a/tree", "/a/tree/below/file", "/a/tree/"] {

@@ -197,10 +197,10 @@ fn a_second_name_is_refused_and_a_slow_site_delays_no_other() {
     });
     let started = f.ok("backup run p --no-wait");
     assert!(started.len() == 2 && started.iter().all(|job| job["base"].is_u64()), "{started:?}");
-    f.ok(&format!("backup status {} --wait", started[0]["job"]));
+    f.ok(&format!("job wait {}", started[0]["job"].as_str().unwrap()));
     assert_eq!(f.back_up(1, &["only 1 of 2 copies", "busy"]), "b");
     is_stalled.store(false, Ordering::Relaxed);
-    f.ok(&format!("backup status {} --wait", started[1]["job"]));
+    f.ok(&format!("job wait {}", started[1]["job"].as_str().unwrap()));
     assert_eq!(f.back_up(0, &[]), "a b");
     f.ok("policy delete p");
     assert!(f.ok("snapshot list").iter().all(|snapshot| snapshot["state"] != "live"));

@@ -96,10 +96,12 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "policy list", &["name", "paths", "site"]),
     (1, "policy show daily", &["name", "paths", "site"]),
     (1, "backup run daily --no-wait", &["job", "phase"]),
-    (1, "backup cancel JOB", &["job", "phase"]),
+    (1, "job cancel JOB", &["job", "phase"]),
     (1, "backup run daily", &["commit", "job", "phase"]),
-    (1, "backup status --wait", &["commit", "job", "phase"]),
-    (1, "backup list --policy daily", &["commit", "job", "phase"]),
+    (1, "job wait", &["commit", "job", "phase"]),
+    (1, "job show JOB", &["commit", "job", "kind", "state"]),
+    (1, "job list --subject daily", &["commit", "job", "phase"]),
+    (1, "backup list --policy daily", &["backup", "held", "site", "time"]),
     (1, "fs tier --kit DIR/kit /a/b", &["path", "pinned_bytes", "skipped_bytes", "tiered_bytes"]),
     (1, "fs recall /a/tree", &["path", "recalled_bytes"]),
     (1, "fs pin /a/tree", &["path", "pinned", "recalled_bytes"]),
@@ -125,10 +127,9 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),
     (1, "restore --kit DIR/kit DIR/all", &["bytes", "failed", "files"]),
     (1, "restore --kit DIR/kit --path /a/b --to-cluster /b", &["bytes", "failed", "files", "job", "phase"]),
-    (1, "restore-job list", &["destination", "job", "phase", "total"]),
-    (1, "restore-job wait", &["by_node", "job", "phase"]),
-    (1, "restore-job cancel JOB", &["job", "phase"]),
-    (1, "restore-job dismiss JOB", &["incomplete", "job", "phase"]),
+    (1, "job list --kind restore", &["destination", "job", "phase", "total"]),
+    (1, "job wait", &["by_node", "job", "phase"]),
+    (1, "job dismiss JOB", &["incomplete", "job", "phase"]),
     (1, "backup hold 2", &["backup", "site", "state"]),
     (1, "backup release 2 --site cloud", &["backup", "site", "state"]),
     (1, "repo prune cloud", &["backups_kept", "bytes_deleted", "bytes_freed"]),
@@ -217,7 +218,7 @@ fn every_command_succeeds_and_prints_json() {
             key = first["id"].as_str().map_or(key, str::to_owned);
             booking = first["booking"].as_str().map_or(booking, str::to_owned);
             backup = first["backup"].as_u64().map_or(backup, |number| number.to_string());
-            job = first["job"].as_u64().map_or(job, |number| number.to_string());
+            job = first["job"].as_str().map_or(job, str::to_owned);
         }
         ran.insert(command);
     }

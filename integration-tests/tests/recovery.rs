@@ -265,11 +265,11 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
     let cluster = Cluster::formed(1).unwrap();
     let new = Admin::new(cluster.cli(1), &old.dir);
     new.cli.run(&new.words("cluster recover --kit DIR/kit --instant")).unwrap();
-    assert_eq!(new.fails("restore-job wait", "/d/lost"), Some(7));
+    assert_eq!(new.fails("job wait restore-1", "/d/lost"), Some(7));
     new.fails("status", "/d/lost");
     new.fails("fs cat /d/lost", "lost");
     assert!(new.ok("fs cat /d/intact").starts_with("correct horse"));
-    new.ok("restore-job dismiss 1");
+    new.ok("job dismiss restore-1");
     new.fails("status", "a read of tiered data failed");
     assert!(!String::from_utf8_lossy(&new.cli.run(&["status"]).unwrap().stdout).contains("/d/lost"));
 }
@@ -304,7 +304,7 @@ fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
     let wait_for_thaw = |admin: &Admin| {
         let listed = wait_for("the archived objects", DEADLINE, || {
             let newest: Value =
-                serde_json::from_str(admin.ok("--json restore-job list").lines().next().unwrap_or("0")).unwrap();
+                serde_json::from_str(admin.ok("--json job list --kind restore").lines().next().unwrap_or("0")).unwrap();
             if newest["archived_objects"].as_array().is_some_and(|names| names.len() == 2) {
                 Ok(())
             } else {
@@ -316,7 +316,7 @@ fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
     new.ok("cluster recover --kit DIR/kit --no-wait");
     wait_for_thaw(&new);
     new.ok("fs cat /d/warm");
-    let cancelled = new.cli.run(&["restore-job", "cancel", "2"]).unwrap();
+    let cancelled = new.cli.run(&["job", "cancel", "restore-2"]).unwrap();
     assert!(cancelled.stderr.contains("remains fenced"), "{}", cancelled.stderr);
     new.fails("status", "the recovery is incomplete");
     old.ok("site adopt cloud --kit DIR/kit");
@@ -469,7 +469,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     let mut cli =
         first.cli.command(&first.words("cluster recover --kit DIR/kit")).stderr(Stdio::null()).spawn().unwrap();
     let stalled = wait_for("the job to stall", DEADLINE, || {
-        let job = second.cli.json(&["restore-job", "list"]).unwrap_or_default();
+        let job = second.cli.json(&["job", "list"]).unwrap_or_default();
         if job["problem"].to_string().contains("AccessDenied") && job["files"] == 2100 { Ok(job) } else { Err(job) }
     });
     assert!(stalled.unwrap()["bytes"].as_u64().unwrap() >= 16 << 20);
@@ -479,7 +479,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     assert_eq!(second.ok("fs cat /tree/7"), "file 7");
     second.fails("fs rm /tree/7", "read-only until");
     assert_eq!(second.ok("--json policy list"), "");
-    second.fails("status", "restore job 1");
+    second.fails("status", "job restore-1");
 
     let grant = |node: usize| PathBuf::from(format!("n{node}/data/keystore/grant-1"));
     (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
@@ -488,7 +488,11 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     proxy.take_requests();
     (2..=3).for_each(|node| cluster.node(node).start().unwrap());
     let job = second.json("cluster recover --kit DIR/kit");
-    assert_eq!((&job["job"], &job["files"], &job["phase"]), (&json!(1), &json!(2101), &json!("succeeded")), "{job}");
+    assert_eq!(
+        (&job["job"], &job["files"], &job["phase"]),
+        (&json!("restore-1"), &json!(2101), &json!("succeeded")),
+        "{job}"
+    );
     let downloaded: u64 = proxy.take_requests().iter().map(data_length).sum();
     assert!(downloaded < length - (8 << 20), "{downloaded} bytes were downloaded after the restart");
 

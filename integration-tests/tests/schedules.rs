@@ -94,7 +94,7 @@ fn failure_reaches_status_metrics_and_webhook_and_is_retried() {
     cli.ok(&["fs", "mv", "/moved", "/data"]).unwrap();
     assert_eq!(receive(&listener, 200)["event"], "recovered");
     assert_status(&cli, 0, " ok ");
-    assert_eq!(list(&cli, &["backup", "list"])[0]["base"], Value::Null, "the retry of a full backup is full");
+    assert_eq!(list(&cli, &["job", "list"])[0]["base"], Value::Null, "the retry of a full backup is full");
     eventually("a healthy gauge", || healthy() == Some(1));
     cli.ok(&["policy", "delete", "p"]).unwrap();
     eventually("no gauge", || healthy().is_none());
@@ -108,7 +108,7 @@ fn policies_take_turns_under_the_job_limit_and_stop_when_paused() {
     for name in ["a", "b", "c"] {
         cli.ok(&["policy", "create", name, "--site", "cloud", "/data", "--schedule", "@every 1s"]).unwrap();
     }
-    let runs = |name| list(&cli, &["backup", "list", "--policy", name]).len();
+    let runs = |name| list(&cli, &["job", "list", "--subject", name]).len();
     eventually("three runs of each", || ["a", "b", "c"].into_iter().all(|name| runs(name) >= 3));
     assert_eq!(cli.json(&["policy", "pause", "a"]).unwrap()["next_run"], Value::Null);
     let (a, b) = (runs("a"), runs("b"));
@@ -117,10 +117,12 @@ fn policies_take_turns_under_the_job_limit_and_stop_when_paused() {
     cli.ok(&["policy", "resume", "a"]).unwrap();
     eventually("another run of a", || runs("a") > a);
 
-    for pair in list(&cli, &["backup", "list"]).windows(2) {
+    for pair in list(&cli, &["job", "list"]).windows(2) {
         let (newer, older) = (&pair[0], &pair[1]);
         assert_eq!(older["phase"], "succeeded");
-        assert!(older["finished"].as_str().unwrap() <= newer["started"].as_str().unwrap(), "{older} overlaps {newer}");
+        // Without the zone, times in UTC sort as text even if their fractions differ in length.
+        let time = |time: &Value| time.as_str().unwrap().trim_end_matches('Z').to_owned();
+        assert!(time(&older["finished"]) <= time(&newer["started"]), "{older} overlaps {newer}");
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -394,13 +393,13 @@ fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
     let is_commit = |request: &Request| request.method == "PUT" && request.target.contains("/commits/");
     proxy.set(move |request| if is_commit(request) { Action::CutRequest } else { Action::Forward });
     proxy.take_requests();
-    let mut prune = fixture.cli.command(&["repo", "prune", "cloud"]).stderr(Stdio::null()).spawn().unwrap();
+    fixture.ok("repo prune cloud --detach");
     wait_for("the commit", DEADLINE, || proxy.take_requests().into_iter().find(is_commit).ok_or("none")).unwrap();
     fixture.cluster.node(1).kill().unwrap();
-    assert!(!prune.wait().unwrap().success());
     proxy.set(|_| Action::Forward);
     fixture.cluster.node(1).start().unwrap();
     fixture.cluster.wait_until_ready().unwrap();
+    fixture.ok("job wait prune-1");
 
     // Returns whether anything was deleted and deferred, and the warnings.
     let run = |fixture: &Fixture, line: &str| {

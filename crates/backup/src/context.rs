@@ -4,99 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use control::State;
+use control::job::Jobs;
 use futures::future::BoxFuture;
-use namespace::{Failure, StoreError, View};
 use repo::WriterKeys;
 use runtime::{Clock, Files, Seed};
 use site::{Retry, Site, SiteError};
 use thiserror::Error;
-use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, OperationError, Outcome, RepositoryId};
+use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId};
 
 use crate::rpc::{PeerError, Work};
 use crate::{BackupMetrics, Options};
-
-/// Access to the replicated state.
-pub trait State: Send + Sync + 'static {
-    /// Proposes a job operation through Raft.
-    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>>;
-
-    /// Proposes an update of replicated records.
-    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
-
-    /// Proposes a change of the file system.
-    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>>;
-
-    /// Proposes moves of blocks, and returns how many were skipped.
-    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>>;
-
-    /// Returns a linearizable view (P4).
-    ///
-    /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing
-    /// from a stale view would silently be missing from the backup.
-    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>>;
-
-    /// Returns the locally applied state, which may be stale.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    fn view(&self) -> Result<View, StateError>;
-
-    /// Waits until this node has applied a log entry after `index`. It may return early or never, so callers also poll.
-    fn applied_after(&self, _index: u64) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::pending())
-    }
-
-    /// Returns whether this node is the Raft leader, which monitors coordinators.
-    fn is_leader(&self) -> bool;
-}
-
-/// An error from proposing to or reading the replicated state.
-#[derive(Debug, Error)]
-pub enum StateError {
-    /// The state machine rejected the operation.
-    #[error(transparent)]
-    Rejected(#[from] OperationError),
-    /// The outcome is unknown: there was no leader, or the response was lost.
-    #[error("the cluster is unavailable: {source}")]
-    Unavailable {
-        /// The underlying error.
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// The operation exceeds the maximum size of a Raft entry, so retrying cannot help.
-    #[error(
-        "a job operation exceeds the Raft entry size limit: {source}; the repository has too many parts for this \
-         release: add a new site and back up there"
-    )]
-    TooLarge {
-        /// The underlying error, which includes the size.
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// The state cannot be read.
-    #[error("cannot read the cluster state: {0}")]
-    Read(#[from] StoreError),
-}
-
-impl StateError {
-    /// Returns the error's category.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Rejected(error) => error.kind(),
-            Self::Unavailable { .. } => ErrorKind::Unavailable,
-            Self::TooLarge { .. } => ErrorKind::InvalidRequest,
-            Self::Read(error) => error.kind(),
-        }
-    }
-}
-
-impl From<Failure> for StateError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Rejected(error) => Self::Rejected(error),
-            Failure::Store(error) => Self::Read(error),
-        }
-    }
-}
 
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {
@@ -184,6 +102,11 @@ pub struct BackupContext {
 }
 
 impl BackupContext {
+    /// Returns the handle that starts jobs on this node.
+    pub(crate) fn jobs(&self) -> Jobs {
+        Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
+    }
+
     /// Returns the site's write keys, or `None` if they are missing or do not match the site's fingerprint.
     pub(crate) fn writer_keys(&self, site: &types::Site) -> Option<WriterKeys> {
         let keys = self.keys.writer_keys(site.repository)?;

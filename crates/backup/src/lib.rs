@@ -10,8 +10,8 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. A [`journal`] holds the
-//! changes between backups, and [`exposure`] measures those that have not reached a site.
+//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. Both run as [`jobs`].
+//! A [`journal`] holds the changes between backups, and [`exposure`] measures those that have not reached a site.
 //! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
@@ -25,6 +25,7 @@ mod exposure;
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod jobs;
 mod journal;
 mod maintenance;
 mod metrics;
@@ -40,7 +41,7 @@ mod worker;
 
 pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
-pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
+pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;

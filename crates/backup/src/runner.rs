@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use control::StateError;
+use control::job::{self, RunnerOptions};
 use runtime::{OnError, Shutdown, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
-use crate::context::StateError;
 use crate::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
 use crate::dedup::IndexCache;
+use crate::jobs::{Prune, Verify};
 use crate::maintenance::{Maintainer, runnable_jobs};
 use crate::rpc::{Work, WorkerId};
 use crate::verify::Verifier;
@@ -92,6 +94,20 @@ impl Runner {
     #[must_use]
     pub fn maintainer(&self) -> Maintainer {
         self.maintainer.clone()
+    }
+
+    /// Returns the runner for the node's other jobs, with the kinds of this crate registered.
+    pub fn job_runner(&self) -> job::Runner {
+        let options = RunnerOptions {
+            poll: self.options.poll,
+            progress: self.options.progress,
+            restart_pause: self.options.restart_pause,
+            offline_grace: self.options.coordinator_grace,
+        };
+        let peers = Arc::clone(&self.context.peers);
+        job::Runner::new(self.context.jobs(), options, move |node| peers.is_alive(node))
+            .register::<Prune>(self.maintainer())
+            .register::<Verify>(self.verifier())
     }
 
     /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a

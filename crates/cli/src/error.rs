@@ -114,11 +114,9 @@ pub enum CliError {
     #[error("the backup has only {made} of {required} copies: {reason}")]
     TooFewCopies { made: usize, required: usize, reason: String },
     /// A job failed or was cancelled.
-    #[error("backup job {job} {outcome}")]
-    Job { job: u64, outcome: String },
+    #[error("job {job} {outcome}")]
+    Job { job: String, outcome: String, kind: ErrorKind },
     /// `status` found problems, which it has printed.
-    #[error("restore job {job} {outcome}")]
-    RestoreJob { job: u64, outcome: String },
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
     #[error("cannot read the passphrase: {reason}")]
@@ -186,10 +184,11 @@ impl CliError {
             Self::PartialBackup { .. } => Exit::PartialBackup,
             Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
-            Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
+            Self::Job { kind, .. } => (*kind).into(),
+            Self::Partial { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
             Self::NotTiered { .. } => Exit::Conflict,
-            Self::RestoreJob { .. } | Self::TooFewCopies { .. } => Exit::Failed,
+            Self::TooFewCopies { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -226,7 +225,7 @@ impl CliError {
             Self::Damaged { .. } => "damaged",
             Self::Archived { .. } => "archived",
             Self::OverQuota { .. } => "over_quota",
-            Self::Job { .. } | Self::RestoreJob { .. } => "job",
+            Self::Job { .. } => "job",
             Self::TooFewCopies { .. } => "too_few_copies",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",

@@ -20,6 +20,7 @@
 //! [`net::Peers`]; the `node` crate constructs and starts them. Rule numbers such as P12 refer to `docs/protocols.md`.
 
 pub mod balance;
+mod control_state;
 pub mod data;
 mod error;
 #[cfg(feature = "fuzzing")]

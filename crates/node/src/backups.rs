@@ -7,23 +7,21 @@ use std::time::Duration;
 use auth::Keystore;
 use backup::verify::Verifier;
 use backup::{
-    BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, State,
-    StateError, Work, WorkClient, WorkService,
+    BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, Work,
+    WorkClient, WorkService,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
 use cluster::net::Traffic;
 use cluster::secrets::{SharedSecret, open_site};
 use cluster::{ClusterError, ReplicatedState};
-use consensus::ConsensusError;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use namespace::View;
 use repo::{ObjectOptions, WriterKeys};
 use runtime::OnError;
 use site::{Site, SiteError};
 use types::Registration;
-use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, Operation, Outcome, RepositoryId};
+use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome, RepositoryId};
 use wire::{Connection, Failure, peer, v1};
 
 use crate::daemon::Platform;
@@ -88,7 +86,7 @@ impl BackupLauncher {
             cluster: self.cluster,
             node: host.state.node,
             incarnation,
-            state: host.clone(),
+            state: Arc::new(host.state.clone()),
             peers: host.clone(),
             blocks: host.clone(),
             keys: host.clone(),
@@ -106,48 +104,8 @@ impl BackupLauncher {
         self.service.start(runner.work());
         let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
         self.tasks.spawn("verification", OnError::Exit, verifier.run(platform.metrics, self.tasks.shutdown()));
+        runner.job_runner().spawn(&self.tasks);
         self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
-    }
-}
-
-impl State for BackupHost {
-    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        async move { self.state.propose(Operation::Job(operation)).await.map_err(state_error) }.boxed()
-    }
-
-    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
-        async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
-    }
-
-    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        async move { self.state.propose(Operation::Change(change)).await.map_err(state_error) }.boxed()
-    }
-
-    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
-        async move {
-            match self.state.propose(Operation::Relocate(relocations)).await.map_err(state_error)? {
-                Outcome::Remaining(skipped) => Ok(skipped),
-                other => Err(state_error(ClusterError::unexpected("Relocate", &other))),
-            }
-        }
-        .boxed()
-    }
-
-    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
-        let read = self.state.consensus.read();
-        read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()
-    }
-
-    fn view(&self) -> Result<View, StateError> {
-        self.state.consensus.local_view().map_err(|error| StateError::Unavailable { source: Box::new(error) })
-    }
-
-    fn applied_after(&self, index: u64) -> BoxFuture<'_, ()> {
-        self.state.consensus.wait_applied(index + 1).map(drop).boxed()
-    }
-
-    fn is_leader(&self) -> bool {
-        self.state.consensus.is_leader()
     }
 }
 
@@ -191,7 +149,7 @@ impl BackupHost {
     pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> backup::tier::CloudTier {
         let host = Arc::new(self);
         backup::tier::CloudTier::new(backup::tier::TierContext {
-            state: host.clone(),
+            state: Arc::new(host.state.clone()),
             blocks: host.clone(),
             keys: host.clone(),
             sites: host,
@@ -242,26 +200,5 @@ impl Keys for BackupHost {
 impl Sites for BackupHost {
     fn open(&self, site: &types::Site) -> Result<Site, SiteError> {
         open_site(&self.state, &self.keystore, site)
-    }
-}
-
-fn state_error(error: ClusterError) -> StateError {
-    match error {
-        ClusterError::Operation(rejected) => StateError::Rejected(rejected),
-        ClusterError::Consensus(ConsensusError::TooLarge { .. }) => StateError::TooLarge { source: Box::new(error) },
-        other => StateError::Unavailable { source: Box::new(other) },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn oversized_operation_is_not_retryable() {
-        let operation = state_error(ConsensusError::TooLarge { bytes: 9 << 20, requests: 1 }.into());
-        assert_eq!(operation.kind(), ErrorKind::InvalidRequest, "{operation}");
-        let operation = state_error(ConsensusError::OutcomeUnknown.into());
-        assert_eq!(operation.kind(), ErrorKind::Unavailable, "{operation}");
     }
 }

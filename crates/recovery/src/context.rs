@@ -6,12 +6,14 @@ use cluster::maintenance::MetadataSpace;
 use cluster::net::Peers;
 use cluster::secrets::Keyring;
 use cluster::{ClusterError, ReplicatedState};
+use control::{By, State};
 use namespace::{Failure, View};
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Condition, ConditionFault, ErrorKind, Import, ImportLock, ImportStep, Operation, OperationError,
-    Outcome, RecordUpdate, Stored, Timestamp,
+    ClusterId, Condition, ErrorKind, Import, ImportLock, ImportStep, Operation, OperationError, Outcome, RecordUpdate,
+    Stored, Timestamp,
 };
+use wire::JobName;
 
 use crate::RecoveryError;
 use crate::job::Job;
@@ -50,30 +52,35 @@ impl RecoveryContext {
     }
 
     pub(crate) async fn job(&self, id: u64) -> Result<Job, RecoveryError> {
-        Ok(self.stored_job(id).await?.0.value)
+        let stored = self.state.read(move |view| view.record::<Job>(&id.to_string())).await?;
+        Ok(stored.ok_or_else(|| missing(id))?.value)
     }
 
-    async fn stored_job(&self, id: u64) -> Result<(Stored<Job>, Timestamp), RecoveryError> {
-        let read = move |view: View| view.record::<Job>(&id.to_string()).map(|job| (job, view.state_time()));
-        let (job, now) = self.state.read(read).await?;
-        let missing = || RecoveryError::rejected(ErrorKind::NotFound, format!("restore job {id} does not exist"));
-        Ok((job.ok_or_else(missing)?, now))
-    }
-
-    /// Changes a job atomically, retrying after concurrent changes. A job that ends loses its lock.
+    /// Changes a job on this node's own behalf.
     pub(crate) async fn update<T: Send>(
         &self,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
     ) -> Result<(Job, T), RecoveryError> {
-        loop {
-            let (stored, now) = self.stored_job(id).await?;
+        self.update_by(By::NODE, id, change).await
+    }
+
+    /// Changes a job atomically. `change` runs again after a concurrent change. A job that ends loses its lock.
+    pub(crate) async fn update_by<T: Send>(
+        &self,
+        by: By,
+        id: u64,
+        change: impl Fn(&mut Job) -> T + Send + Sync,
+    ) -> Result<(Job, T), RecoveryError> {
+        let read = move |view: &View| Ok((view.record::<Job>(&id.to_string())?, view.state_time()));
+        let plan = |(stored, now): (Option<Stored<Job>>, Timestamp)| {
+            let stored = stored.ok_or_else(|| missing(id))?;
             let mut job = stored.value.clone();
             let result = change(&mut job);
-            if job == stored.value {
-                return Ok((job, result));
-            }
             let mut update = RecordUpdate::default();
+            if job == stored.value {
+                return Ok((update, (job, result)));
+            }
             if job.has_ended() && !stored.value.has_ended() {
                 job.finished = Some(now);
                 update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
@@ -81,15 +88,10 @@ impl RecoveryContext {
                 update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
                 update = update.put(&job.lock(), &ImportLock, Condition::Any);
             }
-            match self.state.propose(update.put(&stored.name, &job, Condition::Unchanged(stored.modified)).into()).await
-            {
-                Err(ClusterError::Operation(OperationError::ConditionFailed {
-                    fault: ConditionFault::Modified,
-                    ..
-                })) => {}
-                outcome => return Ok(outcome.map(|_| (job, result))?),
-            }
-        }
+            Ok((update.put(&stored.name, &job, Condition::Unchanged(stored.modified)), (job, result)))
+        };
+        let state: &dyn State = &self.state;
+        state.transact(by, read, plan).await
     }
 
     /// Reserves LINs, and returns the number just before the first.
@@ -103,6 +105,10 @@ impl RecoveryContext {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn missing(id: u64) -> RecoveryError {
+    RecoveryError::rejected(ErrorKind::NotFound, JobName::restore(id).not_found().message)
 }
 
 /// Returns the operation that applies a step for as long as the job runs.

@@ -79,6 +79,7 @@ macro_rules! from_cluster_error {
 
 from_cluster_error!(
     auth::KeystoreError,
+    control::StateError,
     namespace::Failure,
     namespace::StoreError,
     runtime::FileError,

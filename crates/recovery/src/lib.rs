@@ -28,4 +28,5 @@ mod runner;
 
 pub use context::RecoveryContext;
 pub use error::RecoveryError;
+pub use job::{get_job, list_jobs};
 pub use runner::Supervisor;

@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use cluster::secrets::{ReadKey, SharedSecret, site_credentials};
+use control::By;
+use futures::future::BoxFuture;
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Name, Principal, RecordUpdate, Site, SiteId};
 use wire::v1::start_restore_request::Scope as Requested;
-use wire::{InvalidMessage, v1};
+use wire::{InvalidMessage, JobName, v1};
 
 use crate::context::optional;
 use crate::grant::Grant;
-use crate::job::{Job, Scope, Source, Stage};
+use crate::job::{Job, Scope, Source, Stage, details};
 use crate::plan::components;
 use crate::{RecoveryContext, RecoveryError, parents, prepare};
 
@@ -51,7 +53,8 @@ impl RecoveryContext {
         let is_open = |other: &&Job| !other.is_acknowledged && other.stage != Stage::Cancelled;
         let job = match jobs.iter().filter(is_equal).find(is_open) {
             Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
-                let message = format!("restore job {} has already added the site at {}", equal.id, equal.site.url);
+                let message =
+                    format!("job {} has already added the site at {}", JobName::restore(equal.id), equal.site.url);
                 return Err(RecoveryError::rejected(ErrorKind::Conflict, message));
             }
             Some(equal) => {
@@ -82,23 +85,24 @@ impl RecoveryContext {
     }
 
     /// Stops a job, unless it has ended.
-    ///
-    /// # Errors
-    /// The job does not exist, or the cluster is unavailable.
-    pub async fn cancel(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
-        self.describe(self.update(id, |job| job.enter(Stage::Cancelled)).await?.0).await
+    pub fn cancel(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), RecoveryError>> {
+        let by = By::user(principal, Action::CancelJob, JobName::restore(id).to_string());
+        Box::pin(async move { self.update_by(by, id, |job| job.enter(Stage::Cancelled)).await.map(drop) })
     }
 
-    /// Records that a client has seen the result of a job. With `dismiss`, it no longer counts as incomplete.
-    ///
-    /// # Errors
-    /// The job does not exist, or the cluster is unavailable.
-    pub async fn acknowledge(&self, id: u64, dismiss: bool) -> Result<v1::RestoreJob, RecoveryError> {
-        let acknowledge = |job: &mut Job| {
+    /// Accepts the result of a job that has ended, so that it no longer counts as incomplete.
+    pub fn dismiss(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), RecoveryError>> {
+        let by = By::user(principal, Action::DismissJob, JobName::restore(id).to_string());
+        let dismiss = |job: &mut Job| {
             job.is_acknowledged = job.has_ended();
-            job.is_dismissed |= dismiss && job.has_ended();
+            job.is_dismissed = job.has_ended();
         };
-        self.describe(self.update(id, acknowledge).await?.0).await
+        Box::pin(async move { self.update_by(by, id, dismiss).await.map(drop) })
+    }
+
+    /// Records that a client has seen the result of a job.
+    pub async fn acknowledge(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
+        self.describe(self.update(id, |job| job.is_acknowledged = job.has_ended()).await?.0).await
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request or else the site's read key.
@@ -127,12 +131,7 @@ impl RecoveryContext {
     }
 
     async fn describe(&self, job: Job) -> Result<v1::RestoreJob, RecoveryError> {
-        let mut tiered_bytes = 0;
-        if job.scope.is_instant() {
-            let usage = self.state.read_local(|view| view.tiered_usage()).await?;
-            tiered_bytes = usage.get(&job.site.id).map_or(0, |usage| usage.bytes);
-        }
-        Ok(v1::RestoreJob { tiered_bytes, ..job.into() })
+        Ok(self.state.read_local(move |view| details(&view, job)).await?)
     }
 
     async fn jobs(&self) -> Result<Vec<Job>, RecoveryError> {
@@ -223,8 +222,8 @@ fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), RecoveryError> {
     let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
     match running.last() {
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
-            let message =
-                format!("restore job {id} is running: wait for it, or run `holdfast restore-job cancel {id}`");
+            let name = JobName::restore(*id);
+            let message = format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`");
             Err(RecoveryError::rejected(ErrorKind::Conflict, message))
         }
         _ => Ok(()),

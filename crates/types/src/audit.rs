@@ -192,6 +192,14 @@ actions! {
     CancelBooking = "slot.cancel",
     /// Billing was enabled or disabled, or its settings were changed.
     ConfigureBilling = "billing.configure",
+    /// A job other than a backup was cancelled.
+    CancelJob = "job.cancel",
+    /// The failure of a job was accepted.
+    DismissJob = "job.dismiss",
+    /// The schedule of a repository's verification was changed.
+    ScheduleVerification = "repo.schedule_verification",
+    /// The result of a restore drill was recorded.
+    RecordDrill = "repo.drill",
 }
 
 /// An action and the resource that it targets.

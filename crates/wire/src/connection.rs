@@ -70,6 +70,8 @@ clients! {
     quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.
     backups: v1::backups_client::BackupsClient,
+    /// Returns a client of the service Jobs.
+    jobs: v1::jobs_client::JobsClient,
     /// Returns a client of the service Verification.
     verification: v1::verification_client::VerificationClient,
     /// Returns a client of the service Repositories.

@@ -63,6 +63,13 @@ impl RequestId {
         CURRENT.scope(self, work).await
     }
 
+    /// Returns the ID under which this request proposes an operation again after a conflict. Under the same ID, the
+    /// state machine would only repeat the rejection.
+    #[must_use]
+    pub fn retry(&self, number: u32) -> Self {
+        Self { text: format!("{self}.{number}").into() }
+    }
+
     /// Returns the ID as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {

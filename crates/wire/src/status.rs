@@ -5,9 +5,6 @@ use types::Health;
 use crate::v1;
 use crate::v1::principal::Principal;
 
-/// The failed paths that the summary of a restore job names.
-const FAILURES_SHOWN: usize = 5;
-
 impl v1::ScheduleStatus {
     /// Returns all that apply of the health, `running` and `paused`. If none does, returns `ok`, or `new` before the
     /// first success.
@@ -46,22 +43,6 @@ impl v1::ClusterStatus {
             v1::ClusterHealth::Degraded => "degraded",
             v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
         }
-    }
-}
-
-impl v1::RestoreJob {
-    /// Describes what needs attention, in lines. They may contain control characters from file names.
-    #[must_use]
-    pub fn problems(&self) -> Vec<String> {
-        let mut lines = Vec::from_iter((!self.problem.is_empty()).then(|| self.problem.clone()));
-        lines.extend(self.failures.iter().take(FAILURES_SHOWN).cloned());
-        if self.incomplete {
-            lines.push(format!(
-                "the recovery is incomplete: see `holdfast restore-job wait {0}`, then run `holdfast restore-job dismiss {0}`",
-                self.id
-            ));
-        }
-        lines
     }
 }
 

@@ -12,8 +12,8 @@ pub struct SystemStatus {
     pub schedules: v1::ScheduleStatusResponse,
     /// The verification of each site.
     pub sites: Vec<v1::SiteVerification>,
-    /// All restore jobs.
-    pub restores: Vec<v1::RestoreJob>,
+    /// The jobs that have not ended, or have problems.
+    pub jobs: Vec<v1::Job>,
     /// Tiering.
     pub tiering: v1::TieringStatus,
 }
@@ -28,11 +28,6 @@ pub struct Alert {
 }
 
 impl SystemStatus {
-    /// Returns the restore jobs that are running, or incomplete and not yet dismissed.
-    pub fn open_restores(&self) -> impl Iterator<Item = &v1::RestoreJob> {
-        self.restores.iter().filter(|job| job.finished.is_none() || job.incomplete)
-    }
-
     /// Returns everything that needs attention. The system is healthy if there is nothing.
     #[must_use]
     pub fn alerts(&self) -> Vec<Alert> {
@@ -53,11 +48,8 @@ impl SystemStatus {
         for site in self.sites.iter().filter(|site| !site.problems.is_empty()) {
             raise(format!("site {} ({})", site.site, site.health()), &site.problems);
         }
-        for job in self.open_restores() {
-            let problems = job.problems();
-            if !problems.is_empty() {
-                raise(format!("restore job {}", job.id), &problems);
-            }
+        for job in self.jobs.iter().filter(|job| !job.problems.is_empty()) {
+            raise(format!("job {} ({})", job.name, job.state_name()), &job.problems);
         }
         for (subject, problem) in &self.tiering.problems {
             raise(format!("tiering of {subject}"), std::slice::from_ref(problem));

@@ -130,7 +130,7 @@ fn wire_record(bytes: &[u8]) {
         5 => message::<v1::Node, types::Node>(bytes),
         6 => message::<v1::PlacementGroup, types::PlacementGroup>(bytes),
         7 => message::<v1::Site, types::Site>(bytes),
-        8 => message::<v1::Job, types::Job>(bytes),
+        8 => message::<v1::BackupJob, types::Job>(bytes),
         9 => message::<v1::Policy, types::Policy>(bytes),
         10 => message::<v1::Snapshot, types::Snapshot>(bytes),
         11 => message::<v1::Error, wire::Failure>(bytes),
@@ -177,7 +177,7 @@ fn wire_records() -> Vec<Vec<u8>> {
     let groups = view.placement_groups().into_iter().flatten();
     examples.extend(groups.map(|group| record(6, &v1::PlacementGroup::from(group))));
     examples.extend(view.sites().into_iter().flatten().map(|site| record(7, &v1::Site::from(site))));
-    examples.extend(view.jobs().map_while(Result::ok).map(|job| record(8, &v1::Job::from(job))));
+    examples.extend(view.jobs().map_while(Result::ok).map(|job| record(8, &v1::BackupJob::from(job))));
     let snapshots = view.snapshots().into_iter().flatten();
     examples.extend(snapshots.map(|snapshot| record(10, &v1::Snapshot::from(snapshot))));
     examples.extend(view.quotas(None, all).into_iter().flatten().map(|quota| record(13, &v1::Quota::from(quota))));

@@ -16,9 +16,9 @@ const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Descri
     Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
-    Backups/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \
+    Jobs/Get Jobs/List Jobs/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
-const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify \
+const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Jobs/Cancel Verification/Verify \
     Catalog/Browse Shares/BookSlot Shares/CancelBooking";
 const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
     Liveness/* Replicas/* Raft/* Work/* Keys/*";
@@ -99,9 +99,10 @@ fn certificates_are_issued_renewed_and_revoked() {
     run(&cluster, "--context backup-bot snapshot create monday");
     let record = json(cli, "audit --limit 1");
     assert_eq!(record["principal"]["operator"], "backup-bot", "{record}");
-    for line in ["fs ls /", "user list", "cluster token", "export create all /"] {
+    for line in ["fs ls /", "user list", "cluster token", "export create all /", "job cancel prune-1", "job cancel restore-1"] {
         assert_eq!(exit(&format!("--context backup-bot {line}")), DENIED, "{line}");
     }
+    assert_eq!(exit("--context backup-bot job cancel verify-1"), Some(3));
     run(&cluster, "user create ada --role viewer");
     assert_eq!(exit("--context backup-bot user renew ada"), DENIED);
 

@@ -168,6 +168,12 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     admin.expect("/", &["verdict warn", "Changes are not backed up"]);
     run(&cli, "policy update daily --schedule @daily");
     admin.expect("/", &["verdict good"]);
+    let commits = ["vault/commits", "vault/mirror/commits"].map(|name| cluster.path(name));
+    commits.iter().for_each(|path| fs::rename(path, path.with_extension("away")).unwrap());
+    assert_eq!(cli.run(&["repo", "prune", "vault"]).unwrap().code, Some(4));
+    commits.iter().for_each(|path| fs::rename(path.with_extension("away"), path).unwrap());
+    admin.expect("/", &["verdict bad", "job prune-1 (failed)"]);
+    run(&cli, "job dismiss prune-1");
 
     cluster.node(3).kill().unwrap();
     admin.expect("/", &["verdict bad", "cluster (degraded)", "2 of 3"]);

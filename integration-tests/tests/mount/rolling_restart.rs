@@ -41,7 +41,7 @@ fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
         // At this rate the backup is still running when the node stops.
         limit("100");
         admin.ok(&["backup", "run", "all", "--full", "--no-wait"]).unwrap();
-        assert!(admin.json(&["backup", "status"]).unwrap()["finished"].is_null());
+        assert!(admin.json(&["job", "show"]).unwrap()["finished"].is_null());
         assert!(cluster.node(node).terminate(DEADLINE).unwrap().unwrap().success());
         limit("1GiB");
         more_files();
@@ -57,7 +57,7 @@ fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
         cluster.cli(node).ok(&["cluster", "status", "--wait"]).unwrap();
         cluster.cli(node).ok(&["node", "resume", &format!("n{node}")]).unwrap();
         assert!(waiting.wait().unwrap().success(), "{:?}", reasons.collect::<Vec<_>>());
-        assert_eq!(admin.json(&["backup", "status", "--wait"]).unwrap()["phase"], "succeeded");
+        assert_eq!(admin.json(&["job", "wait"]).unwrap()["phase"], "succeeded");
     }
     admin.ok(&["node", "resume", "n1"]).unwrap();
 }

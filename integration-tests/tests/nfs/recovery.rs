@@ -35,7 +35,7 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     };
     proxy.take_requests();
     run(&new, "cluster recover --kit DIR/kit --instant --no-adopt");
-    assert_eq!(run(&new, "restore-job wait")["tiered_bytes"], 2);
+    assert_eq!(run(&new, "job wait restore-1")["tiered_bytes"], 2);
     assert_eq!(data_requests(), 0);
 
     let client = new.client(1, 0);

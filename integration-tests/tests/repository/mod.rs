@@ -2,6 +2,7 @@
 
 mod browse;
 mod damage;
+mod jobs;
 mod retention;
 mod transfer;
 mod verification;
@@ -15,7 +16,7 @@ use testkit::compare::{CompareOptions, compare};
 
 use crate::backups::files_under;
 
-/// One node with policy `p`, which backs up `/tree` to `repository`. Commands run in the cluster's directory.
+/// A cluster with policy `p`, which backs up `/tree` to `repository`. Commands run in the cluster's directory.
 struct Fixture {
     cluster: Cluster,
     tree: PathBuf,
@@ -24,7 +25,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let cluster = Cluster::formed(1).unwrap();
+        Self::with_nodes(1)
+    }
+
+    fn with_nodes(count: usize) -> Self {
+        let cluster = Cluster::formed(count).unwrap();
         let fixture = Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cluster };
         fixture.shell("mkdir tree repository; echo correct horse battery > passphrase");
         fixture.ok(&format!("site add cloud file://{} --passphrase-file passphrase", fixture.repository.display()));

@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use control::StateError;
 use repo::{
     BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError,
     RootRecord, RunOptions, SealedState,
@@ -19,7 +20,6 @@ use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhas
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
-use crate::context::StateError;
 use crate::maintenance::retention;
 use crate::plan::resolve_roots;
 use crate::site_access::OpenError;

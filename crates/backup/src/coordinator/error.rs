@@ -1,5 +1,6 @@
 //! Coordinator errors.
 
+use control::StateError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use runtime::FileError;
@@ -8,7 +9,6 @@ use thiserror::Error;
 use types::{Epoch, ErrorKind, RepositoryId, SiteId};
 
 use super::failover::SiteProblem;
-use crate::context::StateError;
 use crate::plan::{PlanError, UnitName};
 use crate::site_access::OpenError;
 

@@ -264,7 +264,7 @@ impl Coordinator {
         let retry = self.options.retry(&self.context.clock);
         let id = job_id(&operation);
         let propose = || self.context.state.propose(operation.clone());
-        let outcome = retry.run("propose a job operation", crate::context::StateError::kind, propose).await?;
+        let outcome = retry.run("propose a job operation", control::StateError::kind, propose).await?;
         match outcome {
             Outcome::Job(job) => Ok(job),
             _ => self.now(id).await,

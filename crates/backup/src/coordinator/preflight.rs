@@ -69,7 +69,7 @@ impl Coordinator {
     async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
         let (view, site) = (self.context.state.latest().await?, self.record.clone());
         let record =
-            runtime::blocking(move || Verification::of(&view, &site)).await.map_err(crate::StateError::from)?;
+            runtime::blocking(move || Verification::of(&view, &site)).await.map_err(control::StateError::from)?;
         let lost = match record.suspected {
             Some(_) => &found.lost_objects | &record.lost,
             None => &found.lost_objects - &record.lost,

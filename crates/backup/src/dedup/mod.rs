@@ -15,6 +15,7 @@ mod file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use control::StateError;
 use repo::{BlockRow, Inventory, ObjectNumber, RepoError, WriterKeys};
 use runtime::FileError;
 use site::Site;
@@ -23,9 +24,9 @@ use types::{Job, SiteId};
 
 pub use self::cache::IndexCache;
 pub(crate) use self::file::IndexFile;
+use crate::BackupContext;
 use crate::plan::Piece;
 use crate::verify::Verification;
-use crate::{BackupContext, StateError};
 
 /// Up to this many bytes of inline data are cheaper to upload than the index is to bring up to date.
 const INLINE_LENGTH_MIN: usize = 256 << 10;

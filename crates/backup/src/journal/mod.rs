@@ -22,12 +22,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use control::StateError;
 use namespace::{StoreError, View};
 use runtime::{OnError, Shutdown, Tasks};
-use types::{Change, Condition, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
+use types::{Change, Condition, Operation, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
 
 use self::writer::Writer;
-use crate::{BackupContext, Options, StateError};
+use crate::{BackupContext, Options};
 
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
 pub(crate) async fn supervise(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, tasks: Tasks) {
@@ -74,7 +75,7 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateE
         // The record goes last: it exists for as long as any snapshot of the journal does.
         delete_snapshots(context, id, None).await?;
         let delete = RecordUpdate::default().delete::<Journal>(&record.name, Condition::Unchanged(record.modified));
-        context.state.update(delete).await?;
+        context.state.propose(delete).await?;
     }
     Ok(wanted)
 }
@@ -106,7 +107,7 @@ async fn delete_snapshots(
     let (view, prefix) = (context.state.latest().await?, snapshot_prefix(policy));
     for snapshot in runtime::blocking(move || view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
-            match context.state.change(Change::DeleteSnapshot { snapshot: snapshot.id }).await {
+            match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
                 // It is gone already, or an administrator is reading it.
                 Ok(_) | Err(StateError::Rejected(_)) => {}
                 Err(error) => return Err(error),

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use control::StateError;
 use futures::{StreamExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitO
 use crate::worker::diff::{Differ, Difference};
 use crate::worker::packer::{Loaded, Packed, Packer, PackerOptions};
 use crate::worker::{WorkerError, pipeline};
-use crate::{BackupContext, BlockReadError, Options, StateError};
+use crate::{BackupContext, BlockReadError, Options};
 
 /// Objects are smaller than those of backups, so that packing and several uploads overlap within one interval.
 const OBJECT_LENGTH_MAX: usize = 16 << 20;

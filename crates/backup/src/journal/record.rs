@@ -1,12 +1,13 @@
 //! The replicated state of a policy's journal.
 
 use bytes::Bytes;
+use control::{By, StateError};
 use namespace::{StoreError, View};
 use repo::{Interval, JournalId};
 use serde::{Deserialize, Serialize};
-use types::{Condition, ErrorKind, Lin, Policy, PolicyId, Record, RecordUpdate, SetDefinition, SnapshotId, Timestamp};
+use types::{Lin, Policy, PolicyId, Record, SetDefinition, SnapshotId, Timestamp};
 
-use crate::{BackupContext, StateError};
+use crate::BackupContext;
 
 /// The state of a policy's journal at one site. The record's name is the policy's ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,21 +83,7 @@ impl Journal {
         policy: PolicyId,
         change: impl Fn(&mut Self) -> T + Send + Sync,
     ) -> Result<T, StateError> {
-        loop {
-            let view = context.state.latest().await?;
-            let stored = runtime::blocking(move || view.record::<Self>(&policy.to_string())).await?;
-            let condition = Condition::as_read(stored.as_ref());
-            let before = stored.map(|stored| stored.value).unwrap_or_default();
-            let mut record = before.clone();
-            let result = change(&mut record);
-            if record == before {
-                return Ok(result);
-            }
-            match context.state.update(RecordUpdate::default().put(&policy.to_string(), &record, condition)).await {
-                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::AlreadyExists) => {}
-                updated => return updated.map(|()| result),
-            }
-        }
+        context.state.update(&policy.to_string(), By::NODE, change).await
     }
 
     /// Records that the site holds everything up to `position`.

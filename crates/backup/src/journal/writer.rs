@@ -5,19 +5,20 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use control::StateError;
 use namespace::{Failure, View};
 use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError, WriterKeys};
 use site::{Retry, Site};
 use thiserror::Error;
-use types::{Change, ErrorKind, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
+use types::{Change, ErrorKind, Operation, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::site_access::OpenError;
 use crate::worker::WorkerError;
-use crate::{BackupContext, Options, StateError};
+use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
 const RETRIES: u32 = 2;
@@ -269,7 +270,7 @@ impl Writer {
 
     async fn take_snapshot(&self) -> Result<Snapshot, JournalError> {
         let name = format!("{}{:016x}", snapshot_prefix(self.policy), self.context.seed.u64());
-        match self.context.state.change(Change::CreateSnapshot { name }).await? {
+        match self.context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
             Outcome::Snapshot(snapshot) => Ok(snapshot),
             _ => Err(JournalError::Superseded),
         }

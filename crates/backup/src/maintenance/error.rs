@@ -1,5 +1,6 @@
 //! Maintenance errors.
 
+use control::StateError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
@@ -7,7 +8,6 @@ use thiserror::Error;
 use types::{Epoch, ErrorKind, NodeId};
 
 use super::Reason;
-use crate::context::StateError;
 use crate::site_access::OpenError;
 
 /// An error that stops a maintenance operation.
@@ -73,7 +73,7 @@ pub enum MaintenanceError {
         blocks: usize,
     },
     /// The repository has no such backup.
-    #[error("site {site:?} has no backup {epoch}: `holdfast repo list` shows the retained backups")]
+    #[error("site {site:?} has no backup {epoch}: `holdfast backup list` shows the retained backups")]
     NoBackup {
         /// The site name.
         site: String,
@@ -115,7 +115,18 @@ impl From<SiteError> for MaintenanceError {
     }
 }
 
+impl From<MaintenanceError> for wire::Failure {
+    fn from(error: MaintenanceError) -> Self {
+        Self::new(error.kind(), "maintenance_failed", error.to_string())
+    }
+}
+
 impl MaintenanceError {
+    /// Returns whether the cause is a disturbance of the cluster, which does not concern the site.
+    pub(crate) const fn is_interruption(&self) -> bool {
+        matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. })
+    }
+
     /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

@@ -1,8 +1,8 @@
 //! Maintenance of a repository: retention, holds, deletion of backups, prune and healing (rule P27).
 //!
 //! Each operation runs on one node under the site's [lock](session), and ends in one commit. Jobs that start meanwhile
-//! wait; restores are not affected. An interrupted operation is not resumed: the [supervisor] completes a commit that
-//! was already prepared, and releases the lock.
+//! wait; restores are not affected. After an interruption, the [supervisor] completes a commit that was already
+//! prepared, and releases the lock. A prune's job then runs it again from the start.
 
 mod error;
 mod local;
@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use control::job::Progress;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use repo::{
@@ -59,7 +60,7 @@ pub enum Edit {
 
 /// Why the tables are rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+pub(crate) enum Purpose {
     ManualPrune,
     AutomaticPrune,
     Healing,
@@ -88,24 +89,28 @@ impl Maintainer {
     /// # Errors
     /// The site is busy or unusable, a needed run is damaged, or the cluster is unavailable.
     pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
-        self.prune_for(Purpose::ManualPrune, site, grace).await
+        self.prune_for(Purpose::ManualPrune, site, grace, &Progress::default()).await
     }
 
-    async fn prune_for(&self, purpose: Purpose, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+    pub(crate) async fn prune_for(
+        &self,
+        purpose: Purpose,
+        site: SiteId,
+        grace: Duration,
+        progress: &Progress,
+    ) -> Result<Pruned, MaintenanceError> {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose)).await;
+        let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
         Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
+        progress.begin("deleting");
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
-    ///
-    /// # Errors
-    /// Same as [`Maintainer::prune`].
-    pub async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+    pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
         let session = Box::pin(Session::open(self, site)).await?;
         let (head, policies) = session.head().await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
@@ -153,7 +158,7 @@ impl Maintainer {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
-        let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing)).await;
+        let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing, &Progress::default())).await;
         lock.release(false).await?;
         Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
         Ok(result?.1)
@@ -191,8 +196,11 @@ impl Maintainer {
         lock: &Lock<'_>,
         options: PruneOptions,
         purpose: Purpose,
+        progress: &Progress,
     ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
+        progress.begin("waiting for backups");
         lock.wait_for_jobs().await?;
+        progress.begin("marking");
         let (head, policies) = lock.session.head().await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
@@ -208,7 +216,8 @@ impl Maintainer {
         };
         let (pruned, report) = if rewrites {
             let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
-            Box::pin(prune.apply(lock.writer(), &local)).await?
+            progress.begin_transfer("repacking", planned.bytes_uploaded);
+            Box::pin(prune.apply(lock.writer(), &local, &|bytes| progress.set_bytes(bytes))).await?
         } else {
             // The commit is still needed, to release superseded runs and the leftovers of failed jobs.
             (manifest.clone(), PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() })
@@ -220,6 +229,7 @@ impl Maintainer {
             manifest.clone_from(&pruned);
             Ok(())
         };
+        progress.begin("committing");
         Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
         Ok((decisions, report))
     }

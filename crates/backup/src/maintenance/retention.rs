@@ -52,6 +52,13 @@ impl Decision {
     }
 }
 
+impl From<Decision> for wire::v1::RetentionDecision {
+    fn from(Decision { epoch, policy, time, bytes_uploaded, reasons }: Decision) -> Self {
+        let reasons = reasons.iter().map(ToString::to_string).collect();
+        Self { backup: epoch.0, policy, time_seconds: time.seconds, bytes_uploaded, reasons }
+    }
+}
+
 impl Reason {
     /// Returns whether even an administrator may not delete the backup.
     pub(super) const fn forbids_deletion(&self) -> bool {

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use control::StateError;
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
 use site::Site;
 use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, Policy, SiteId};
 
 use super::{Maintainer, MaintenanceError};
-use crate::context::StateError;
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);

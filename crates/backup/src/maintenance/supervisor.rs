@@ -1,4 +1,4 @@
-//! The background part of maintenance: releases abandoned locks, and starts the periodic prune.
+//! The background part of maintenance: releases abandoned locks, and starts the periodic prune jobs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,40 +6,36 @@ use std::time::Duration;
 use namespace::View;
 use runtime::{OnError, Tasks};
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
 
 use super::session::Claim;
-use super::{Maintainer, MaintenanceError, Purpose};
+use super::{Maintainer, MaintenanceError};
+use crate::jobs::Prune;
 
-/// Minimum time between the starts of two automatic prunes of a site, should they fail.
+/// Time before an automatic prune follows one that has failed or been cancelled.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 
-/// What the supervisor remembers between passes.
-#[derive(Default)]
-struct Timers {
-    /// Since when each lock's holder has been offline.
-    offline: BTreeMap<(SiteId, Fence), Instant>,
-    /// When this node last started a prune of each site.
-    started: BTreeMap<SiteId, Instant>,
-}
+/// Since when each lock's holder has been offline.
+type Offline = BTreeMap<(SiteId, Fence), Instant>;
 
 impl Maintainer {
     /// Runs until `tasks` is shut down.
     pub(crate) async fn supervise(self, tasks: Tasks) {
-        let (shutdown, mut timers) = (tasks.shutdown(), Timers::default());
+        let shutdown = tasks.shutdown();
+        let mut offline = Offline::new();
         while shutdown.unless_cancelled(self.context.clock.sleep(self.options.poll * 5)).await.is_some() {
-            if let Some(Err(error)) = shutdown.unless_cancelled(self.pass(&mut timers, &tasks)).await {
+            if let Some(Err(error)) = shutdown.unless_cancelled(Box::pin(self.pass(&mut offline, &tasks))).await {
                 debug!(%error, "cannot supervise the maintenance of sites");
             }
         }
     }
 
-    async fn pass(&self, timers: &mut Timers, tasks: &Tasks) -> Result<(), MaintenanceError> {
+    async fn pass(&self, offline: &mut Offline, tasks: &Tasks) -> Result<(), MaintenanceError> {
         let (state, interval) = (self.context.state.clone(), self.options.prune_interval);
         let (sites, due) = runtime::blocking(move || sites(&state.view()?, interval)).await?;
         let (node, now, is_leader) = (self.context.node, self.context.clock.now(), self.context.state.is_leader());
-        let was_offline = std::mem::take(&mut timers.offline);
+        let was_offline = std::mem::take(offline);
         for site in sites {
             match site.state.maintenance.as_deref() {
                 Some(lock) if lock.node == node => {
@@ -49,17 +45,16 @@ impl Maintainer {
                 }
                 Some(lock) if is_leader && !self.context.peers.is_alive(lock.node) => {
                     let since = was_offline.get(&(site.id, lock.fence)).copied().unwrap_or(now);
-                    timers.offline.insert((site.id, lock.fence), since);
+                    offline.insert((site.id, lock.fence), since);
                     if now - since >= self.options.coordinator_grace {
                         self.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
                     }
                 }
-                None if is_leader
-                    && due.contains(&site.id)
-                    && timers.started.get(&site.id).is_none_or(|at| now - *at >= RETRY_INTERVAL.min(interval)) =>
-                {
-                    timers.started.insert(site.id, now);
-                    spawn(tasks, "prune", self.clone().prune_automatically(site.clone()));
+                None if is_leader && due.contains(&site.id) => {
+                    let job = Prune::automatic(&site, self.options.prune_grace);
+                    if let Err(error) = self.context.jobs().start_scheduled(&job, RETRY_INTERVAL.min(interval)).await {
+                        debug!(site = %site.name, %error, "cannot start the automatic prune");
+                    }
                 }
                 _ => {}
             }
@@ -87,15 +82,6 @@ impl Maintainer {
         let nodes = runtime::blocking(move || Ok::<_, MaintenanceError>(state.view()?.nodes()?)).await?;
         let live = nodes.into_iter().map(|node| node.id).filter(|node| self.context.peers.is_alive(*node));
         Ok(live.min_by_key(|node| (*node <= here, *node)).unwrap_or(here))
-    }
-
-    async fn prune_automatically(self, site: Site) -> Result<(), MaintenanceError> {
-        let sweep = self.prune_for(Purpose::AutomaticPrune, site.id, self.options.prune_grace).await?.sweep;
-        info!(site = %site.name, deleted = sweep.deleted.bytes, waiting = sweep.waiting.bytes, "pruned");
-        if let Some(reason) = sweep.deferral {
-            warn!(site = %site.name, bytes = sweep.deferred.bytes, %reason, "the site does not allow deleting unused objects");
-        }
-        Ok(())
     }
 }
 

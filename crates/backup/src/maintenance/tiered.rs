@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use control::{State, StateError};
 use namespace::View;
 use repo::{BlockAddress, Inventory, ObjectNumber, Roots};
-use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Relocation, SiteId};
+use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Operation, Relocation, SiteId};
 
 use super::MaintenanceError;
 use super::session::Session;
 use crate::verify::Verification;
-use crate::{State, StateError};
 
 /// Blocks read per page, and relocated per operation.
 const PAGE: usize = 1024;
@@ -107,7 +107,7 @@ async fn look_up(
         relocations.push(Relocation { block, from: BlockLocation::Cloud(old), to });
     }
     for relocations in relocations.chunks(PAGE) {
-        state.relocate(relocations.to_vec()).await?;
+        state.propose(Operation::Relocate(relocations.to_vec())).await?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Tiering errors.
 
+use control::StateError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use runtime::FileError;
@@ -7,7 +8,6 @@ use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::StateError;
 use crate::dedup::IndexError;
 
 /// An error while tiering a block or reading a tiered one.

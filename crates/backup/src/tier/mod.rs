@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use control::State;
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, Files};
@@ -25,7 +26,7 @@ use self::read::SlotCache;
 use self::source::Connection;
 use crate::dedup::IndexCache;
 use crate::plan::{Membership, Piece};
-use crate::{BlockSource, Keys, PlanError, Sites, State};
+use crate::{BlockSource, Keys, PlanError, Sites};
 
 /// What the cloud tier needs from its node.
 #[derive(Clone)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use control::By;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
@@ -95,7 +96,7 @@ impl CloudTier {
             let now = self.context.clock.wall();
             let failure = (Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }, reason);
             let note = |record: &mut Verification| record.failed_read = Some(failure.clone());
-            Verification::update_in(&*self.context.state, &site, note).await?;
+            Verification::update_by(&*self.context.state, By::NODE, &site, note).await?;
         }
         Ok(())
     }

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use control::StateError;
 use futures::stream::{self, StreamExt as _};
 use repo::BlockAddress;
 use runtime::blocking;
-use types::{BlockId, BlockLocation, CloudCopy, Extent, NewLocation, Relocation, SiteId};
+use types::{BlockId, BlockLocation, CloudCopy, Extent, NewLocation, Operation, Outcome, Relocation, SiteId};
 
 use super::source::Source;
 use super::{CloudTier, TierError};
@@ -59,7 +60,7 @@ impl CloudTier {
                 .await
                 .inspect_err(|error| self.close_after(site, error))?;
             let count = relocations.len() as u64;
-            let skipped = if count == 0 { 0 } else { self.context.state.relocate(relocations).await? };
+            let skipped = if count == 0 { 0 } else { self.relocate(relocations).await? };
             // A block that is skipped on its own has been deleted or moved, so the sum is at most slightly too large.
             bytes += if skipped < count { outcome.bytes } else { 0 };
             if skipped == 0 {
@@ -67,6 +68,14 @@ impl CloudTier {
             }
         }
         Err(TierError::Busy { site: name })
+    }
+
+    /// Proposes moves of blocks, and returns how many were skipped.
+    async fn relocate(&self, relocations: Vec<Relocation>) -> Result<u64, StateError> {
+        match self.context.state.propose(Operation::Relocate(relocations)).await? {
+            Outcome::Remaining(skipped) => Ok(skipped),
+            other => Err(StateError::Unavailable { source: format!("Relocate returned {other:?}").into() }),
+        }
     }
 
     /// Returns the moves of the blocks that pass, and records the rest in `outcome`.

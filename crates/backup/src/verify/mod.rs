@@ -19,10 +19,11 @@ mod schedule;
 
 use std::collections::BTreeSet;
 
+use control::StateError;
+use control::job::Progress;
 use repo::mirror::Damage;
 use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
-use tokio::sync::watch;
 use types::{ErrorKind, PolicyId, SiteId, Timestamp};
 use wire::v1;
 
@@ -33,7 +34,7 @@ pub use self::record::{Drill, ReadData, Verification};
 use self::scan::{Findings, Scan};
 use crate::journal::Journal;
 use crate::site_access::OpenError;
-use crate::{BackupContext, Maintainer, Options, StateError};
+use crate::{BackupContext, Maintainer, Options};
 
 /// Damaged files and metadata objects that the record names.
 const NAMED_MAX: usize = 100;
@@ -102,7 +103,7 @@ impl Verifier {
         &self.context
     }
 
-    /// Verifies and heals a site's repository, and records the result. `progress` receives the counts so far.
+    /// Verifies and heals a site's repository, and records the result.
     ///
     /// # Errors
     /// The verification could not be completed, which is recorded as well.
@@ -110,7 +111,7 @@ impl Verifier {
         &self,
         id: SiteId,
         read: ReadData,
-        progress: &watch::Sender<v1::VerifyReport>,
+        progress: &Progress,
     ) -> Result<v1::VerifyReport, VerifyError> {
         let target = self.target(id).await?;
         let site = target.site.clone();
@@ -126,9 +127,10 @@ impl Verifier {
         &self,
         target: Target,
         read: ReadData,
-        progress: &watch::Sender<v1::VerifyReport>,
+        progress: &Progress,
     ) -> Result<v1::VerifyReport, VerifyError> {
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
+        progress.begin("healing");
         self.restart_journals(&target, &mut found).await?;
         let DamagedFiles { files, total, current, objects: mut lost } = Box::pin(self.heal(&target, &found)).await?;
         // No backup need use a tiered block, so its object may be missing from `lost`.
@@ -162,7 +164,7 @@ impl Verifier {
         &self,
         target: Target,
         read: ReadData,
-        progress: &watch::Sender<v1::VerifyReport>,
+        progress: &Progress,
     ) -> Result<(Target, Findings), VerifyError> {
         let found = self.scan(&target, read, progress).await;
         if !found.as_ref().is_ok_and(|found| found.is_known(&target.record)) {
@@ -175,12 +177,7 @@ impl Verifier {
         Ok((target, found?))
     }
 
-    async fn scan(
-        &self,
-        target: &Target,
-        read: ReadData,
-        progress: &watch::Sender<v1::VerifyReport>,
-    ) -> Result<Findings, VerifyError> {
+    async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings, VerifyError> {
         let inventory = Box::pin(self.inventory(&target.site)).await?;
         Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
     }

@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use control::{By, State, StateError};
+use futures::future::BoxFuture;
 use namespace::{StoreError, View};
 use repo::{DamagedFile, ObjectNumber};
 use serde::{Deserialize, Serialize};
-use types::{Condition, Epoch, ErrorKind, Lin, Record, RecordUpdate, SetId, Timestamp};
+use types::{Epoch, Lin, Record, SetId, Timestamp};
 use wire::{InvalidMessage, v1};
 
-use crate::{BackupContext, State, StateError};
+use crate::BackupContext;
 
 /// Delay between a sign of damage and the verification that follows it up.
 const SUSPICION_DELAY: Duration = Duration::from_mins(1);
 /// Longest delay before a failed verification is repeated.
-const RETRY_DELAY: Duration = Duration::from_hours(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// How much of the data objects one verification reads.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -160,35 +162,28 @@ impl Verification {
         Ok(view.record(&site.repository.to_string())?.map(|stored| stored.value).unwrap_or_default())
     }
 
-    /// Changes a site's record, repeating `change` if another node has changed it meanwhile.
-    ///
-    /// # Errors
-    /// The cluster is unavailable.
-    pub async fn update(
+    /// Changes a site's record on this node's own behalf, and returns the result.
+    pub(crate) async fn update(
         context: &BackupContext,
         site: &types::Site,
-        change: impl Fn(&mut Self),
+        change: impl Fn(&mut Self) + Send + Sync,
     ) -> Result<Self, StateError> {
-        Self::update_in(&*context.state, site, change).await
+        Self::update_by(&*context.state, By::NODE, site, change).await
     }
 
-    pub(crate) async fn update_in(
-        state: &dyn State,
+    /// Changes a site's record, and returns the result. `change` runs again if another node has changed it meanwhile.
+    pub fn update_by<'a>(
+        state: &'a dyn State,
+        by: By,
         site: &types::Site,
-        change: impl Fn(&mut Self),
-    ) -> Result<Self, StateError> {
+        change: impl Fn(&mut Self) + Send + Sync + 'a,
+    ) -> BoxFuture<'a, Result<Self, StateError>> {
         let name = site.repository.to_string();
-        loop {
-            let (view, key) = (state.latest().await?, name.clone());
-            let stored = runtime::blocking(move || view.record::<Self>(&key)).await?;
-            let condition = Condition::as_read(stored.as_ref());
-            let mut record = stored.map(|stored| stored.value).unwrap_or_default();
-            change(&mut record);
-            match state.update(RecordUpdate::default().put(&name, &record, condition)).await {
-                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::AlreadyExists) => {}
-                result => return result.map(|()| record),
-            }
-        }
+        let change = move |record: &mut Self| {
+            change(record);
+            record.clone()
+        };
+        Box::pin(async move { state.update(&name, by, change).await })
     }
 
     /// Records a drill.

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control::job::Progress;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use repo::mirror::Damage;
 use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError};
-use tokio::sync::watch;
 use wire::v1;
 
 use super::Target;
@@ -67,17 +67,19 @@ impl Findings {
 pub(super) struct Scan<'a> {
     pub inventory: &'a Inventory,
     pub target: &'a Target,
-    pub progress: &'a watch::Sender<v1::VerifyReport>,
+    pub progress: &'a Progress,
 }
 
 impl Scan<'_> {
     pub async fn run(self, read: ReadData) -> Result<Findings, RepoError> {
+        self.progress.begin("checking metadata");
         let record = &self.target.record;
         let budget = read.of(2 * self.inventory.runs().iter().map(|run| run.size).sum::<u64>());
         let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(METADATA_BUDGET));
         let (metadata, metadata_cursor) = Box::pin(repair).await?;
         let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
         Box::pin(self.objects(read, &mut found)).await?;
+        self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
         let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
         found.journals = Box::pin(self.inventory.verify_journals(budget)).await?;
@@ -86,9 +88,11 @@ impl Scan<'_> {
     }
 
     async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<(), RepoError> {
+        self.progress.begin("listing objects");
         let listing = Box::pin(self.inventory.list_objects(u64::MAX)).await?;
         (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
         let budget = read.of(listing.bytes);
+        self.progress.begin_transfer("reading", budget.min(listing.bytes));
         let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
         let pass = found.pass.take().filter(|_| budget < listing.bytes).unwrap_or_else(new);
         match Box::pin(self.read_objects(&pass, budget, found)).await? {
@@ -140,7 +144,7 @@ impl Scan<'_> {
                     found.counts.bytes_read += row.size;
                 }
             }
-            self.progress.send_replace(found.counts.clone());
+            self.progress.set_bytes(found.counts.bytes_read);
         }
         Ok(())
     }

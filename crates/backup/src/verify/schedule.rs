@@ -1,14 +1,16 @@
-//! Runs the verifications that are due, on the leader, and exports their results as metrics, on every node.
+//! Starts the verifications that are due, on the leader, and exports their results as metrics, on every node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use control::StateError;
 use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Metrics, Shutdown};
-use tokio::sync::watch;
+use wire::Failure;
 
-use super::{Verification, Verifier, VerifyError};
-use crate::StateError;
+use super::record::RETRY_DELAY;
+use super::{Verification, Verifier};
+use crate::jobs::Verify;
 
 /// How often the records are read.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -32,20 +34,20 @@ const GAUGES: [(&str, &str, Value); 9] = [
 ];
 
 impl Verifier {
-    /// Runs until `shutdown`. Sites are verified one at a time.
+    /// Runs until `shutdown`.
     pub async fn run(self, metrics: Metrics, shutdown: Shutdown) {
         let verify = async {
             loop {
                 self.context.clock.sleep(INTERVAL).await;
-                if let Err(error) = Box::pin(self.verify_due()).await {
-                    tracing::warn!(%error, "scheduled verification failed");
+                if let Err(error) = Box::pin(self.start_due()).await {
+                    tracing::info!(%error, "cannot start the scheduled verifications");
                 }
             }
         };
         shutdown.unless_cancelled(Box::pin(futures::future::join(verify, self.export(&metrics)))).await;
     }
 
-    async fn verify_due(&self) -> Result<(), VerifyError> {
+    async fn start_due(&self) -> Result<(), Failure> {
         for (site, record) in self.records().await? {
             let now = self.now();
             if !self.context.state.is_leader() || site.state.head.is_none() || site.is_read_only() {
@@ -54,9 +56,8 @@ impl Verifier {
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
             } else if record.next_run().is_some_and(|due| due <= now) {
-                let report = self.verify(site.id, record.read_data, &watch::Sender::default()).await?;
-                let (bytes, findings) = (report.bytes_read, report.findings_total);
-                tracing::info!(site = %site.name, bytes, findings, "verified the repository");
+                let job = Verify::new(&site, record.read_data);
+                self.context.jobs().start_scheduled(&job, record.interval.min(RETRY_DELAY)).await?;
             }
         }
         Ok(())

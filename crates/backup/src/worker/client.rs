@@ -7,10 +7,10 @@ use std::convert::Infallible;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use control::StateError;
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
-use crate::context::StateError;
 use crate::coordinator::Dispatchers;
 use crate::plan::optional;
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};

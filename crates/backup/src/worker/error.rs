@@ -1,12 +1,12 @@
 //! Worker errors.
 
+use control::StateError;
 use namespace::Failure;
 use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::context::StateError;
 use crate::rpc::PeerError;
 use crate::site_access::OpenError;
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use backup::{PullResponse, Report, StateError};
+use backup::{PullResponse, Report};
 use bytes::Bytes;
+use control::StateError;
 use parking_lot::{Condvar, Mutex};
 use types::{BlockId, JobOperation, NodeId, ObjectReport};
 

@@ -112,3 +112,29 @@ async fn leader_prunes_sites_with_retention_rules() {
     assert_eq!(cluster.repository().await.backups().len(), 1);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_automatic_prune_raises_an_alert() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    cluster.start_all(backup::Options { prune_interval: Duration::from_secs(1), ..small() });
+    cluster.back_up(&policy).await;
+    let site = cluster.repository().await.site().clone();
+    for prefix in ["commits/", "mirror/commits/"] {
+        for commit in site.list(prefix, None, 10).await.unwrap() {
+            site.delete(&commit.name).await.unwrap();
+        }
+    }
+    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    let alert = loop {
+        let jobs = control::job::list(&cluster.view(), cluster.view().state_time()).unwrap();
+        let mut alerts = wire::SystemStatus { jobs, ..Default::default() }.alerts().into_iter();
+        match alerts.find(|alert| alert.subject.starts_with("job prune-")) {
+            Some(alert) => break alert,
+            None => runtime::Clock::real().sleep(Duration::from_millis(20)).await,
+        }
+    };
+    assert!(alert.reasons[0].contains("is not the one that this cluster wrote last"), "{alert:?}");
+    cluster.stop().await;
+}

@@ -16,6 +16,7 @@ mod drain;
 mod export;
 mod fs;
 mod fsck;
+mod job;
 mod labels;
 mod manpages;
 mod mount;
@@ -163,10 +164,14 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast billing enable", "holdfast billing invoice"]))]
     Billing(billing::Command),
-    /// Run and monitor backup jobs
+    /// Run, list, hold and delete backups
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast backup run nightly"]))]
     Backup(backup::Command),
+    /// Monitor and cancel jobs: backups, restores into the cluster, prunes and verifications
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast job list", "holdfast job wait prune-3"]))]
+    Job(job::Command),
     /// Show the audit log of administrative actions
     #[command(after_help = examples(&[
         "holdfast audit --since 7d --limit 20",
@@ -192,10 +197,6 @@ pub enum Command {
         "holdfast restore --url s3://bucket/prefix --passphrase-file passphrase --dry-run restored",
     ]))]
     Restore(restore::Arguments),
-    /// Monitor and cancel the jobs of `cluster recover` and `restore --to-cluster`
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast restore-job list"]))]
-    RestoreJob(restore_job::Command),
     /// Manage contexts: saved cluster addresses and credentials
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast context list"]))]
@@ -243,11 +244,11 @@ impl Command {
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
             Self::Billing(command) => Box::pin(billing::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
+            Self::Job(command) => Box::pin(job::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
             Self::Fsck => Box::pin(fsck::run(invocation)).await,
             Self::Repo(command) => Box::pin(repo::run(command, invocation)).await,
             Self::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
-            Self::RestoreJob(command) => Box::pin(restore_job::run(command, invocation)).await,
             Self::Context(command) => context::run(command, invocation),
             Self::Completions(arguments) => completions::run(&arguments, invocation),
             Self::Manpages(arguments) => manpages::run(&arguments, invocation),
@@ -353,6 +354,8 @@ mod tests {
             "repo kit cloud",
             "quota set --bytes 10GiB",
             "quota show /photos --user 1000",
+            "job cancel 7",
+            "repo verify cloud --every 1d --detach",
             "audit --limit 0",
             "audit --since soon",
             "quota set /photos --bytes 10GB",

@@ -13,7 +13,7 @@ use crate::ui::output::Output;
 /// Selects backups at one site.
 #[derive(Debug, Args)]
 pub struct Selection {
-    /// Backup numbers, as in the BACKUP column of `repo list` and `backup list`
+    /// Backup numbers, as in the BACKUP column of `backup list`
     #[arg(value_name = "BACKUP", required = true)]
     backups: Vec<u64>,
     /// The site that has them; required if the cluster has several

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod audit;
 mod billing;
+mod jobs;
 mod nodes;
 mod placement;
 mod pools;
@@ -14,19 +15,13 @@ mod shares;
 mod tiering;
 pub(crate) mod verification;
 
-use std::time::Duration;
-
-use types::{
-    ErrorKind, Job, JobId, Policy, PolicyId, PolicySpec, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp,
-};
+use types::{ErrorKind, Job, Policy, PolicyId, PolicySpec, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
 use wire::{Connection, Failure, InvalidMessage, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 const JOBS_PER_CALL: u32 = 1024;
-/// The delay before reconnecting to a job's stream, so that a node that is shutting down has time to exit.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Creates a cluster on the node at the other end of the admin socket.
@@ -277,46 +272,15 @@ impl Client {
         checked(action, self.router().call(action, send).await?.try_into())
     }
 
-    /// Lists jobs, newest first, optionally of one policy only.
+    /// Lists backup jobs, newest first, optionally of one policy only.
     ///
     /// # Errors
     /// Fails if no node responds.
-    pub async fn jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
+    pub async fn backup_jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
         let action = "list the jobs";
         let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_PER_CALL };
         let send = |to: Connection| async move { to.backups().list(request).await };
         checked(action, each(self.router().call(action, send).await?.jobs))
-    }
-
-    /// Cancels a job.
-    ///
-    /// # Errors
-    /// `Conflict` if it has finished or started to commit.
-    pub async fn cancel_job(&self, job: JobId) -> Result<Job, ClientError> {
-        let action = "cancel the job";
-        let send = |to: Connection| async move { to.backups().cancel(v1::CancelBackupRequest { job: job.0 }).await };
-        checked(action, self.router().call(action, send).await?.try_into())
-    }
-
-    /// Calls `show` with each state of a job until it finishes, reconnecting as needed.
-    ///
-    /// # Errors
-    /// Fails if no node responds within the retry timeout.
-    pub async fn follow_job(&self, job: JobId, mut show: impl FnMut(&Job)) -> Result<Job, ClientError> {
-        let action = "follow the job";
-        loop {
-            let send = |to: Connection| async move { to.backups().watch(v1::WatchBackupRequest { job: job.0 }).await };
-            let mut states = self.router().call(action, send).await?;
-            // A stream error means that the node went offline. The next call fails over or reports the error.
-            while let Ok(Some(state)) = states.message().await {
-                let state: Job = checked(action, state.try_into())?;
-                show(&state);
-                if state.is_finished() {
-                    return Ok(state);
-                }
-            }
-            self.shared.clock.sleep(FOLLOW_PAUSE).await;
-        }
     }
 }
 

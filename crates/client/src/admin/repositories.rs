@@ -1,4 +1,4 @@
-//! Holding and deleting backups, and pruning, rebuilding and adopting repositories.
+//! Listing, holding and deleting backups, and pruning, rebuilding and adopting repositories.
 
 use std::time::Duration;
 
@@ -11,19 +11,18 @@ use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Prunes a site's repository, however long that takes. Dropping the future stops the prune.
-    ///
-    /// # Errors
-    /// `Conflict` if another prune is running; or the site is unusable or its repository is damaged.
-    pub async fn prune(&self, site: SiteId, grace: Duration, dry_run: bool) -> Result<v1::PruneResponse, ClientError> {
-        let action = "prune the repository";
-        let request = v1::PruneRequest { site: site.0, dry_run, grace_seconds: grace.as_secs() };
+    /// Starts a job that prunes a site's repository.
+    pub async fn prune(&self, site: SiteId, grace: Duration, dry_run: bool) -> Result<v1::Job, ClientError> {
+        let request = v1::PruneRequest { site: site.0, dry_run, grace: grace.try_into().ok() };
         let send = |to: Connection| async move { to.repositories().prune(request).await };
-        let response = self.router().call(action, send).await?.message().await;
-        let interrupted =
-            || Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run the command again");
-        let response = response.map_err(Failure::from).and_then(|response| response.ok_or_else(interrupted));
-        response.map_err(|failure| ClientError::Rejected { action, failure })
+        self.router().call("start the prune", send).await
+    }
+
+    /// Lists the backups that a site retains, newest first. A node reads them, so no recovery kit is needed.
+    pub async fn retained_backups(&self, site: SiteId) -> Result<v1::ListRetainedResponse, ClientError> {
+        let request = v1::ListRetainedRequest { site: site.0 };
+        let send = |to: Connection| async move { to.catalog().list_retained(request).await };
+        self.router().call_within(TimeoutClass::Long, "list the backups", send).await
     }
 
     /// Rebuilds a site from others, and calls `show` with each event but the last. Returns the number of objects

@@ -27,22 +27,12 @@ impl Client {
         Ok(self.router().call("list the restore jobs", send).await?.jobs)
     }
 
-    /// Stops a restore job, unless it has ended.
+    /// Records that the result of a restore job was reported, so that an equal request starts a new one.
     ///
     /// # Errors
     /// `NotFound` if the job does not exist.
-    pub async fn cancel_restore(&self, job: u64) -> Result<v1::RestoreJob, ClientError> {
-        let send = |to: Connection| async move { to.restores().cancel(v1::CancelRestoreRequest { job }).await };
-        self.router().call("cancel the restore job", send).await
-    }
-
-    /// Records that the result of a restore job was reported, so that an equal request starts a new one. With
-    /// `dismiss`, it also stops being reported as incomplete.
-    ///
-    /// # Errors
-    /// `NotFound` if the job does not exist.
-    pub async fn acknowledge_restore(&self, job: u64, dismiss: bool) -> Result<v1::RestoreJob, ClientError> {
-        let request = v1::AcknowledgeRestoreRequest { job, dismiss };
+    pub async fn acknowledge_restore(&self, job: u64) -> Result<v1::RestoreJob, ClientError> {
+        let request = v1::AcknowledgeRestoreRequest { job };
         let send = |to: Connection| async move { to.restores().acknowledge(request).await };
         self.router().call("acknowledge the restore job", send).await
     }

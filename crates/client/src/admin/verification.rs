@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use tonic::Streaming;
-use types::{ErrorKind, Extent};
-use wire::{Connection, Failure, InvalidMessage, v1};
+use types::Extent;
+use wire::{Connection, InvalidMessage, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
@@ -27,27 +27,10 @@ impl LostBlocks {
 }
 
 impl Client {
-    /// Verifies and heals a site's repository, calling `show` with the progress. Dropping the future cancels it.
-    ///
-    /// # Errors
-    /// The verification could not be completed.
-    pub async fn verify(
-        &self,
-        request: v1::VerifyRequest,
-        mut show: impl FnMut(&v1::VerifyReport),
-    ) -> Result<v1::VerifyReport, ClientError> {
-        let action = "verify the repository";
+    /// Starts a job that verifies and heals a site's repository.
+    pub async fn verify(&self, request: v1::VerifyRequest) -> Result<v1::Job, ClientError> {
         let send = |to: Connection| async move { to.verification().verify(request).await };
-        let mut reports = self.router().call(action, send).await?;
-        let failure = loop {
-            match reports.message().await {
-                Ok(Some(report)) if report.status.is_some() => return Ok(report),
-                Ok(Some(report)) => show(&report),
-                Ok(None) => break Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
-                Err(status) => break status.into(),
-            }
-        };
-        Err(ClientError::Rejected { action, failure })
+        self.router().call("start the verification", send).await
     }
 
     /// Changes the schedule of a site's verification.

@@ -61,7 +61,7 @@ impl ScheduleStatus {
             (
                 Health::Partial,
                 partial.map(|job| {
-                    format!("backup {} lacks unreadable files: see `holdfast backup status {}`", job.epoch, job.id)
+                    format!("backup {} lacks unreadable files: see `holdfast job show backup-{}`", job.epoch, job.id)
                 }),
             ),
         ];

@@ -5,8 +5,8 @@ use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1::cluster_client::ClusterClient;
+use wire::v1::jobs_client::JobsClient;
 use wire::v1::pools_client::PoolsClient;
-use wire::v1::restores_client::RestoresClient;
 use wire::v1::schedules_client::SchedulesClient;
 use wire::v1::tiering_client::TieringClient;
 use wire::v1::verification_client::VerificationClient;
@@ -49,9 +49,10 @@ async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
     }
     let schedules = SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner();
     let sites = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
-    let restores = RestoresClient::new(page.api()).list(v1::ListRestoresRequest {}).await?.into_inner().jobs;
+    let unresolved = v1::ListJobsRequest { unresolved: true, page_size: u32::MAX, ..v1::ListJobsRequest::default() };
+    let jobs = JobsClient::new(page.api()).list(unresolved).await?.into_inner().jobs;
     let tiering = TieringClient::new(page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
-    Ok(SystemStatus { cluster, schedules, sites, restores, tiering })
+    Ok(SystemStatus { cluster, schedules, sites, jobs, tiering })
 }
 
 /// Green requires more than the absence of alerts: every policy must be active and have a recovery point at each site.

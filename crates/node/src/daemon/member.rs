@@ -88,6 +88,15 @@ impl Member {
         self.identity.node
     }
 
+    /// Returns the handle that starts and cancels jobs.
+    pub fn jobs(&self) -> control::job::Jobs {
+        control::job::Jobs {
+            node: self.node(),
+            state: Arc::new(self.state.clone()),
+            clock: self.platform.clock.clone(),
+        }
+    }
+
     /// Returns a handle to the billing records.
     pub fn billing(&self) -> billing::Billing {
         billing::Billing { state: self.state.clone(), survey: self.survey.clone() }

@@ -216,6 +216,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::billing_server::BillingServer(super::admin::BillingService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::jobs_server::JobsServer(super::admin::JobsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
         v1::tiering_server::TieringServer(TieringService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),

@@ -1,9 +1,86 @@
-//! The wire form of a job.
+//! The wire forms of a job.
 
-use wire::v1::{self, RestorePhase, restore_job};
+use namespace::{StoreError, View};
+use types::{ErrorKind, Timestamp};
+use wire::v1::job_progress::Unit;
+use wire::v1::{self, JobState, RestorePhase, restore_job};
+use wire::{Failure, JobDetails as _, JobName};
 
 use super::report::ARCHIVED_MAX;
 use super::{Counts, Job, Scope, Source, Stage};
+
+/// The failed paths that the problems of a job name.
+const FAILURES_SHOWN: usize = 5;
+
+/// Returns a restore job as the API presents all jobs. `now` is the wall clock time.
+pub fn get_job(view: &View, id: u64, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
+    view.record::<Job>(&id.to_string())?.map(|stored| describe(view, stored.value, now)).transpose()
+}
+
+/// Like [`get_job`], for all restore jobs in no particular order.
+pub fn list_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
+    view.records::<Job>()?.into_iter().map(|stored| describe(view, stored.value, now)).collect()
+}
+
+/// Returns the details of a job, including what an instant recovery has yet to download.
+pub fn details(view: &View, job: Job) -> Result<v1::RestoreJob, StoreError> {
+    let mut tiered_bytes = 0;
+    if job.scope.is_instant() {
+        tiered_bytes = view.tiered_usage()?.get(&job.site.id).map_or(0, |usage| usage.bytes);
+    }
+    Ok(v1::RestoreJob { tiered_bytes, ..job.into() })
+}
+
+fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError> {
+    let name = JobName::restore(job.id);
+    let started = job.started;
+    let is_unseen_failure = matches!(job.stage, Stage::Failed(_)) && !job.is_acknowledged;
+    let subject = match &job.scope {
+        Scope::Path { destination, .. } => String::from_utf8_lossy(destination).into_owned(),
+        Scope::Cluster { .. } => "the whole cluster".to_owned(),
+    };
+    let details = details(view, job)?;
+    let bytes = |counts: Option<v1::RestoreCounts>| counts.unwrap_or_default().bytes;
+    let (state, progress) = match details.phase() {
+        RestorePhase::Unspecified | RestorePhase::Preparing => {
+            (JobState::Running, Some(v1::JobProgress::in_phase("preparing")))
+        }
+        RestorePhase::Copying => {
+            let done = bytes(details.restored);
+            let progress = v1::JobProgress::counted("copying", done, bytes(details.total), Unit::Bytes, started, now);
+            (JobState::Running, Some(progress))
+        }
+        RestorePhase::Configuring => (JobState::Running, Some(v1::JobProgress::in_phase("configuring"))),
+        RestorePhase::Recalling => (JobState::Running, Some(v1::JobProgress::in_phase("recalling"))),
+        RestorePhase::Finished if details.failed > 0 => (JobState::Partial, None),
+        RestorePhase::Finished => (JobState::Succeeded, None),
+        RestorePhase::Failed => (JobState::Failed, None),
+        RestorePhase::Cancelled => (JobState::Cancelled, None),
+    };
+    let mut problems = Vec::new();
+    if state == JobState::Running || details.incomplete || is_unseen_failure {
+        problems.extend((!details.problem.is_empty()).then(|| details.problem.clone()));
+        problems.extend(details.failures.iter().take(FAILURES_SHOWN).cloned());
+    }
+    if details.incomplete || is_unseen_failure {
+        let what = if details.incomplete { "the recovery is incomplete" } else { "the restore failed" };
+        problems.push(format!("{what}: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"));
+    }
+    let error = || Failure::new(ErrorKind::Internal, "job", details.problem.clone()).into();
+    Ok(v1::Job {
+        name: name.to_string(),
+        kind: name.kind,
+        subject,
+        state: state.into(),
+        progress,
+        node: None,
+        start_time: details.started,
+        end_time: details.finished,
+        error: (state == JobState::Failed).then(error),
+        problems,
+        details: Some(details.pack()),
+    })
+}
 
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
@@ -56,7 +133,7 @@ fn thaw_advice(job: &Job) -> Option<String> {
     let what = match job.archived.len() {
         0 => return None,
         ARCHIVED_MAX.. => "everything below objects/".to_owned(),
-        _ => "those that `holdfast restore-job wait` lists".to_owned(),
+        _ => format!("those that `holdfast job wait {}` lists", JobName::restore(job.id)),
     };
     Some(format!("files are waiting for archived objects: thaw {what} (S3 restore-object, Azure rehydration)"))
 }

@@ -12,6 +12,7 @@ use repo::ExtentRecord;
 use serde::{Deserialize, Serialize};
 use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
+pub use self::convert::{details, get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
 pub use self::report::{Counts, PathFailure, Report};
 

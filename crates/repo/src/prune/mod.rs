@@ -151,13 +151,19 @@ impl<'a> Prune<'a> {
     /// Repacks and writes the new tables. Returns the manifest to commit.
     ///
     /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
+    /// `on_upload` receives the bytes uploaded so far, after each repacked object.
     ///
     /// # Errors
     /// Same as [`Prune::plan`].
-    pub async fn apply(self, writer: Writer, local: &dyn LocalBlocks) -> Result<(Manifest, PruneReport), RepoError> {
+    pub async fn apply(
+        self,
+        writer: Writer,
+        local: &dyn LocalBlocks,
+        on_upload: &(dyn Fn(u64) + Sync),
+    ) -> Result<(Manifest, PruneReport), RepoError> {
         let Self { input, marked } = self;
         let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
-        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, &mut report)).await?;
+        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, on_upload, &mut report)).await?;
         let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
         let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer, &mut report)).await?;
         Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))

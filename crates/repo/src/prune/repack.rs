@@ -76,6 +76,7 @@ struct Verified {
 struct Repacker<'a> {
     input: &'a Input<'a>,
     local: &'a dyn LocalBlocks,
+    on_upload: &'a (dyn Fn(u64) + Sync),
     report: &'a mut PruneReport,
     /// The name of the next object.
     writer: Writer,
@@ -93,11 +94,12 @@ pub(super) async fn repack(
     marked: &Marked,
     writer: Writer,
     local: &dyn LocalBlocks,
+    on_upload: &(dyn Fn(u64) + Sync),
     report: &mut PruneReport,
 ) -> Result<Repacked, RepoError> {
     let (pending, relocations, objects) = (Vec::new(), input.sorter(), Vec::new());
     let mut repacker =
-        Repacker { input, local, report, writer, open: None, pending, relocations, objects, source: None };
+        Repacker { input, local, on_upload, report, writer, open: None, pending, relocations, objects, source: None };
     let mut references = marked.references.read().await?;
     while let Some((slot, blocks)) = next_slot(&mut references).await? {
         if marked.selected.contains(&slot.object) {
@@ -188,6 +190,7 @@ impl Repacker<'_> {
         let number = previous.next_repacked(self.writer.epoch).ok_or_else(limit)?;
         self.input.context.site.put_same(&object.name, object.bytes.clone()).await?;
         self.report.bytes_uploaded += object.bytes.len() as u64;
+        (self.on_upload)(self.report.bytes_uploaded);
         self.objects.push(object.row(number));
         for Relocation { old, new } in std::mem::take(&mut self.pending) {
             self.relocations.push(Relocation { old, new: object.locate(new, number) }).await?;

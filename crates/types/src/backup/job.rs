@@ -84,6 +84,12 @@ impl Job {
     }
 }
 
+impl From<crate::JobOperation> for crate::Operation {
+    fn from(operation: crate::JobOperation) -> Self {
+        Self::Job(operation)
+    }
+}
+
 /// What a job does if its set has shrunk beyond a threshold since the previous backup (rule P17).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shrinkage {

@@ -189,7 +189,7 @@ impl TryFrom<v1::JobPhase> for JobPhase {
     }
 }
 
-impl From<Job> for v1::Job {
+impl From<Job> for v1::BackupJob {
     fn from(job: Job) -> Self {
         Self {
             id: job.id.0,
@@ -213,10 +213,10 @@ impl From<Job> for v1::Job {
     }
 }
 
-impl TryFrom<v1::Job> for Job {
+impl TryFrom<v1::BackupJob> for Job {
     type Error = InvalidMessage;
 
-    fn try_from(job: v1::Job) -> Result<Self, InvalidMessage> {
+    fn try_from(job: v1::BackupJob) -> Result<Self, InvalidMessage> {
         Ok(Self {
             id: JobId(job.id),
             policy: PolicyId(job.policy),

@@ -249,7 +249,7 @@ fn backup_records_round_trip() {
         JobPhase::Cancelled,
     ] {
         let job = job(phase);
-        assert_eq!(Job::try_from(v1::Job::from(job.clone())).unwrap(), job);
+        assert_eq!(Job::try_from(v1::BackupJob::from(job.clone())).unwrap(), job);
     }
 }
 

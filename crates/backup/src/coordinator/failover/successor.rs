@@ -4,12 +4,12 @@
 
 use std::pin::pin;
 
+use control::StateError;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tracing::warn;
 use types::{Job, JobOperation, NodeId, Site};
 
 use crate::BackupContext;
-use crate::context::StateError;
 use crate::coordinator::CoordinatorError;
 
 /// Nodes queried concurrently; enough to cover a small cluster.

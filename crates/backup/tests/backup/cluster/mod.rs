@@ -194,6 +194,7 @@ impl Cluster {
         handles.push((node, handle));
         drop(handles);
         let tasks = self.tasks.child(&format!("node-{node}"));
+        runner.job_runner().spawn(&tasks);
         tasks.spawn("runner", OnError::Exit, runner.run(tasks.child("jobs")));
         self.running.push((node, tasks));
     }

@@ -8,10 +8,11 @@ use std::time::Duration;
 use backup::tier::{CloudTier, TierContext, TierError};
 use backup::{
     BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
-    Reservation, Sites, State, StateError, Work,
+    Reservation, Sites, Work,
 };
 use blockstore::BlockStore;
 use bytes::Bytes;
+use control::{State, StateError};
 use futures::future::BoxFuture;
 use namespace::{Entry, Store, View};
 use parking_lot::Mutex;
@@ -19,7 +20,7 @@ use repo::{NewKeys, WriterKeys};
 use site::Site;
 use types::{
     Batch, BlockId, BlockLocation, ErrorKind, Extent, JobOperation, NodeId, Operation, OperationError, Outcome,
-    RepositoryId, Request, Timestamp,
+    Principal, RepositoryId, Request, Timestamp,
 };
 
 use super::REPOSITORY;
@@ -138,36 +139,20 @@ impl Node {
 }
 
 impl State for Node {
-    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
+    fn submit(&self, _: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, StateError>> {
         Box::pin(async move {
-            self.shared.faults.fits(&operation)?;
-            self.shared.lag_at(&operation);
-            if let JobOperation::Report { object, .. } = &operation {
-                self.shared.faults.record(object);
+            if let Operation::Job(operation) = &operation {
+                self.shared.faults.fits(operation)?;
+                self.shared.lag_at(operation);
+                if let JobOperation::Report { object, .. } = operation {
+                    self.shared.faults.record(object);
+                }
             }
-            Ok(self.shared.try_apply(Operation::Job(operation))?)
-        })
-    }
-
-    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
-        Box::pin(async move { Ok(self.shared.try_apply(update.into()).map(drop)?) })
-    }
-
-    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        Box::pin(async move {
-            let outcome = self.shared.try_apply(Operation::Change(change))?;
+            let outcome = self.shared.try_apply(operation)?;
             if let Outcome::Snapshot(snapshot) = &outcome {
                 self.shared.snapshots.lock().insert(snapshot.revision, self.shared.view().at(snapshot.id)?);
             }
             Ok(outcome)
-        })
-    }
-
-    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
-        Box::pin(async move {
-            let outcome = self.shared.try_apply(Operation::Relocate(relocations))?;
-            let Outcome::Remaining(skipped) = outcome else { panic!("{outcome:?}") };
-            Ok(skipped)
         })
     }
 

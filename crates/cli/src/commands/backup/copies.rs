@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use client::Client;
 use futures::future::select_all;
 use types::{Job, JobPhase, Policy};
+use wire::JobName;
 
-use super::{check_outcome, site_name, summary_line, value, with_site};
+use super::{check_outcome, site_name, summary_line};
+use crate::commands::job::{show_progress, value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
@@ -20,28 +22,31 @@ pub async fn follow(
     client: &Client,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
-    let (policies, sites, output) = (client.policies().await?, client.sites().await?, &mut invocation.output);
+    let sites = client.sites().await?;
+    let output = &mut invocation.output;
     let mut printed = BTreeSet::new();
     loop {
-        let mut jobs = client.jobs(Some(policy.id)).await?;
+        let mut jobs = client.backup_jobs(Some(policy.id)).await?;
         jobs.retain(|job| job.snapshot == first.snapshot);
         jobs.reverse();
         for job in jobs.iter().filter(|job| (job.is_finished() || !wait) && printed.insert(job.id)) {
             let site = site_name(job.site, &sites);
-            output.result(format!("site {site}: {}", summary_line(job)), &with_site(value(job, &policies), &site))?;
+            let described = client.job(&JobName::backup(job.id)).await?;
+            output.result(format!("site {site}: {}", summary_line(job)), &value(&described, &sites))?;
             output.flush()?;
             let reason = if let JobPhase::Failed(reason) = &job.phase { Some(reason) } else { None };
             for warning in reason.into_iter().chain(&job.totals.warnings) {
                 warn(output.format(), &format!("site {site}: {warning}"));
             }
         }
-        let running: Vec<_> = jobs.iter().filter(|job| wait && !job.is_finished()).map(|job| job.id).collect();
+        let running: Vec<_> =
+            jobs.iter().filter(|job| wait && !job.is_finished()).map(|job| JobName::backup(job.id)).collect();
         if running.is_empty() {
             return check_copies(policy, &jobs, client).await;
         }
         let progress = Progress::new("backup", output);
-        let show = |job: &Job| progress.set_message(summary_line(job), job.totals.bytes_plain);
-        select_all(running.into_iter().map(|job| Box::pin(client.follow_job(job, show)))).await.0?;
+        let watches = running.iter().map(|name| Box::pin(client.watch_job(name, |job| show_progress(job, &progress))));
+        select_all(watches).await.0?;
         progress.finish();
     }
 }

@@ -13,10 +13,10 @@ mod ls;
 mod mount;
 pub(super) mod open;
 mod points;
-mod prune;
+pub(super) mod prune;
 pub(super) mod spool;
 mod stats;
-mod verify;
+pub(super) mod verify;
 
 use clap::Subcommand;
 use repo::BackupInfo;
@@ -80,7 +80,8 @@ pub enum Command {
     /// Verify a site's repository from the cluster, and heal it; exit with 10 if damage remains
     ///
     /// Finds missing and corrupt objects, uploads their data again from the cluster's own copy, and rewrites damaged
-    /// metadata from its mirror. Needs no key. By default the cluster does this every day, reading 2 GiB.
+    /// metadata from its mirror. Needs no key. By default the cluster does this every day, reading 2 GiB. It runs as
+    /// a job, which continues if this command is interrupted; `holdfast job cancel` stops it.
     #[command(after_help = examples(&[
         "holdfast repo verify cloud",
         "holdfast repo verify cloud --read-data 5%",
@@ -103,9 +104,9 @@ pub enum Command {
     Heal(heal::Arguments),
     /// Apply the retention rules of a site's policies, and reclaim unused space
     ///
-    /// Waits for running backups; new ones wait for it. Interrupting it is safe. Sites with retention rules are pruned
-    /// automatically once a day.
-    #[command(after_help = examples(&["holdfast repo prune cloud --dry-run", "holdfast repo prune cloud --grace 1h"]))]
+    /// Waits for running backups; new ones wait for it. It runs as a job, which continues if this command is
+    /// interrupted; `holdfast job cancel` stops it. Sites with retention rules are pruned automatically once a day.
+    #[command(after_help = examples(&["holdfast repo prune cloud --dry-run", "holdfast repo prune cloud --grace 1h --detach"]))]
     Prune(prune::Arguments),
     /// Delete what earlier prunes released, with your own credentials and without a cluster
     ///

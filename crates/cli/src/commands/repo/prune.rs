@@ -10,7 +10,7 @@ use types::Timestamp;
 use wire::v1;
 
 use super::open::{RepositoryOptions, warn_about_damage};
-use crate::commands::find_site;
+use crate::commands::{find_site, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -23,6 +23,9 @@ pub struct Arguments {
     site: String,
     #[command(flatten)]
     deletion: Deletion,
+    /// Return as soon as the job has started
+    #[arg(long)]
+    detach: bool,
 }
 
 /// Arguments of `repo sweep`.
@@ -46,14 +49,10 @@ struct Deletion {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (client, Deletion { dry_run, grace }) = (invocation.connect().await?, self.deletion);
-        let pruned = client.prune(find_site(&client, &self.site).await?.id, grace, dry_run).await?;
-        let shown = pruned.backups.iter().rev().filter(|backup| dry_run || backup.reasons.is_empty());
-        let rows: Vec<_> = shown.map(decision_row).collect();
-        if !rows.is_empty() {
-            invocation.output.table(&["BACKUP", "POLICY", "TIME", "UPLOADED", "ACTION", "REASON"], &rows)?;
-        }
-        show(&pruned, self.deletion, &mut invocation.output)
+        let client = invocation.connect().await?;
+        let site = find_site(&client, &self.site).await?;
+        let started = client.prune(site.id, self.deletion.grace, self.deletion.dry_run).await?;
+        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
     }
 }
 
@@ -88,11 +87,14 @@ fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
     )
 }
 
-fn show(
-    pruned: &v1::PruneResponse,
-    Deletion { dry_run, grace }: Deletion,
-    output: &mut Output,
-) -> Result<(), CliError> {
+/// Prints the report of a prune job.
+pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result<(), CliError> {
+    let dry_run = pruned.dry_run;
+    let shown = pruned.backups.iter().rev().filter(|backup| dry_run || backup.reasons.is_empty());
+    let rows: Vec<_> = shown.map(decision_row).collect();
+    if !rows.is_empty() {
+        output.table(&["BACKUP", "POLICY", "TIME", "UPLOADED", "ACTION", "REASON"], &rows)?;
+    }
     let [unused, repacked, mut deleted, mut waiting, deferred] =
         [pruned.unused, pruned.repacked, pruned.deleted, pruned.waiting, pruned.deferred]
             .map(Option::unwrap_or_default)
@@ -100,7 +102,7 @@ fn show(
     if dry_run {
         waiting.objects += unused.objects + repacked.objects;
         waiting.bytes += unused.bytes + repacked.bytes;
-        if grace.is_zero() {
+        if pruned.grace.is_some_and(|grace| grace.seconds == 0 && grace.nanos == 0) {
             deleted.objects += std::mem::take(&mut waiting.objects);
             deleted.bytes += std::mem::take(&mut waiting.bytes);
         }
@@ -117,6 +119,7 @@ fn show(
         format!("freed:    {} of file data, once deleted", text::bytes(freed)),
     ];
     let fields = vec![
+        ("job", json!(job)),
         ("backups_kept", json!(kept)),
         ("backups_removed", json!(removed)),
         ("bytes_live", json!(pruned.bytes_live)),

@@ -5,12 +5,11 @@ use serde_json::{Value, json};
 use wire::v1;
 use wire::v1::read_data::Amount;
 
-use crate::commands::find_site;
 use crate::commands::status::repositories;
+use crate::commands::{find_site, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
-use crate::ui::progress::Progress;
 use crate::ui::text;
 
 /// Arguments of `repo verify`.
@@ -24,6 +23,9 @@ pub struct Arguments {
     /// Instead of verifying now, change the schedule: an interval (12h, 7d), or never
     #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
     every: Option<u64>,
+    /// Return as soon as the job has started
+    #[arg(long, conflicts_with = "every")]
+    detach: bool,
 }
 
 impl Arguments {
@@ -37,15 +39,13 @@ impl Arguments {
             let line = format!("verification of site {}: {}", self.site, repositories::schedule(&status));
             return output.result(line, &repositories::value(&status));
         }
-        let progress = Progress::new("verify", output);
-        let show = |report: &v1::VerifyReport| progress.set_message(counts(report), report.bytes_read);
-        let report = client.verify(v1::VerifyRequest { site, read_data }, show).await?;
-        progress.finish();
-        print(&report, output)
+        let started = client.verify(v1::VerifyRequest { site, read_data }).await?;
+        Box::pin(job::follow(&started, self.detach, &client, output)).await
     }
 }
 
-fn print(report: &v1::VerifyReport, output: &mut Output) -> Result<(), CliError> {
+/// Prints the report of a verification job, and fails if damage remains.
+pub fn print(job: &str, report: &v1::VerifyReport, output: &mut Output) -> Result<(), CliError> {
     let status = report.status.clone().unwrap_or_default();
     for v1::VerifyFinding { name, problem, healed } in &report.findings {
         let line = format!("{name}: {problem}; {}", if *healed { "healed" } else { "not healed" });
@@ -62,6 +62,7 @@ fn print(report: &v1::VerifyReport, output: &mut Output) -> Result<(), CliError>
         (found, left) => format!("{}, {left} not healed", text::count(found, "error", "errors")),
     };
     let value: Value = json!({
+        "job": job,
         "site": status.site,
         "objects": report.objects,
         "bytes": report.bytes,

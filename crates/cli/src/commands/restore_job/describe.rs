@@ -7,19 +7,6 @@ use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use crate::ui::summary::Copied;
 use crate::ui::text;
 
-fn phase(job: &RestoreJob) -> &'static str {
-    match job.phase() {
-        RestorePhase::Unspecified | RestorePhase::Preparing => "preparing",
-        RestorePhase::Copying => "copying",
-        RestorePhase::Configuring => "configuring",
-        RestorePhase::Recalling => "recalling",
-        RestorePhase::Finished if job.failed > 0 => "partial",
-        RestorePhase::Finished => "succeeded",
-        RestorePhase::Failed => "failed",
-        RestorePhase::Cancelled => "cancelled",
-    }
-}
-
 fn destination(job: &RestoreJob) -> String {
     match &job.scope {
         Some(restore_job::Scope::Path(path)) => printable(&path.destination),
@@ -33,20 +20,13 @@ pub fn copied(counts: Option<v1::RestoreCounts>) -> Copied {
     Copied { files, directories, symlinks, specials: special_files, links: hard_links, bytes }
 }
 
-/// Describes a job's progress in one line.
-pub fn status_line(job: &RestoreJob) -> String {
-    let (done, total) = (copied(job.restored), copied(job.total));
-    let (bytes, total_bytes) = (text::bytes(done.bytes), text::bytes(total.bytes));
-    let counts = match (job.phase(), text::bytes(job.tiered_bytes)) {
-        (RestorePhase::Recalling, left) => format!("{left} left to download"),
-        _ => format!("{} of {} files, {bytes} of {total_bytes}", done.files, total.files),
-    };
-    format!("restore job {} ({}): {}, {counts}", job.id, destination(job), phase(job))
-}
-
-/// Describes what needs attention, in lines.
-pub fn problems(job: &RestoreJob) -> Vec<String> {
-    job.problems().iter().map(|line| printable(line.as_bytes())).collect()
+/// Describes how much a job has restored.
+pub fn counts(job: &RestoreJob) -> String {
+    if job.phase() == RestorePhase::Recalling {
+        return format!("{} left to download", text::bytes(job.tiered_bytes));
+    }
+    let failed = if job.failed == 0 { String::new() } else { format!("; {} failed", job.failed) };
+    format!("{}{failed}", copied(job.restored).line())
 }
 
 /// Says that a recovery which has stopped early leaves the old cluster fenced.
@@ -66,7 +46,8 @@ fn interval(source: &v1::RestoreSource) -> Option<String> {
     source.interval.and_then(|time| time.try_into().ok()).map(text::exact_time)
 }
 
-pub fn summary(job: &RestoreJob) -> String {
+/// Describes the result of a job, if it has restored what it could.
+pub fn summary(job: &RestoreJob) -> Option<String> {
     let source = |source: &v1::RestoreSource| {
         let time = interval(source).map(|time| format!(" as of {time}")).unwrap_or_default();
         format!("backup {} of policy {}{time}", source.backup, source.policy)
@@ -74,12 +55,13 @@ pub fn summary(job: &RestoreJob) -> String {
     let sources: Vec<_> = job.sources.iter().map(source).collect();
     let restored = format!("restored {} from {}", copied(job.restored).line(), sources.join(", "));
     match (job.phase(), &job.scope) {
-        (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => format!("{restored} to {}", destination(job)),
-        (RestorePhase::Finished | RestorePhase::Recalling, _) => [vec![restored], recovery_notes(job)].concat().join(
-            "
-",
-        ),
-        _ => status_line(job),
+        (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
+            Some(format!("{restored} to {}", destination(job)))
+        }
+        (RestorePhase::Finished | RestorePhase::Recalling, _) => {
+            Some([vec![restored], recovery_notes(job)].concat().join("\n"))
+        }
+        _ => None,
     }
 }
 
@@ -106,20 +88,13 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
     notes
 }
 
-pub fn cells(job: &RestoreJob) -> Vec<String> {
-    let started = job.started.and_then(|time| time.try_into().ok()).map(text::time).unwrap_or_default();
-    let (restored, failed) = (copied(job.restored).line(), job.failed.to_string());
-    vec![job.id.to_string(), destination(job), phase(job).to_owned(), started, restored, failed]
-}
-
+/// Returns the JSON fields that only restore jobs have.
 pub fn value(job: &RestoreJob) -> Value {
     let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
     let time = |time: Option<v1::Timestamp>| time.and_then(|time| time.try_into().ok()).map(text::exact_time);
     let mut value = copied(job.restored).value();
     let fields = [
-        ("job", json!(job.id)),
-        ("phase", json!(phase(job))),
         ("url", json!(job.url)),
         ("destination", json!(matches!(job.scope, Some(restore_job::Scope::Path(_))).then(|| destination(job)))),
         ("sources", job.sources.iter().map(source).collect()),
@@ -134,8 +109,6 @@ pub fn value(job: &RestoreJob) -> Value {
         ("tiered_bytes", json!(job.tiered_bytes)),
         ("configuration_time", json!(time(job.configuration_time))),
         ("incomplete", json!(job.incomplete)),
-        ("started", json!(time(job.started))),
-        ("finished", json!(time(job.finished))),
     ];
     value.extend(fields.map(|(name, field)| (name.to_owned(), field)));
     value.into()

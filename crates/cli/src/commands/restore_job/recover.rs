@@ -7,10 +7,12 @@ use repo::RecoveryKit;
 use runtime::Files;
 use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
+use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
 use super::choose::newest_site;
-use super::{Until, status_line, value, wait};
+use super::{Until, wait};
+use crate::commands::job;
 use crate::commands::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::repo::open::{RepositoryOptions, read_kit};
 use crate::error::CliError;
@@ -54,11 +56,11 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     {
         warn(invocation.output.format(), &advice);
     }
-    let job = client.start_restore(request).await?;
+    let name = JobName::restore(client.start_restore(request).await?.id);
     if arguments.no_wait {
-        return invocation.output.result(status_line(&job), &value(&job));
+        return job::show(&client.job(&name).await?, &client, &mut invocation.output).await;
     }
-    wait(&client, job, Until::Serving, invocation).await?;
+    wait(&name, Until::Serving, &client, &mut invocation.output).await?;
     for options in others.iter().filter(|_| adopt) {
         let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
         match Box::pin(crate::commands::site::adopt(&client, kit, options.access())).await {

@@ -6,11 +6,11 @@ pub(super) mod repositories;
 mod tiering;
 
 use serde_json::{Value, json};
-use types::Timestamp;
-use wire::{SystemStatus, v1};
+use types::{JobId, Timestamp};
+use wire::{JobName, SystemStatus, v1};
 
-use super::cluster;
 use super::settings::{self, Fields};
+use super::{cluster, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
@@ -24,22 +24,22 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let (health, is_known) = (status.cluster.health_name(), status.cluster.ready);
     if is_known {
         status.schedules = client.schedule_status().await?;
-        status.restores = client.restores().await?;
+        status.jobs = client.unresolved_jobs().await?;
         status.sites = client.verification_status().await?;
         status.tiering = client.tiering_status().await?;
     }
     let subjects: Vec<_> = status.alerts().into_iter().map(|alert| alert.subject).collect();
-    let restores: Vec<_> = status.open_restores().cloned().collect();
-    let SystemStatus { cluster, schedules, sites, tiering: tiered, .. } = status;
+    let SystemStatus { cluster, schedules, sites, jobs, tiering: tiered } = status;
     let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
+        let site_records = if jobs.is_empty() { Vec::new() } else { client.sites().await? };
         let value = json!({
             "healthy": subjects.is_empty(),
             "cluster_health": health,
             "cluster": cluster::value(&cluster),
-            "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
+            "jobs": jobs.iter().map(|of| job::value(of, &site_records)).collect::<Vec<_>>(),
             "policies": values(&policies),
             "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
             "tiering": is_known.then(|| tiering::value(&tiered)),
@@ -49,8 +49,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         output.result("", &value)?;
     } else {
         print_cluster(&cluster, health, output)?;
-        for job in &restores {
-            let lines = [vec![super::restore_job::status_line(job)], super::restore_job::problems(job)].concat();
+        for job in &jobs {
+            let problems = job.problems.iter().map(|problem| client::printable(problem.as_bytes()));
+            let lines: Vec<_> = std::iter::once(job::status_line(job)).chain(problems).collect();
             output.result(lines.join("\n! "), &Value::Null)?;
         }
         if is_known && policies.is_empty() {
@@ -110,7 +111,7 @@ pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
         ("consecutive_failures", json!(status.consecutive_failures)),
         ("last_success", time(status.last_success)),
         ("next_run", time(status.next_run)),
-        ("running_job", json!(status.running_job)),
+        ("running_job", json!(status.running_job.map(|id| JobName::backup(JobId(id)).to_string()))),
     ]
 }
 

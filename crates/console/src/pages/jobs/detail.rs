@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use types::{Job, JobPhase, NodeId};
+use types::{Job, JobId, JobPhase, NodeId};
 use web::format;
-use wire::v1::backups_client::BackupsClient;
 use wire::v1::cluster_client::ClusterClient;
-use wire::{InvalidMessage, v1};
+use wire::v1::jobs_client::JobsClient;
+use wire::{InvalidMessage, JobName, v1};
 
 use super::{duration, elapsed, rate};
 use crate::pages::inventory::Inventory;
@@ -16,9 +16,9 @@ use crate::ui::{self, Tone};
 use crate::{Page, PageResult};
 
 pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
-    let mut states = BackupsClient::new(page.api()).watch(v1::WatchBackupRequest { job: id }).await?.into_inner();
-    let job = Job::try_from(states.message().await?.ok_or(InvalidMessage::Missing { field: "job" })?)?;
-    drop(states);
+    let name = JobName::backup(JobId(id)).to_string();
+    let job = JobsClient::new(page.api()).get(v1::GetJobRequest { name }).await?.into_inner();
+    let job = Job::try_from(job.unpack::<v1::BackupJob>().ok_or(InvalidMessage::Missing { field: "details" })?)?;
     let inventory = Inventory::fetch(&page).await?;
     let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
     let seconds = elapsed(&job, page.now());
@@ -82,7 +82,7 @@ fn progress(page: &Page, job: &Job) -> Markup {
     html! {
         (ui::progress(done, planned))
         p { (format::count(done)) " of " (format::plural(planned, "work unit", "work units")) " done" }
-        @if page.may("Backups/Cancel") && !is_committing {
+        @if page.may("Jobs/Cancel") && !is_committing {
             (page.button(&format!("/jobs/{}/cancel", job.id), "Cancel job", Some(question)))
         }
     }

@@ -8,10 +8,11 @@ use axum::extract::{Path, Query};
 use axum::routing::{get, post};
 use maud::{Markup, html};
 use serde::Deserialize;
-use types::{Job, PolicyId, Timestamp};
+use types::{Job, JobId, PolicyId, Timestamp};
 use web::format;
-use wire::v1;
 use wire::v1::backups_client::BackupsClient;
+use wire::v1::jobs_client::JobsClient;
+use wire::{JobName, v1};
 
 pub use self::history::charts;
 use super::inventory::Inventory;
@@ -60,7 +61,8 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
 }
 
 async fn cancel(page: Page, Path(job): Path<u64>) -> PageResult {
-    BackupsClient::new(page.api()).cancel(v1::CancelBackupRequest { job }).await?;
+    let name = JobName::backup(JobId(job)).to_string();
+    JobsClient::new(page.api()).cancel(v1::CancelJobRequest { name }).await?;
     Ok(page.redirect(&format!("/jobs/{job}"), format!("Cancelled job {job}.")))
 }
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use backup::jobs::Prune;
 use backup::verify::ReadData;
-use backup::{Decision, Edit, Maintainer, MaintenanceError, Pruned, RebuildEvent};
-use futures::StreamExt as _;
-use futures::stream::{self, BoxStream};
+use backup::{Edit, Maintainer, RebuildEvent};
+use control::job::Progress;
 use repo::{KeyObject, PrivateKey, RecoveryKit, Secret};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{Action, AuditEvent, Epoch, ErrorKind, Operation, Principal, SiteId};
@@ -38,7 +38,6 @@ impl RepositoriesService {
 
 #[tonic::async_trait]
 impl Repositories for RepositoriesService {
-    type PruneStream = BoxStream<'static, Result<v1::PruneResponse, Status>>;
     type RebuildStream = ReceiverStream<Result<v1::RebuildProgress, Status>>;
 
     async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<Self::RebuildStream>, Status> {
@@ -63,9 +62,9 @@ impl Repositories for RepositoriesService {
                 }
             };
             let last = match futures::future::join(rebuild, forward).await.0 {
-                Err(error) => Err(failure(&error)),
+                Err(error) => Err(Failure::from(error).into()),
                 // This also replaces what the cluster knows about the site's old contents.
-                Ok(()) => match Box::pin(verifier.verify(site, ReadData::Bytes(0), &watch::Sender::default())).await {
+                Ok(()) => match Box::pin(verifier.verify(site, ReadData::Bytes(0), &Progress::default())).await {
                     Ok(report) => Ok(Event::Done(report.findings.iter().filter(|found| !found.healed).count() as u64)),
                     Err(error) => Err(Failure::new(error.kind(), "verification", error.to_string()).into()),
                 },
@@ -75,23 +74,15 @@ impl Repositories for RepositoriesService {
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 
-    /// The prune runs while the response stream is polled, so it stops if the client disconnects.
-    async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
-        let (principal, maintainer) = (principal(&request)?, self.maintainer()?);
-        let v1::PruneRequest { site, dry_run, grace_seconds } = request.into_inner();
-        let (site, grace) = (SiteId(site), Duration::from_secs(grace_seconds));
-        if !dry_run {
-            self.audit(principal, Action::PruneRepository, site, "").await?;
-        }
-        let shutdown = self.daemon.member()?.background.shutdown();
-        let prune = async move {
-            let pruned =
-                if dry_run { maintainer.prune_dry_run(site, grace).await } else { maintainer.prune(site, grace).await };
-            pruned.map(response).map_err(|error| failure(&error))
-        };
-        let stopped = || Err(Failure::new(ErrorKind::Unavailable, "stopping", "the node is shutting down").into());
-        let outcome = async move { shutdown.unless_cancelled(Box::pin(prune)).await.unwrap_or_else(stopped) };
-        Ok(Response::new(stream::once(outcome).boxed()))
+    async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<v1::Job>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::PruneRequest { site, dry_run, grace } = request.into_inner();
+        let grace = grace.and_then(|grace| Duration::try_from(grace).ok());
+        let grace = grace.ok_or_else(|| invalid_setting("specify a grace period of zero or more"))?;
+        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let job = member.jobs().start(principal, &Prune::manual(&site, grace, dry_run)).await?;
+        Ok(Response::new(job))
     }
 
     async fn preview_retention(
@@ -99,8 +90,8 @@ impl Repositories for RepositoriesService {
         request: Request<v1::PreviewRetentionRequest>,
     ) -> Result<Response<v1::PreviewRetentionResponse>, Status> {
         let (maintainer, spec) = (self.maintainer()?, request.into_inner().spec.unwrap_or_default());
-        let decisions = Box::pin(maintainer.preview_retention(spec.into())).await.map_err(|error| failure(&error))?;
-        Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(decision).collect() }))
+        let decisions = Box::pin(maintainer.preview_retention(spec.into())).await.map_err(Failure::from)?;
+        Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(Into::into).collect() }))
     }
 
     async fn edit_backup(
@@ -115,14 +106,10 @@ impl Repositories for RepositoriesService {
             WireEdit::Unspecified => return Err(invalid_setting("specify hold, release or delete").into()),
         };
         let (site, backup) = (SiteId(request.site), Epoch(request.backup));
-        self.maintainer()?.edit(site, backup, edit).await.map_err(|error| failure(&error))?;
+        self.maintainer()?.edit(site, backup, edit).await.map_err(Failure::from)?;
         self.audit(principal, action, site, &format!(": backup {backup}")).await?;
         Ok(Response::new(v1::EditBackupResponse {}))
     }
-}
-
-fn failure(error: &MaintenanceError) -> Status {
-    Failure::new(error.kind(), "maintenance_failed", error.to_string()).into()
 }
 
 fn progress(event: RebuildEvent) -> v1::RebuildProgress {
@@ -137,25 +124,4 @@ fn progress(event: RebuildEvent) -> v1::RebuildProgress {
         }),
     };
     v1::RebuildProgress { event: Some(event) }
-}
-
-fn decision(Decision { epoch, policy, time, bytes_uploaded, reasons }: Decision) -> v1::RetentionDecision {
-    let reasons = reasons.iter().map(ToString::to_string).collect();
-    v1::RetentionDecision { backup: epoch.0, policy, time_seconds: time.seconds, bytes_uploaded, reasons }
-}
-
-fn response(Pruned { decisions, objects, sweep }: Pruned) -> v1::PruneResponse {
-    let amount = |repo::Amount { objects, bytes }| Some(v1::ObjectAmount { objects, bytes });
-    v1::PruneResponse {
-        backups: decisions.into_iter().map(decision).collect(),
-        bytes_live: objects.bytes_live,
-        unused: amount(objects.unused),
-        repacked: amount(objects.repacked),
-        bytes_uploaded: objects.bytes_uploaded,
-        bytes_downloaded: objects.bytes_downloaded,
-        deleted: amount(sweep.deleted),
-        waiting: amount(sweep.waiting),
-        deferred: amount(sweep.deferred),
-        deferral: sweep.deferral,
-    }
 }

@@ -21,16 +21,11 @@ impl Restores for RestoresService {
         respond(self.daemon.member()?.recovery().list().await.map(|jobs| v1::ListRestoresResponse { jobs }))
     }
 
-    async fn cancel(&self, request: Request<v1::CancelRestoreRequest>) -> Result<Response<v1::RestoreJob>, Status> {
-        respond(self.daemon.member()?.recovery().cancel(request.into_inner().job).await)
-    }
-
     async fn acknowledge(
         &self,
         request: Request<v1::AcknowledgeRestoreRequest>,
     ) -> Result<Response<v1::RestoreJob>, Status> {
-        let v1::AcknowledgeRestoreRequest { job, dismiss } = request.into_inner();
-        respond(self.daemon.member()?.recovery().acknowledge(job, dismiss).await)
+        respond(Box::pin(self.daemon.member()?.recovery().acknowledge(request.into_inner().job)).await)
     }
 }
 

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use backup::jobs::Verify;
 use backup::verify::{self, ReadData, Verifier};
 use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
+use control::By;
 use runtime::OnError;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::{Action, ErrorKind, Extent, Name, RecordUpdate, SiteId, SnapshotId};
+use types::{Action, ErrorKind, Extent, Name, SiteId, SnapshotId};
 use wire::v1::verification_server::Verification;
 use wire::{Failure, InvalidMessage, code, v1};
 
@@ -25,33 +27,16 @@ service!(VerificationService);
 
 #[tonic::async_trait]
 impl Verification for VerificationService {
-    type VerifyStream = ReceiverStream<Result<v1::VerifyReport, Status>>;
     type FindLostBlocksStream = ReceiverStream<Result<v1::LostBlock, Status>>;
 
-    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<v1::Job>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::VerifyRequest { site, read_data } = request.into_inner();
         let read = read_data.map(ReadData::try_from).transpose()?.unwrap_or(ReadData::Bytes(0));
-        let verifier = verifier(member)?;
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
-        let audit = RecordUpdate::default().audited(Action::VerifyRepository, site.name);
-        member.state.propose_for(principal, audit.into()).await?;
-        let (sender, reports) = mpsc::channel(QUEUE);
-        spawn_until_closed(member, "verify", sender.clone(), async move {
-            let (progress, mut updates) = watch::channel(v1::VerifyReport::default());
-            let forward = async {
-                while updates.changed().await.is_ok() {
-                    let update = updates.borrow_and_update().clone();
-                    let _full = sender.try_send(Ok(update));
-                }
-            };
-            let result = tokio::select! {
-                result = Box::pin(verifier.verify(site.id, read, &progress)) => result,
-                () = forward => return,
-            };
-            let _gone = sender.send(result.map_err(|error| failed(error.kind(), &error).into())).await;
-        });
-        Ok(Response::new(ReceiverStream::new(reports)))
+        let job = member.jobs().start(principal, &Verify::new(&site, read)).await?;
+        Ok(Response::new(job))
     }
 
     async fn schedule(
@@ -59,6 +44,7 @@ impl Verification for VerificationService {
         request: Request<v1::ScheduleVerificationRequest>,
     ) -> Result<Response<v1::SiteVerification>, Status> {
         let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::ScheduleVerificationRequest { site, interval_seconds, read_data } = request.into_inner();
         let read = read_data.map(ReadData::try_from).transpose()?;
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
@@ -66,7 +52,8 @@ impl Verification for VerificationService {
             record.interval = Duration::from_secs(interval_seconds.min(u32::MAX.into()));
             record.read_data = read.unwrap_or(record.read_data);
         };
-        let record = verify::Verification::update(verifier(member)?.context(), &site, change).await;
+        let by = By::user(principal, Action::ScheduleVerification, site.name.clone());
+        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
@@ -86,6 +73,7 @@ impl Verification for VerificationService {
         request: Request<v1::RecordDrillRequest>,
     ) -> Result<Response<v1::SiteVerification>, Status> {
         let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::RecordDrillRequest { site, drill } = request.into_inner();
         let v1::Drill { paths, bytes, failure, .. } = drill.ok_or(InvalidMessage::Missing { field: "drill" })?;
         let failure = failure.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
@@ -94,7 +82,8 @@ impl Verification for VerificationService {
             verify::Drill { time: types::Timestamp { seconds: now.seconds, nanoseconds: 0 }, paths, bytes, failure };
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
         let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
-        let record = verify::Verification::update(verifier(member)?.context(), &site, change).await;
+        let by = By::user(principal, Action::RecordDrill, site.name.clone());
+        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 

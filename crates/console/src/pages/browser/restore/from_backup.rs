@@ -33,7 +33,7 @@ pub async fn start(
     let mut job = client.start_restore(request.clone()).await?;
     if job.finished.is_some() {
         // That is an earlier, equal job that nobody has acknowledged. What it restored has been deleted since.
-        client.acknowledge_restore(job.id, false).await?;
+        client.acknowledge_restore(job.id).await?;
         job = client.start_restore(request).await?;
     }
     let (id, clock, shutdown) = (job.id, page.clock().clone(), page.app.tasks.shutdown());
@@ -51,7 +51,7 @@ async fn acknowledge_end(client: &Client, clock: &Clock, id: u64) -> Result<(), 
     loop {
         let jobs = client.restores().await?;
         if !jobs.iter().any(|job| job.id == id && job.finished.is_none()) {
-            return client.acknowledge_restore(id, false).await.map(drop);
+            return client.acknowledge_restore(id).await.map(drop);
         }
         clock.sleep(POLL_INTERVAL).await;
     }

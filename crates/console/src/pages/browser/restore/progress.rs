@@ -80,8 +80,8 @@ pub async fn show(page: Page, Extension(restores): Restores, Path((kind, id)): P
 
 pub async fn cancel(page: Page, Extension(restores): Restores, Path((kind, id)): Path<(Kind, u64)>) -> PageResult {
     match kind {
-        Kind::Backup => drop(page.client().await?.cancel_restore(id).await?),
-        Kind::Snapshot if page.may("Restores/Cancel") => restores.cancel(id),
+        Kind::Backup => drop(page.client().await?.cancel_job(&wire::JobName::restore(id)).await?),
+        Kind::Snapshot if page.may("Restores/Start") => restores.cancel(id),
         Kind::Snapshot => return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin may cancel a restore.")),
     }
     Ok(page.redirect(&kind.url(id), ""))
@@ -138,7 +138,7 @@ fn buttons(page: &Page, kind: Kind, job: &RestoreJob) -> Markup {
     html! {
         div.actions {
             @if job.finished.is_none() {
-                @if page.may("Restores/Cancel") {
+                @if page.may("Restores/Start") {
                     (page.button(&format!("{}/cancel", kind.url(job.id)), "Cancel restore", Some(question)))
                 }
             } @else if let Some(restored) = restored.filter(|_| has_restored(job) && page.may("Namespace/Lookup")) {

@@ -1,0 +1,210 @@
+//! Jobs: long-running work that outlives the request that started it, and the node that runs it.
+//!
+//! A job is a replicated record, and a [`JobKind`] says what it does. Its durable steps, in order:
+//!
+//! 1. [`Jobs::start`] writes the record and the audit event, and assigns the job to the node that was asked.
+//! 2. That node's [`Runner`] claims it by counting an attempt. The count fences the writes of all earlier attempts.
+//! 3. The runner saves the [`Progress`] periodically, and then the outcome.
+//!
+//! After a crash the job is still open, and runs again from the start: on its node if that returns in time, and
+//! otherwise on the leader. Jobs of the same kind and subject run one at a time, in order.
+//!
+//! Backups and restores spread over all nodes, and have state machines of their own. The API lists them with these jobs.
+
+mod progress;
+mod record;
+mod runner;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use namespace::View;
+use runtime::Clock;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use types::{Action, Condition, ErrorKind, NodeId, Principal, RecordUpdate, Timestamp};
+use wire::{Failure, JobDetails, JobName, RequestId, v1};
+
+pub use self::progress::Progress;
+use self::record::{Job, Open, Report, Stage};
+pub use self::record::{get, list};
+pub use self::runner::{Runner, RunnerOptions};
+use crate::{By, State, StateError};
+
+/// Open jobs of one kind. Further requests are rejected.
+const OPEN_MAX: usize = 64;
+/// Ended jobs of one kind that stay listed, besides those that need attention.
+const ENDED_MAX: usize = 50;
+
+/// A kind of job. A value holds the parameters of one job, which are replicated, so they must not include secrets.
+pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// The name of the kind, in lower-case letters.
+    const NAME: &'static str;
+    /// How the audit log records the start of a job.
+    const ACTION: Action;
+
+    /// The services of the node that a job uses.
+    type Context: Send + Sync + 'static;
+    /// What a job that has succeeded reports.
+    type Report: JobDetails;
+
+    /// Returns what the job works on, by its user-visible name.
+    fn subject(&self) -> String;
+
+    /// Does the work. The future may be dropped at any point, and the job may then run again from the start. An
+    /// earlier attempt may even still be running on a node that is cut off from the cluster.
+    fn run<'a>(
+        &'a self,
+        context: &'a Self::Context,
+        progress: &'a Progress,
+    ) -> BoxFuture<'a, Result<Self::Report, JobError>>;
+}
+
+/// Why an attempt of a job did not succeed.
+#[derive(Debug)]
+pub enum JobError {
+    /// The job has failed.
+    Failed(Failure),
+    /// The cluster was disturbed, for example by an election, so the job runs again.
+    Interrupted(String),
+}
+
+/// Starts, cancels and dismisses jobs on one node.
+#[derive(Clone)]
+pub struct Jobs {
+    /// This node.
+    pub node: NodeId,
+    /// The replicated state.
+    pub state: Arc<dyn State>,
+    /// The time source.
+    pub clock: Clock,
+}
+
+impl Jobs {
+    /// Starts a job. A request that is repeated with the same ID gets the job that it has already started.
+    ///
+    /// # Errors
+    /// `Conflict` if too many jobs of this kind are open.
+    pub fn start<K: JobKind>(&self, principal: Principal, kind: &K) -> BoxFuture<'_, Result<v1::Job, Failure>> {
+        let job = Job { request: RequestId::current().map(|request| request.to_string()), ..self.new_job(kind) };
+        let by = By::user(principal, K::ACTION, job.subject.clone());
+        Box::pin(self.create(by, job, |job, other| job.request.is_some() && other.request == job.request))
+    }
+
+    /// Starts a job on this node's own behalf, unless one of the same kind and subject is open, or has failed or been
+    /// cancelled within `pause`. Returns the new job or that one.
+    pub fn start_scheduled<K: JobKind>(&self, kind: &K, pause: Duration) -> BoxFuture<'_, Result<v1::Job, Failure>> {
+        let job = self.new_job(kind);
+        let by = By::user(Principal::Node(self.node), K::ACTION, job.subject.clone());
+        Box::pin(self.create(by, job, move |job, other| match other.ended {
+            None => true,
+            Some(ended) => other.stage != Stage::Succeeded && (ended..ended.plus(pause)).contains(&job.started),
+        }))
+    }
+
+    /// Cancels a job, unless it has ended. Its node stops it as soon as it learns of this.
+    pub fn cancel(&self, principal: Principal, name: JobName) -> BoxFuture<'_, Result<(), Failure>> {
+        let by = By::user(principal, Action::CancelJob, name.to_string());
+        let now = self.now();
+        Box::pin(async move { self.modify(&name, by, None, |job| job.end(Stage::Cancelled, now)).await.map(drop) })
+    }
+
+    /// Accepts the failure of a job, so that it no longer needs attention.
+    pub fn dismiss(&self, principal: Principal, name: JobName) -> BoxFuture<'_, Result<(), Failure>> {
+        let by = By::user(principal, Action::DismissJob, name.to_string());
+        let dismiss = |job: &mut Job| job.is_dismissed = job.ended.is_some();
+        Box::pin(async move { self.modify(&name, by, None, dismiss).await.map(drop) })
+    }
+
+    /// Returns the wall clock time. State time would not do for rates, because it stands still between log entries.
+    pub fn now(&self) -> Timestamp {
+        let now = self.clock.wall();
+        Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
+    }
+
+    fn new_job<K: JobKind>(&self, kind: &K) -> Job {
+        Job {
+            kind: K::NAME.to_owned(),
+            number: 0,
+            subject: kind.subject(),
+            parameters: serde_json::to_value(kind).expect("the parameters of jobs are representable in JSON"),
+            request: None,
+            node: self.node,
+            attempts: 0,
+            stage: Stage::Queued,
+            started: self.now(),
+            ended: None,
+            is_dismissed: false,
+        }
+    }
+
+    /// Numbers and stores `job`, unless `is_covered_by` one of the same kind and subject. Drops the oldest ended jobs.
+    async fn create(
+        &self,
+        by: By,
+        job: Job,
+        is_covered_by: impl Fn(&Job, &Job) -> bool + Send + Sync,
+    ) -> Result<v1::Job, Failure> {
+        let kind = job.kind.clone();
+        let read = move |view: &View| Job::of_kind(view, &kind);
+        let plan = |jobs: Vec<Job>| {
+            if let Some(other) = jobs.iter().find(|other| other.subject == job.subject && is_covered_by(&job, other)) {
+                return Ok((RecordUpdate::default(), other.describe(&jobs, job.started)));
+            }
+            if jobs.iter().filter(|other| other.ended.is_none()).count() >= OPEN_MAX {
+                let message = format!("{OPEN_MAX} {} jobs are open: wait for them, or cancel some", job.kind);
+                return Err(Failure::new(ErrorKind::Conflict, "too_many_jobs", message));
+            }
+            // The newest job is never dropped, so numbers are not reused.
+            let job = Job { number: jobs.first().map_or(1, |newest| newest.number + 1), ..job.clone() };
+            let name = job.name().to_string();
+            let mut update = RecordUpdate::default().put(&name, &job, Condition::Absent);
+            update = update.put(&name, &Open, Condition::Any);
+            for old in jobs.iter().filter(|old| old.ended.is_some() && !old.needs_attention(&jobs)).skip(ENDED_MAX) {
+                let name = old.name().to_string();
+                update = update.delete::<Job>(&name, Condition::Any).delete::<Report>(&name, Condition::Any);
+            }
+            Ok((update, job.describe(&jobs, job.started)))
+        };
+        self.state.transact(by, read, plan).await
+    }
+
+    /// Changes a job, and returns it if that made a difference. `report` is stored along with such a change.
+    async fn modify(
+        &self,
+        name: &JobName,
+        by: By,
+        report: Option<&Report>,
+        change: impl Fn(&mut Job) + Send + Sync,
+    ) -> Result<Option<Job>, Failure> {
+        let key = name.to_string();
+        let read = move |view: &View| view.record::<Job>(&key);
+        self.state
+            .transact(by, read, |stored| {
+                let stored = stored.ok_or_else(|| name.not_found())?;
+                let mut job = stored.value.clone();
+                change(&mut job);
+                if job == stored.value {
+                    return Ok((RecordUpdate::default(), None));
+                }
+                let mut update = RecordUpdate::default().put(&stored.name, &job, Condition::Unchanged(stored.modified));
+                if job.ended.is_some() {
+                    update = update.delete::<Open>(&stored.name, Condition::Any);
+                }
+                if let Some(report) = report {
+                    update = update.put(&stored.name, report, Condition::Any);
+                }
+                Ok((update, Some(job)))
+            })
+            .await
+    }
+
+    /// Returns the open jobs as this node knows them, oldest first within each kind.
+    async fn open(&self) -> Result<Vec<Job>, StateError> {
+        let view = self.state.view()?;
+        Ok(runtime::blocking(move || Job::open(&view)).await?)
+    }
+}

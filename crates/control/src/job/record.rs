@@ -1,0 +1,196 @@
+//! The replicated records of a job, and how the API presents them. All have the name of the job.
+
+use std::cmp::Reverse;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use namespace::{StoreError, View};
+use prost_types::Any;
+use serde::{Deserialize, Serialize};
+use types::{ErrorKind, NodeId, Record, Timestamp};
+use wire::v1::JobState;
+use wire::v1::job_progress::Unit;
+use wire::{Failure, JobName, v1};
+
+use super::progress::Phase;
+
+/// Maximum length of the reason for a failure, in bytes.
+const MESSAGE_LENGTH_MAX: usize = 2048;
+
+/// A job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Job {
+    pub kind: String,
+    pub number: u64,
+    pub subject: String,
+    /// The value of its [`JobKind`](super::JobKind).
+    pub parameters: serde_json::Value,
+    /// The ID of the request that started it.
+    pub request: Option<String>,
+    /// The only node that may claim it.
+    pub node: NodeId,
+    /// How often it has been claimed.
+    pub attempts: u32,
+    pub stage: Stage,
+    pub started: Timestamp,
+    pub ended: Option<Timestamp>,
+    /// Whether an administrator has accepted its failure.
+    pub is_dismissed: bool,
+}
+
+impl Record for Job {
+    const KIND: &'static str = "job";
+}
+
+/// Where a job stands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    Queued,
+    Running { phase: String, since: Timestamp, bytes_done: u64, bytes_total: u64 },
+    Succeeded,
+    Failed { kind: ErrorKind, code: String, message: String },
+    Cancelled,
+}
+
+/// Exists until the job ends, so that the runners never read the history.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Open;
+
+impl Record for Open {
+    const KIND: &'static str = "open job";
+}
+
+/// What a job reported when it succeeded. It can be large, so lists do not read it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    type_url: String,
+    /// The message, in Base64.
+    value: String,
+}
+
+impl Record for Report {
+    const KIND: &'static str = "job report";
+}
+
+impl Report {
+    pub fn new(details: Any) -> Self {
+        Self { type_url: details.type_url, value: BASE64.encode(details.value) }
+    }
+
+    fn details(self) -> Option<Any> {
+        Some(Any { type_url: self.type_url, value: BASE64.decode(self.value).ok()? })
+    }
+}
+
+impl Stage {
+    pub fn running(phase: Phase, since: Timestamp) -> Self {
+        let Phase { name, bytes_done, bytes_total } = phase;
+        Self::Running { phase: name.to_owned(), since, bytes_done, bytes_total }
+    }
+
+    pub fn failed(Failure { kind, code, mut message, .. }: Failure) -> Self {
+        message.truncate(message.floor_char_boundary(MESSAGE_LENGTH_MAX));
+        Self::Failed { kind, code, message }
+    }
+}
+
+impl Job {
+    /// Reads the jobs of one kind, newest first.
+    pub fn of_kind(view: &View, kind: &str) -> Result<Vec<Self>, StoreError> {
+        let records = view.records_with_prefix::<Self>(&format!("{kind}-"))?;
+        let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
+        jobs.sort_by_key(|job| Reverse(job.number));
+        Ok(jobs)
+    }
+
+    /// Reads the open jobs, oldest first within each kind.
+    pub fn open(view: &View) -> Result<Vec<Self>, StoreError> {
+        let mut jobs = Vec::new();
+        for open in view.records::<Open>()? {
+            jobs.extend(view.record::<Self>(&open.name)?.map(|record| record.value));
+        }
+        jobs.sort_by_key(|job| job.number);
+        Ok(jobs)
+    }
+
+    pub fn name(&self) -> JobName {
+        JobName { kind: self.kind.clone(), number: self.number }
+    }
+
+    /// Returns whether this job was started after `other`, and does the same work.
+    pub fn follows(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.subject == other.subject && self.number > other.number
+    }
+
+    /// Returns whether the attempt with this number may still change the job.
+    pub fn is_held_by(&self, node: NodeId, attempt: u32) -> bool {
+        self.ended.is_none() && self.node == node && self.attempts == attempt
+    }
+
+    /// Ends the job, unless it has ended.
+    pub fn end(&mut self, stage: Stage, now: Timestamp) {
+        if self.ended.is_none() {
+            self.stage = stage;
+            self.ended = Some(now);
+        }
+    }
+
+    /// Returns whether the job has failed, and has been neither dismissed nor superseded by a later result in `jobs`.
+    pub fn needs_attention(&self, jobs: &[Self]) -> bool {
+        let has_result = |job: &Self| matches!(job.stage, Stage::Succeeded | Stage::Failed { .. });
+        matches!(self.stage, Stage::Failed { .. })
+            && !self.is_dismissed
+            && !jobs.iter().any(|later| later.follows(self) && has_result(later))
+    }
+
+    /// Returns the job as the API presents it, without details. `jobs` must include the others of its kind.
+    pub fn describe(&self, jobs: &[Self], now: Timestamp) -> v1::Job {
+        let name = self.name();
+        let mut job = v1::Job {
+            name: name.to_string(),
+            kind: self.kind.clone(),
+            subject: self.subject.clone(),
+            node: Some(self.node.0),
+            start_time: Some(self.started.into()),
+            end_time: self.ended.map(Into::into),
+            ..v1::Job::default()
+        };
+        let state = match &self.stage {
+            Stage::Queued => JobState::Queued,
+            Stage::Running { phase, since, bytes_done, bytes_total } => {
+                let progress = v1::JobProgress::counted(phase, *bytes_done, *bytes_total, Unit::Bytes, *since, now);
+                job.progress = Some(progress);
+                JobState::Running
+            }
+            Stage::Succeeded => JobState::Succeeded,
+            Stage::Failed { kind, code, message } => {
+                job.error = Some(Failure::new(*kind, code, message.clone()).into());
+                if self.needs_attention(jobs) {
+                    job.problems = vec![
+                        format!("{} of {} failed: {message}", self.kind, self.subject),
+                        format!("run it again, or accept the failure with `holdfast job dismiss {name}`"),
+                    ];
+                }
+                JobState::Failed
+            }
+            Stage::Cancelled => JobState::Cancelled,
+        };
+        job.set_state(state);
+        job
+    }
+}
+
+/// Returns a job with its report. `now` is the wall clock time.
+pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
+    let Some(stored) = view.record::<Job>(&name.to_string())? else { return Ok(None) };
+    let has_failed = matches!(stored.value.stage, Stage::Failed { .. });
+    let others = if has_failed { Job::of_kind(view, &name.kind)? } else { Vec::new() };
+    let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
+    Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))
+}
+
+/// Returns all jobs, without their reports and in no particular order. `now` is the wall clock time.
+pub fn list(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
+    let jobs: Vec<_> = view.records::<Job>()?.into_iter().map(|record| record.value).collect();
+    Ok(jobs.iter().map(|job| job.describe(&jobs, now)).collect())
+}

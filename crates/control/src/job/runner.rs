@@ -1,0 +1,241 @@
+//! Runs the jobs that are assigned to this node. On the leader, it also takes over those of offline nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::{OnError, Tasks};
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+use types::{ErrorKind, NodeId};
+use wire::{Failure, JobDetails as _, JobName};
+
+use super::progress::Phase;
+use super::record::{Job, Report, Stage};
+use super::{JobError, JobKind, Jobs, Progress};
+use crate::By;
+
+/// A job that keeps being interrupted fails after this many attempts. It may be what makes its nodes crash.
+pub(super) const ATTEMPTS_MAX: u32 = 10;
+
+/// Runs a job of one kind, given its parameters.
+type Handler = Box<dyn Fn(serde_json::Value, Progress) -> BoxFuture<'static, Result<Report, JobError>> + Send + Sync>;
+
+/// The timing of a [`Runner`].
+#[derive(Clone, Copy, Debug)]
+pub struct RunnerOptions {
+    /// Interval between reads of the local state.
+    pub poll: Duration,
+    /// Shortest interval between two saves of a job's progress, each of which is a Raft entry.
+    pub progress: Duration,
+    /// Delay before an interrupted job runs again, and before a failed write is repeated.
+    pub restart_pause: Duration,
+    /// Time for which a node may be offline before the leader takes over its jobs.
+    pub offline_grace: Duration,
+}
+
+/// Runs one node's jobs.
+pub struct Runner {
+    jobs: Jobs,
+    options: RunnerOptions,
+    is_online: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    handlers: BTreeMap<&'static str, Handler>,
+    /// The jobs for which this process has a task.
+    running: Mutex<BTreeSet<JobName>>,
+}
+
+impl Runner {
+    /// Creates a runner that knows no kind of job yet.
+    pub fn new(jobs: Jobs, options: RunnerOptions, is_online: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
+        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new(), running: Mutex::default() }
+    }
+
+    /// Adds a kind of job.
+    #[must_use]
+    pub fn register<K: JobKind>(mut self, context: K::Context) -> Self {
+        let context = Arc::new(context);
+        let handler: Handler = Box::new(move |parameters, progress| {
+            let context = Arc::clone(&context);
+            Box::pin(async move {
+                let kind: K = serde_json::from_value(parameters).map_err(|_| unsupported())?;
+                Ok(Report::new(kind.run(&context, &progress).await?.pack()))
+            })
+        });
+        self.handlers.insert(K::NAME, handler);
+        self
+    }
+
+    /// Runs in `tasks` until they are shut down. The jobs stay open then.
+    pub fn spawn(self, tasks: &Tasks) {
+        let supervise = Box::pin(Arc::new(self).supervise(tasks.clone()));
+        let shutdown = tasks.shutdown();
+        tasks.spawn("job runner", OnError::Exit, async move {
+            shutdown.unless_cancelled(supervise).await;
+        });
+    }
+
+    async fn supervise(self: Arc<Self>, tasks: Tasks) {
+        let mut offline = BTreeMap::new();
+        loop {
+            match self.jobs.open().await {
+                Ok(open) => {
+                    let is_next = |job: &&Job| !open.iter().any(|earlier| job.follows(earlier));
+                    for job in open.iter().filter(|job| job.node == self.jobs.node).filter(is_next) {
+                        self.launch(job.name(), &tasks);
+                    }
+                    self.take_over(&open, &mut offline).await;
+                }
+                Err(error) => debug!(%error, "cannot list the open jobs"),
+            }
+            self.jobs.clock.sleep(self.options.poll).await;
+        }
+    }
+
+    fn launch(self: &Arc<Self>, name: JobName, tasks: &Tasks) {
+        if !self.running.lock().insert(name.clone()) {
+            return;
+        }
+        let runner = Arc::clone(self);
+        let shutdown = tasks.shutdown();
+        tasks.spawn(&name.to_string(), OnError::Log, async move {
+            if let Some(Err(reason)) = shutdown.unless_cancelled(Box::pin(runner.attempt(&name))).await {
+                warn!(job = %name, %reason, "the job was interrupted");
+                shutdown.unless_cancelled(runner.jobs.clock.sleep(runner.options.restart_pause)).await;
+            }
+            runner.running.lock().remove(&name);
+        });
+    }
+
+    /// Assigns to the leader the jobs whose node has been offline for the grace period. `offline` remembers since when.
+    async fn take_over(&self, open: &[Job], offline: &mut BTreeMap<NodeId, Instant>) {
+        let now = self.jobs.clock.now();
+        let was_offline = std::mem::take(offline);
+        for job in open.iter().filter(|job| self.jobs.state.is_leader() && !(self.is_online)(job.node)) {
+            let since = was_offline.get(&job.node).copied().unwrap_or(now);
+            offline.insert(job.node, since);
+            if now - since < self.options.offline_grace {
+                continue;
+            }
+            let name = job.name();
+            let reassign = |current: &mut Job| {
+                if current.is_held_by(job.node, job.attempts) {
+                    current.node = self.jobs.node;
+                    current.stage = Stage::Queued;
+                }
+            };
+            match self.jobs.modify(&name, By::NODE, None, reassign).await {
+                Ok(Some(_)) => warn!(job = %name, lost = %job.node, "took over the job of an offline node"),
+                Ok(None) => {}
+                Err(error) => debug!(job = %name, %error, "cannot take over the job of an offline node"),
+            }
+        }
+    }
+
+    /// Claims a job and runs it. Returns why, if it has to run again.
+    async fn attempt(&self, name: &JobName) -> Result<(), String> {
+        let now = self.jobs.now();
+        let claim = |job: &mut Job| {
+            if job.is_held_by(self.jobs.node, job.attempts) {
+                job.attempts += 1;
+                job.stage = Stage::running(Phase::default(), now);
+            }
+        };
+        let claimed = self.jobs.modify(name, By::NODE, None, claim).await.map_err(|error| error.to_string())?;
+        let Some(job) = claimed else { return Ok(()) };
+        info!(job = %name, subject = %job.subject, attempt = job.attempts, "running job");
+        let progress = Progress::default();
+        let result = tokio::select! {
+            result = self.run(&job, progress.clone()) => result,
+            () = self.superseded(&job) => return Ok(()),
+            () = self.save_progress(&job, &progress) => return Ok(()),
+        };
+        match result {
+            Ok(report) => {
+                info!(job = %name, "the job succeeded");
+                self.finish(&job, Stage::Succeeded, Some(&report)).await;
+            }
+            Err(JobError::Failed(failure)) => {
+                warn!(job = %name, error = %failure, "the job failed");
+                self.finish(&job, Stage::failed(failure), None).await;
+            }
+            Err(JobError::Interrupted(reason)) => return Err(reason),
+        }
+        Ok(())
+    }
+
+    async fn run(&self, job: &Job, progress: Progress) -> Result<Report, JobError> {
+        if job.attempts > ATTEMPTS_MAX {
+            let message = format!("the job was interrupted {ATTEMPTS_MAX} times: see the logs of the nodes");
+            return Err(JobError::Failed(Failure::new(ErrorKind::Unavailable, "interrupted", message)));
+        }
+        let handler = self.handlers.get(job.kind.as_str()).ok_or_else(unsupported)?;
+        handler(job.parameters.clone(), progress).await
+    }
+
+    /// Returns once this node has learnt that the job was cancelled or taken over.
+    async fn superseded(&self, claimed: &Job) {
+        loop {
+            self.jobs.clock.sleep(self.options.poll).await;
+            let Ok(view) = self.jobs.state.view() else { continue };
+            let name = claimed.name().to_string();
+            let Ok(stored) = runtime::blocking(move || view.record::<Job>(&name)).await else { continue };
+            // The local state may not include the claim yet.
+            let is_current =
+                |job: &Job| job.attempts < claimed.attempts || job.is_held_by(claimed.node, claimed.attempts);
+            if !stored.is_some_and(|stored| is_current(&stored.value)) {
+                return;
+            }
+        }
+    }
+
+    /// Saves each change of the progress. Never returns.
+    async fn save_progress(&self, claimed: &Job, progress: &Progress) {
+        let mut saved = Phase::default();
+        let mut since = self.jobs.now();
+        loop {
+            let previous_check = self.jobs.now();
+            self.jobs.clock.sleep(self.options.progress).await;
+            let phase = progress.phase();
+            if phase == saved {
+                continue;
+            }
+            if phase.name != saved.name || phase.bytes_done < saved.bytes_done {
+                since = previous_check;
+            }
+            let save = |job: &mut Job| {
+                if job.is_held_by(claimed.node, claimed.attempts) {
+                    job.stage = Stage::running(phase, since);
+                }
+            };
+            match self.jobs.modify(&claimed.name(), By::NODE, None, save).await {
+                Ok(_) => saved = phase,
+                Err(error) => debug!(job = %claimed.name(), %error, "cannot save the progress"),
+            }
+        }
+    }
+
+    /// Saves the outcome. It waits for the cluster, since the alternative is to do all the work again.
+    async fn finish(&self, claimed: &Job, stage: Stage, report: Option<&Report>) {
+        let name = claimed.name();
+        let now = self.jobs.now();
+        let end = |job: &mut Job| {
+            if job.is_held_by(claimed.node, claimed.attempts) {
+                job.end(stage.clone(), now);
+            }
+        };
+        while let Err(error) = self.jobs.modify(&name, By::NODE, report, &end).await {
+            warn!(job = %name, %error, "cannot save the outcome of the job");
+            if !error.is_transient() {
+                return;
+            }
+            self.jobs.clock.sleep(self.options.restart_pause).await;
+        }
+    }
+}
+
+fn unsupported() -> JobError {
+    let message = "the node does not support this job: upgrade all nodes to the same release";
+    JobError::Failed(Failure::new(ErrorKind::Unsupported, "unsupported_job", message))
+}

@@ -1,0 +1,239 @@
+//! Reads of the replicated state, and conditional updates of its records.
+
+use futures::future::BoxFuture;
+use namespace::{StoreError, View};
+use thiserror::Error;
+use types::{
+    Action, AuditEvent, Condition, ErrorKind, Operation, OperationError, Outcome, Principal, Record, RecordUpdate,
+};
+use wire::{Failure, RequestId};
+
+/// Attempts of a conditional update. Each conflict means that another writer has succeeded, so only a record that
+/// very many nodes write at once can use them up.
+const ATTEMPTS_MAX: u32 = 64;
+
+/// Access to the replicated state.
+pub trait State: Send + Sync + 'static {
+    /// Proposes an operation on behalf of `principal`, or else of this node.
+    fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, StateError>>;
+
+    /// Returns a linearizable view. Decisions must be based on it, since this node may lag behind the leader.
+    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>>;
+
+    /// Returns the locally applied state, which may be stale.
+    fn view(&self) -> Result<View, StateError>;
+
+    /// Waits until this node has applied a log entry after `index`. It may return early or never, so callers also poll.
+    fn applied_after(&self, _index: u64) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Returns whether this node is the Raft leader.
+    fn is_leader(&self) -> bool;
+}
+
+/// Who changes a record, and what the audit log says about it.
+#[derive(Clone, Debug)]
+pub struct By {
+    principal: Option<Principal>,
+    event: Option<AuditEvent>,
+}
+
+impl By {
+    /// This node's own bookkeeping, which is not audited.
+    pub const NODE: Self = Self { principal: None, event: None };
+
+    /// An audited action on `resource`, which is given by its user-visible name.
+    pub fn user(principal: Principal, action: Action, resource: impl Into<String>) -> Self {
+        Self { principal: Some(principal), event: Some(AuditEvent { action, resource: resource.into() }) }
+    }
+}
+
+impl dyn State {
+    /// Proposes an operation on this node's own behalf.
+    pub fn propose(&self, operation: impl Into<Operation>) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        self.submit(None, operation.into())
+    }
+
+    /// Changes one record, which starts as its default, and returns the result of `change`.
+    ///
+    /// `change` runs again if the record was modified meanwhile. Nothing is proposed if it changes nothing, unless the
+    /// update is audited.
+    pub async fn update<R, T>(
+        &self,
+        name: &str,
+        by: By,
+        change: impl Fn(&mut R) -> T + Send + Sync,
+    ) -> Result<T, StateError>
+    where
+        R: Record + Clone + Default + PartialEq + Send + 'static,
+        T: Send,
+    {
+        let key = name.to_owned();
+        let is_audited = by.event.is_some();
+        let read = move |view: &View| view.record::<R>(&key);
+        self.transact(by, read, |stored| {
+            let condition = Condition::as_read(stored.as_ref());
+            let before = stored.map(|stored| stored.value).unwrap_or_default();
+            let mut record = before.clone();
+            let result = change(&mut record);
+            let update = RecordUpdate::default();
+            Ok((if is_audited || record != before { update.put(name, &record, condition) } else { update }, result))
+        })
+        .await
+    }
+
+    /// Changes any number of records atomically. `read` runs on a blocking thread, and `plan` turns its result into
+    /// conditional writes and a value to return. Both run again if a condition fails. A plan without writes is neither
+    /// proposed nor audited.
+    ///
+    /// # Errors
+    /// [`StateError::Contended`] if the conditions keep failing.
+    pub async fn transact<S, T, E>(
+        &self,
+        by: By,
+        read: impl Fn(&View) -> Result<S, StoreError> + Clone + Send + Sync + 'static,
+        plan: impl Fn(S) -> Result<(RecordUpdate, T), E> + Send + Sync,
+    ) -> Result<T, E>
+    where
+        S: Send + 'static,
+        T: Send,
+        E: From<StateError> + Send,
+    {
+        for attempt in 0..ATTEMPTS_MAX {
+            let view = self.latest().await?;
+            let read = read.clone();
+            let (update, result) = plan(runtime::blocking(move || read(&view)).await.map_err(StateError::from)?)?;
+            if update.writes.is_empty() {
+                return Ok(result);
+            }
+            let proposal = self.submit(by.principal.clone(), RecordUpdate { audit: by.event.clone(), ..update }.into());
+            let outcome = match RequestId::current().filter(|_| attempt > 0 && by.event.is_some()) {
+                Some(request) => request.retry(attempt).scope(proposal).await,
+                None => proposal.await,
+            };
+            match outcome {
+                Ok(_) => return Ok(result),
+                Err(StateError::Rejected(OperationError::ConditionFailed { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(StateError::Contended.into())
+    }
+}
+
+/// An error from proposing to or reading the replicated state.
+#[derive(Debug, Error)]
+pub enum StateError {
+    /// The state machine rejected the operation.
+    #[error(transparent)]
+    Rejected(#[from] OperationError),
+    /// The outcome is unknown: there was no leader, or the response was lost.
+    #[error("the cluster is unavailable: {source}")]
+    Unavailable {
+        /// The underlying error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Other writers came first in every attempt of an update.
+    #[error("a record was modified concurrently {ATTEMPTS_MAX} times in a row: try again")]
+    Contended,
+    /// The operation exceeds the maximum size of a Raft entry, so retrying cannot help.
+    #[error(
+        "a job operation exceeds the Raft entry size limit: {source}; the repository has too many parts for this \
+         release: add a new site and back up there"
+    )]
+    TooLarge {
+        /// The underlying error, which includes the size.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The state cannot be read.
+    #[error("cannot read the cluster state: {0}")]
+    Read(#[from] StoreError),
+}
+
+impl StateError {
+    /// Returns the error's category.
+    pub const fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Rejected(error) => error.kind(),
+            Self::Unavailable { .. } | Self::Contended => ErrorKind::Unavailable,
+            Self::TooLarge { .. } => ErrorKind::InvalidRequest,
+            Self::Read(error) => error.kind(),
+        }
+    }
+}
+
+impl From<namespace::Failure> for StateError {
+    fn from(failure: namespace::Failure) -> Self {
+        match failure {
+            namespace::Failure::Rejected(error) => Self::Rejected(error),
+            namespace::Failure::Store(error) => Self::Read(error),
+        }
+    }
+}
+
+impl From<StateError> for Failure {
+    fn from(error: StateError) -> Self {
+        let code = match error {
+            StateError::Rejected(error) => return error.into(),
+            StateError::Unavailable { .. } | StateError::TooLarge { .. } => "consensus",
+            StateError::Contended => "contended",
+            StateError::Read(_) => "state_store",
+        };
+        Self::new(error.kind(), code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+    use crate::fixture::Cluster;
+
+    #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+    struct Counter(u32);
+
+    impl Record for Counter {
+        const KIND: &'static str = "counter";
+    }
+
+    /// Adds one to a counter, while another writer sets it to 100 during each of the first `conflicts` attempts.
+    async fn increment(cluster: &Cluster, by: By, conflicts: u32) -> (Result<u32, StateError>, u32) {
+        let attempts = AtomicU32::new(0);
+        let change = |counter: &mut Counter| {
+            if attempts.fetch_add(1, Ordering::Relaxed) < conflicts {
+                cluster.apply(None, RecordUpdate::default().put("c", &Counter(100), Condition::Any).into()).unwrap();
+            }
+            counter.0 += 1;
+            counter.0
+        };
+        let result = cluster.state(1).update("c", by, change).await;
+        (result, attempts.into_inner())
+    }
+
+    #[tokio::test]
+    async fn audited_update_is_repeated_after_a_conflict() {
+        let cluster = Cluster::new();
+        let by = By::user(Principal::User(0), Action::ScheduleVerification, "cloud");
+        let (result, attempts) = RequestId::new(0, 1).scope(increment(&cluster, by, 2)).await;
+        assert_eq!((result.unwrap(), attempts), (101, 3));
+        assert_eq!(cluster.audited(), ["repo.schedule_verification cloud"]);
+    }
+
+    #[tokio::test]
+    async fn update_gives_up_after_a_bounded_number_of_conflicts() {
+        let (result, attempts) = increment(&Cluster::new(), By::NODE, u32::MAX).await;
+        assert!(matches!(result, Err(StateError::Contended)), "{result:?}");
+        assert_eq!(attempts, ATTEMPTS_MAX);
+    }
+
+    #[tokio::test]
+    async fn update_that_changes_nothing_is_not_proposed() {
+        let cluster = Cluster::new();
+        cluster.state(1).update("c", By::NODE, |_: &mut Counter| ()).await.unwrap();
+        assert_eq!(cluster.view().applied_index(), 0);
+    }
+}
