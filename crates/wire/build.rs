@@ -21,6 +21,7 @@ const PUBLIC: &[&str] = &[
     "files",
     "jobs",
     "labels",
+    "leases",
     "namespace",
     "nodes",
     "placement",

@@ -1,22 +1,32 @@
 //! Reads from and proposals to the replicated state.
 
-use namespace::View;
-use runtime::blocking;
+use namespace::{LeaseCounts, View};
+use runtime::{Clock, blocking};
+use tokio::sync::watch;
 use types::{Author, NodeId, Operation, Outcome, Principal, Request};
 use wire::RequestId;
 
 use crate::ClusterError;
 
-/// One node's handle to the replicated state. Read closures run on a blocking thread.
+/// One node's handle to the replicated state. Read closures run on a blocking thread, except that of `peek`.
 #[derive(Clone)]
 pub struct ReplicatedState {
     /// This node's ID.
     pub node: NodeId,
     /// The Raft group.
     pub consensus: consensus::Handle,
+    pub(crate) clock: Clock,
+    /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
+    pub(crate) lease_counts: watch::Sender<LeaseCounts>,
 }
 
 impl ReplicatedState {
+    /// Creates the handle of a node.
+    #[must_use]
+    pub fn new(node: NodeId, consensus: consensus::Handle, clock: Clock) -> Self {
+        Self { node, consensus, clock, lease_counts: watch::Sender::default() }
+    }
+
     /// Proposes an operation on this node's own behalf.
     ///
     /// # Errors
@@ -35,7 +45,7 @@ impl ReplicatedState {
     pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id });
-        let results = self.consensus.propose(vec![Request { key: None, author, operation }]).await?;
+        let results = self.propose_all(vec![Request { key: None, author, operation }]).await?;
         let result = results.into_iter().next().ok_or_else(|| ClusterError::InvalidResponse {
             peer: "the leader".to_owned(),
             reason: "no result for the request".to_owned(),
@@ -70,6 +80,15 @@ impl ReplicatedState {
     {
         let view = self.consensus.read_leased().await?;
         blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Like [`Self::read_local`], on the calling thread. Only for a few lookups of rows that are normally cached, which
+    /// take less time than a round trip to the blocking pool.
+    ///
+    /// # Errors
+    /// The state store or `read` failed.
+    pub fn peek<T, E: Into<ClusterError>>(&self, read: impl FnOnce(View) -> Result<T, E>) -> Result<T, ClusterError> {
+        read(self.consensus.local_view()?).map_err(Into::into)
     }
 
     /// Reads the locally applied state, which may be stale.

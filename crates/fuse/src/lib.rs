@@ -1,7 +1,7 @@
 //! Mounts a [`Vfs`], or the backups of a repository, through FUSE.
 //!
 //! The kernel checks permissions (`default_permissions`, POSIX ACLs) and caches names, attributes and pages. This crate
-//! translates its requests and runs each as a task, so that a slow request does not delay others.
+//! translates its requests. One that has to wait runs as a task, so that it does not delay others.
 
 mod convert;
 mod filesystem;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use fuser::{Config, MountOption, SessionACL, SessionUnmounter};
 use repo::{BackupInfo, Listed, Repository};
 use runtime::{OnError, Tasks};
+use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -103,6 +104,7 @@ impl Mount {
         let filesystem = Filesystem::new(vfs, tasks.clone());
         let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
         filesystem.set_notifier(session.notifier());
+        raise_read_ahead(&path);
         Self::serve(session, path, tasks)
     }
 
@@ -130,6 +132,17 @@ impl Mount {
         {
             tracing::error!(path = %self.path.display(), %error, "cannot unmount");
         }
+    }
+}
+
+/// Lets the kernel read ahead in requests of 1 MiB instead of 128 KiB. FUSE itself can only lower that limit, and only root may
+/// raise it.
+#[expect(clippy::disallowed_methods, reason = "this sets a kernel parameter, which no test simulates")]
+fn raise_read_ahead(mount_point: &Path) {
+    // The file system is not being served yet, so this must not ask it for attributes.
+    if let Ok(root) = rustix::fs::statx(CWD, mount_point, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
+        let parameter = format!("/sys/class/bdi/{}:{}/read_ahead_kb", root.stx_dev_major, root.stx_dev_minor);
+        let _ = std::fs::write(parameter, "1024");
     }
 }
 

@@ -42,6 +42,8 @@ pub fn batch() -> Batch {
     operations.push(Operation::Change(create("small", FileKind::File, Content::Empty)));
     let lin = Lin(last(&operations));
     operations.push(Operation::Change(Change::WriteInline { lin, bytes: "small".into(), mtime: None }));
+    let pieces = vec![types::Tail { offset: 5000, bytes: "patch".into() }];
+    operations.push(Operation::Change(Change::Patch { lin, pieces, mtime: None }));
     operations.push(Operation::Change(Change::MarkRead { lin }));
     operations.extend([
         Operation::Quota(QuotaOperation::Set { account: Account::User(8), limits: Limits::default() }),
@@ -66,11 +68,33 @@ pub fn batch() -> Batch {
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
+    operations.extend(leases());
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
         Request { key: (sequence > bootstrapped).then_some(key), author: Some(author(sequence)), operation }
     });
     Batch { proposed_at: TIME, requests: requests.collect() }
+}
+
+fn leases() -> [Operation; 5] {
+    let change = Change::AcquireLeases { directories: vec![DIRECTORY], mode: types::LeaseMode::Exclusive };
+    let position = types::LogPosition::default();
+    let conflict = types::LeaseConflict { directories: vec![DIRECTORY], keep_shared: true, requester: None };
+    [
+        Operation::Change(Change::ReserveLins { count: 10 }),
+        Operation::Change(change.clone()),
+        Operation::Logged(Box::new(types::LoggedChange {
+            session: SESSION,
+            position,
+            time: TIME,
+            subject: None,
+            change,
+        })),
+        Operation::Lease(types::LeaseOperation::Recall(conflict)),
+        Operation::Change(Change::ReleaseLeases {
+            recalls: vec![types::Recall { directory: None, keep_shared: false }],
+        }),
+    ]
 }
 
 fn subject() -> types::Subject {
@@ -429,6 +453,7 @@ mod tests {
         Operation::Change(Change::CloseHandle { .. }),
         Operation::Change(Change::Append(_)),
         Operation::Change(Change::Rewrite(_)),
+        Operation::Change(Change::Patch { .. }),
         Operation::Change(Change::Lock { .. }),
         Operation::Change(Change::Unlock { .. }),
         Operation::Change(Change::PinSnapshot { .. }),
@@ -475,6 +500,11 @@ mod tests {
         Operation::Import(_),
         Operation::Relocate(_),
         Operation::ChangeAs { .. },
+        Operation::Logged(_),
+        Operation::Lease(_),
+        Operation::Change(Change::ReserveLins { .. }),
+        Operation::Change(Change::AcquireLeases { .. }),
+        Operation::Change(Change::ReleaseLeases { .. }),
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use fuser::{
     BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, MountOption, OpenAccMode, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    INodeNo, LockOwner, MountOption, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -200,6 +200,7 @@ impl Filesystem for Lossy {
         _: Option<SystemTime>,
         _: Option<SystemTime>,
         _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let (mut disk, number) = (self.disk(), number(inode));
@@ -211,14 +212,25 @@ impl Filesystem for Lossy {
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner, reply: ReplyEntry) {
         let mut disk = self.disk();
         let created = disk.create_directory(number(parent), name, permissions(mode & !umask));
         let result = created.and_then(|created| attributes(&disk, created));
         reply_entry(reply, result);
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: i32,
+        _: bool,
+        _: Owner,
+        reply: ReplyCreate,
+    ) {
         let mut disk = self.disk();
         let created = disk.create(number(parent), name, permissions(mode & !umask));
         let opened = created.and_then(|created| disk.open(created).and_then(|()| attributes(&disk, created)));
@@ -244,6 +256,7 @@ impl Filesystem for Lossy {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let on_conflict = match flags {
@@ -262,7 +275,7 @@ impl Filesystem for Lossy {
         reply_entry(reply, result);
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let mut disk = self.disk();
         let allowed = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => Ok(()),

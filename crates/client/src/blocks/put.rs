@@ -150,8 +150,18 @@ impl PutBatch<'_> {
         let group = client.choose_groups(&[self.key], attempt).await?.pop().ok_or(ClientError::NoPlacement)?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
-        let send = |to: wire::Connection| async move { to.blocks().replicate(request).await };
-        let response = client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await;
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.blocks().replicate(request).await }
+        };
+        // The node that receives the change must probe the replicas of each block that did not pass through it, which
+        // costs more than forwarding a small block.
+        let is_large = self.blocks.iter().any(|block| block.stored.len() >= CHUNK_LENGTH_MIN);
+        let direct = if is_large { client.transfer_directly(group.id, PUT, &send).await } else { None };
+        let response = match direct {
+            Some(response) => response,
+            None => client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await,
+        };
         let response = response.inspect_err(|_| client.shared.placement.forget())?;
         let wrong =
             |field, value| ClientError::InvalidResponse { action: PUT, source: InvalidMessage::Range { field, value } };
@@ -202,21 +212,14 @@ fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)
     requests
 }
 
-/// Splits a buffer into content-defined chunks. A buffer below the minimum chunk size is not scanned.
+/// Splits a buffer into content-defined chunks, without copying.
 pub fn chunk(bytes: &Bytes, gear_seed: u64) -> Vec<Bytes> {
-    if bytes.is_empty() {
-        return Vec::new();
-    }
-    if bytes.len() <= CHUNK_LENGTH_MIN {
-        return vec![bytes.clone()];
-    }
-    let mut chunker = Chunker::new(ChunkerOptions { seed: gear_seed });
-    let mut pieces = chunker.push(bytes);
-    pieces.extend(chunker.finish());
-    pieces
+    let (mut chunks, rest) = Chunker::split(ChunkerOptions { seed: gear_seed }, bytes.clone());
+    chunks.extend((!rest.is_empty()).then_some(rest));
+    chunks
 }
 
-fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
+pub fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
     let encode = |PlainBlock { offset, plain, key }| {
         let encoded = block::encode(&plain).expect("chunks never exceed the maximum block length");
         EncodedBlock { offset, key, digest: encoded.digest, length: encoded.plain_length, stored: encoded.stored }

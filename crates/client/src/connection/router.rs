@@ -5,6 +5,7 @@
 //! deduplicates administrative requests. Requests to initialize or join a cluster cannot be deduplicated: they are sent
 //! once, and a lost response is reported as an unknown outcome.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,6 +35,12 @@ const CALL_MAX: Duration = Duration::from_secs(20);
 const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Allows a node to probe a site and have all other nodes do the same.
 const LONG_MAX: Duration = Duration::from_secs(180);
+
+/// How often a request is repeated while another client drains its change log. A node waits 12 seconds each time, and the
+/// cluster revokes a lease after a minute at most.
+const LEASE_WAITS_MAX: u32 = 10;
+/// How long blocks take the detour through the current node after a direct transfer has failed.
+const DETOUR: Duration = Duration::from_secs(60);
 
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,9 +89,13 @@ pub struct Router {
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
+    /// The state of direct transfers, by the index of the endpoint.
+    direct: Mutex<BTreeMap<usize, Direct>>,
     watchdog: Watchdog,
     /// Applies to requests that are made outside any [`Requester::scope`].
     pub requester: OnceLock<Requester>,
+    /// The session whose leases the reads do not recall.
+    pub reading_session: Mutex<Option<types::SessionId>>,
 }
 
 /// Counts failovers, so that concurrent failures of one endpoint cause only one.
@@ -97,16 +108,35 @@ struct Current {
     connection: Option<Connection>,
 }
 
+enum Direct {
+    Connected(Connection),
+    AvoidedUntil(Instant),
+}
+
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
         let watchdog = Watchdog::new(clock.clone());
         let endpoints = Mutex::new(Arc::new(endpoints));
-        Self { endpoints, limits, clock, seed, current, watchdog, requester: OnceLock::new() }
+        Self {
+            endpoints,
+            limits,
+            clock,
+            seed,
+            current,
+            direct: Mutex::default(),
+            watchdog,
+            requester: OnceLock::new(),
+            reading_session: Mutex::default(),
+        }
     }
 
     fn endpoints(&self) -> Arc<Vec<Endpoint>> {
         Arc::clone(&self.endpoints.lock())
+    }
+
+    pub fn endpoint_count(&self) -> usize {
+        self.endpoints.lock().len()
     }
 
     /// Adds nodes to fail over to, with the TLS settings of the first endpoint. Does nothing if that is a Unix socket.
@@ -227,7 +257,15 @@ impl Router {
     /// Returns the retry state for a caller that runs its own retry loop.
     pub fn retries(&self, action: &'static str) -> Retries<'_> {
         let deadline = self.clock.now() + self.limits.retry_timeout;
-        Retries { router: self, action, failovers: self.failovers(), deadline, backoff: BACKOFF_MIN, number: 0 }
+        Retries {
+            router: self,
+            action,
+            failovers: self.failovers(),
+            deadline,
+            backoff: BACKOFF_MIN,
+            number: 0,
+            lease_waits: 0,
+        }
     }
 
     /// Sends a request at most once, to the first reachable endpoint.
@@ -274,9 +312,51 @@ impl Router {
                 }
             }
         };
-        Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|limit| {
+        let session = *self.reading_session.lock();
+        Requester::scope_of(self.current_requester(), wire::read_as(session, sent)).await.unwrap_or_else(|limit| {
             let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
+        })
+    }
+
+    /// Attempts a block transfer with the first usable endpoint among `addresses`. Returns `None` if the current node
+    /// should make it instead: because it is among them, none is usable, or the attempt failed.
+    pub async fn attempt_direct<T, F, Fut>(&self, addresses: &[String], send: F) -> Option<Result<T, Failure>>
+    where
+        F: FnOnce(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let endpoints = self.endpoints();
+        let (endpoint, connection) = self.direct_connection(&endpoints, addresses)?;
+        let exchange = Requester::scope_of(self.current_requester(), async { send(connection).await });
+        let response = tokio::select! {
+            biased;
+            response = self.clock.timeout(self.limits.transfer, exchange) => response.ok(),
+            _ = self.watchdog.watch(&endpoints, endpoint) => None,
+        };
+        let response = response.map(|response| response.map(Response::into_inner).map_err(Failure::from));
+        let response = response.filter(|response| !response.as_ref().is_err_and(Failure::is_transient));
+        if response.is_none() {
+            self.direct.lock().insert(endpoint, Direct::AvoidedUntil(self.clock.now() + DETOUR));
+        }
+        response
+    }
+
+    fn direct_connection(&self, endpoints: &[Endpoint], addresses: &[String]) -> Option<(usize, Connection)> {
+        let index_of = |address: &String| endpoints.iter().position(|endpoint| endpoint.name() == *address);
+        let candidates: Vec<usize> = addresses.iter().filter_map(index_of).collect();
+        if candidates.contains(&self.current.lock().endpoint) {
+            return None;
+        }
+        let mut direct = self.direct.lock();
+        candidates.into_iter().find_map(|index| match direct.get(&index) {
+            Some(Direct::Connected(connection)) => Some((index, connection.clone())),
+            Some(Direct::AvoidedUntil(end)) if self.clock.now() < *end => None,
+            _ => {
+                let connection = endpoints.get(index)?.connect_lazily().ok()?;
+                direct.insert(index, Direct::Connected(connection.clone()));
+                Some((index, connection))
+            }
         })
     }
 
@@ -339,6 +419,7 @@ pub struct Retries<'a> {
     deadline: Instant,
     backoff: Duration,
     number: u32,
+    lease_waits: u32,
 }
 
 impl Retries<'_> {
@@ -352,6 +433,12 @@ impl Retries<'_> {
     /// # Errors
     /// Returns `error` if it is permanent or the retry timeout has expired.
     pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
+        // The node is healthy, so this neither fails over nor counts against the retry timeout.
+        if error.code() == wire::code::LEASED && self.lease_waits < LEASE_WAITS_MAX {
+            self.lease_waits += 1;
+            self.deadline = self.router.clock.now() + self.router.limits.retry_timeout;
+            return Ok(());
+        }
         let has_others = (self.number as usize + 1) < self.router.endpoints().len();
         let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }

@@ -4,6 +4,7 @@
 //! is needed, only the frames that cover the range are fetched, and they are verified by CRC-32. If a block has been
 //! garbage collected since the extents were listed, the reader lists them again.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
@@ -42,6 +43,21 @@ pub struct Piece {
 }
 
 impl Piece {
+    /// Returns the pieces that result from placing buffers one after another.
+    pub(crate) fn consecutive(mut next: u64, buffers: Vec<Bytes>) -> impl Iterator<Item = Self> {
+        buffers.into_iter().map(move |bytes| {
+            let piece = Self { offset: next, bytes };
+            next = piece.range().end;
+            piece
+        })
+    }
+
+    /// Returns the range of the file.
+    #[must_use]
+    pub const fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.bytes.len() as u64)
+    }
+
     /// Returns the part within the file range `start..end`, or `None` if it is empty.
     fn clip(&self, start: u64, end: u64) -> Option<Self> {
         let length = self.bytes.len();
@@ -260,7 +276,14 @@ impl Client {
             Some(group) => self.fetch_blocks(&parts, group, Some(&BlockUse { lin, snapshot, offsets })).await?,
             None => BTreeMap::new(),
         };
-        blocking(move || decode(lin, extents, &blocks)).await
+        let is_small = match (&parts[..], &extents[..]) {
+            ([], _) => true,
+            ([BlockPart { range: Some(range), .. }], _) => range.length as usize <= block::FRAME_LENGTH,
+            (_, [FileExtent::Block(only)]) => only.block_length as usize <= 2 * block::FRAME_LENGTH,
+            _ => false,
+        };
+        // Decoding a frame or two takes less time than a round trip to the blocking pool.
+        if is_small { decode(lin, extents, &blocks) } else { blocking(move || decode(lin, extents, &blocks)).await }
     }
 }
 
@@ -284,11 +307,11 @@ fn ranges_to_fetch(extents: &[FileExtent]) -> BTreeMap<BlockId, Option<BlockRang
     spans.into_iter().map(|(id, (span, whole))| (id, range(span, whole))).collect()
 }
 
-/// Decodes the data of each extent. Adjacent extents of the same block share one decompression.
+/// Decodes the data of each extent. The extents of a block share one decompression.
 fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched>) -> Result<Vec<Piece>, ClientError> {
     let ranges = ranges_to_fetch(&extents);
     let mut pieces = Vec::with_capacity(extents.len());
-    let mut open: Option<(BlockId, Bytes)> = None;
+    let mut decoded = BTreeMap::new();
     for extent in extents {
         let extent = match extent {
             FileExtent::Tail(Tail { offset, bytes }) => {
@@ -298,12 +321,11 @@ fn decode(lin: Lin, extents: Vec<FileExtent>, blocks: &BTreeMap<BlockId, Fetched
             FileExtent::Block(extent) => extent,
         };
         let part = ranges.get(&extent.block).copied().flatten();
-        let plain = match &open {
-            Some((block, plain)) if *block == extent.block => plain.clone(),
-            _ => decode_block(lin, &extent, part, blocks)?,
+        let plain = match decoded.entry(extent.block) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(decode_block(lin, &extent, part, blocks)?),
         };
-        pieces.push(Piece { offset: extent.offset, bytes: range(lin, &extent, part, &plain)? });
-        open = Some((extent.block, plain));
+        pieces.push(Piece { offset: extent.offset, bytes: range(lin, &extent, part, plain)? });
     }
     Ok(pieces)
 }
@@ -324,7 +346,7 @@ fn decode_block(
             Err(damaged(BlockError::WrongDigest { expected: extent.digest, found: *digest }))
         }
         Some(BlockRange { offset, length }) => block::decode_excerpt(stored, offset, length).map_err(damaged),
-        None => block::decode(stored, &extent.digest).map_err(damaged),
+        None => block::decode_shared(stored, &extent.digest).map_err(damaged),
     }
 }
 

@@ -201,9 +201,22 @@ impl Client {
         offset: u64,
         snapshot: Option<SnapshotId>,
     ) -> Result<ExtentPage, ClientError> {
+        self.list_extents_up_to(lin, offset, EXTENT_PAGE, snapshot).await
+    }
+
+    /// Like [`Client::list_extents`], with a page of at most `limit` extents.
+    ///
+    /// # Errors
+    /// As for [`Client::list_extents`].
+    pub async fn list_extents_up_to(
+        &self,
+        lin: Lin,
+        offset: u64,
+        limit: u32,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<ExtentPage, ClientError> {
         let action = "list the extents";
-        let request =
-            v1::ListExtentsRequest { lin: lin.0, offset, limit: EXTENT_PAGE, snapshot: snapshot.map(SnapshotId::get) };
+        let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
         let send = |to: wire::Connection| async move { to.namespace().list_extents(request).await };
         let page = self.router().call(action, send).await?;
         let extents = each(page.extents).map_err(|source| ClientError::InvalidResponse { action, source })?;
@@ -214,6 +227,17 @@ impl Client {
             size: page.size,
             since: Revision(page.since),
         })
+    }
+
+    /// Returns the directories that have a link to an inode.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist.
+    pub async fn parents(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<Lin>, ClientError> {
+        let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
+        let send = |to: wire::Connection| async move { to.namespace().list_links(request).await };
+        let links = self.router().call("list the links", send).await?.links;
+        Ok(links.into_iter().map(|link| Lin(link.parent)).collect())
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.

@@ -1,8 +1,8 @@
 //! Protects the free space of the data directory, which holds the Raft log and the state store.
 //!
 //! If that disk fills up, Raft cannot write and the process exits. To prevent this, a node whose free space is below
-//! the reserve rejects the changes it receives that would grow the state. Reads, including snapshot reads, and
-//! deletions still work.
+//! the reserve rejects the changes it receives that would grow the state, unless a majority of the voters has
+//! space and could do without it. Reads, including snapshot reads, and deletions still work.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,11 +59,11 @@ impl MetadataSpace {
 
 /// Returns whether requests of this kind can grow the state without bound.
 ///
-/// Snapshot pins are allowed: they are small, limited per session, and needed for restores. Hole punches and rewrites
+/// Handles, locks, pins and leases are allowed: they are small and limited per session. Hole punches and rewrites
 /// can add extents, and are not needed to free space.
 fn grows(request: &types::Request) -> bool {
-    match &request.operation {
-        types::Operation::Change(change) | types::Operation::ChangeAs { change, .. } => match change {
+    match request.operation.change() {
+        Some(change) => match change {
             Change::Create(_)
             | Change::Link { .. }
             | Change::SetXattr { .. }
@@ -71,25 +71,29 @@ fn grows(request: &types::Request) -> bool {
             | Change::WriteInline { .. }
             | Change::MarkRead { .. }
             | Change::Clone(_)
-            | Change::OpenHandle { .. }
             | Change::Append(_)
             | Change::Rewrite(_)
+            | Change::Patch { .. }
             | Change::ClearRange { .. }
-            | Change::Lock { .. }
             | Change::CreateSnapshot { .. } => true,
             Change::Remove { .. }
             | Change::Rename(_)
             | Change::SetAttributes { .. }
             | Change::RemoveXattr { .. }
+            | Change::OpenHandle { .. }
+            | Change::Lock { .. }
             | Change::CloseHandle { .. }
             | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
             | Change::PinSnapshot { .. }
             | Change::UnpinSnapshot { .. }
             | Change::DeleteSnapshot { .. }
             | Change::DropStep { .. }
             | Change::AcknowledgeFreed { .. } => false,
         },
-        _ => false,
+        None => false,
     }
 }
 

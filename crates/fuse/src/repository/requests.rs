@@ -51,7 +51,7 @@ impl fuser::Filesystem for Backups {
         serve!(self, reply, |fs| fs.inode(ino).await, |inode| reply.data(&inode.target));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         serve!(self, reply, |fs| fs.open(ino).await, |handle| reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
     }
 
@@ -111,7 +111,7 @@ impl fuser::Filesystem for Backups {
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let is_root = request.uid() == 0;
+        let is_root = request.uid() == Some(0);
         serve!(self, reply, |fs| fs.inode(ino).await, |inode| {
             let names =
                 inode.xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));

@@ -62,7 +62,7 @@ pub enum Family {
     Orphan = 27,
     /// Live blocks on the volumes: those that an extent in the head or the history uses, directly or through `location`.
     Block = 28,
-    /// Block, content, start: the mappings of cloned blocks.
+    /// Block, content, start: the mappings of cloned and packed blocks.
     Reference = 29,
     /// LIN, session: open handles.
     Open = 30,
@@ -72,6 +72,8 @@ pub enum Family {
     Quota = 32,
     /// Usage per user and per directory quota.
     Usage = 33,
+    /// LIN, content → the total length of its tails in the head, including orphans.
+    TailLength = 38,
     /// LIN → nearest ancestor with a quota.
     Scope = 40,
     /// Directories awaiting a quota recount, with their cursors.
@@ -108,11 +110,19 @@ pub enum Family {
     Tiered = 57,
     /// PG, block → length: the live blocks by placement group.
     GroupBlock = 60,
+    /// Directory → the holders of leases on it.
+    Lease = 61,
+    /// Session, directory: leases by session.
+    SessionLease = 62,
+    /// Session, directory → outstanding recall.
+    Recall = 63,
+    /// Directory → when it can be leased again after a recall.
+    Cooldown = 64,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 57] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -147,6 +157,7 @@ impl Family {
         Self::Lock,
         Self::Quota,
         Self::Usage,
+        Self::TailLength,
         Self::Scope,
         Self::Recount,
         Self::SessionHandle,
@@ -165,6 +176,10 @@ impl Family {
         Self::Location,
         Self::Tiered,
         Self::GroupBlock,
+        Self::Lease,
+        Self::SessionLease,
+        Self::Recall,
+        Self::Cooldown,
     ];
 
     /// Returns the RocksDB column family name.
@@ -205,6 +220,7 @@ impl Family {
             Self::Lock => "lock",
             Self::Quota => "quota",
             Self::Usage => "usage",
+            Self::TailLength => "tail_length",
             Self::Scope => "scope",
             Self::Recount => "recount",
             Self::SessionHandle => "session_handle",
@@ -223,6 +239,10 @@ impl Family {
             Self::Accessed => "accessed",
             Self::Location => "location",
             Self::Tiered => "tiered",
+            Self::Lease => "lease",
+            Self::SessionLease => "session_lease",
+            Self::Recall => "recall",
+            Self::Cooldown => "cooldown",
         }
     }
 

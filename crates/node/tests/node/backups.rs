@@ -8,7 +8,7 @@ use wire::v1::JobState;
 use crate::harness::Daemons;
 use crate::secrets;
 
-async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
+pub async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
     let look = || async {
         let jobs = client.backup_jobs(None).await.map_err(|error| error.to_string())?;
         let job = jobs.into_iter().find(|job| job.id == id).ok_or("job is not listed")?;

@@ -1,0 +1,157 @@
+//! Running a request: for whom, on which thread, and what a signal does to it.
+//!
+//! A request starts on the FUSE thread, where one that needs only caches also ends. Any other continues as a task.
+//!
+//! The kernel reports every signal that a waiting process receives, and cannot tell us whether it is fatal. Few programs expect
+//! `EINTR` from a file system, so a signal ends the wait only once the request seems to be stuck. The operation itself is never
+//! cancelled: it runs to its end, as it would after a timeout.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use fuser::RequestId;
+use runtime::{Clock, OnError, Shutdown};
+use rustix::io::Errno;
+use types::Credentials;
+use vfs::{Requester, Result};
+
+use super::{Filesystem, State};
+
+/// A request is stuck if the cluster is unreachable, or after this long. It outlasts the revocation of a dead client's lease.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A request that is about to run.
+pub(super) struct Call {
+    state: Arc<State>,
+    id: RequestId,
+    /// `None` outside an export.
+    requester: Option<Requester>,
+    /// The error for an interrupted request.
+    interrupted: Errno,
+    signal: Shutdown,
+}
+
+impl Filesystem {
+    /// Acts for the process that made the system call.
+    pub(super) fn caller(&self, request: &fuser::Request) -> Call {
+        let requester = self
+            .0
+            .vfs
+            .export()
+            .map(|export| Requester { export: export.to_owned(), credentials: Process::of(request).credentials() });
+        self.call(request, requester)
+    }
+
+    /// Acts for the process that opened a file. Its descriptor may have been passed on, and the kernel writes pages back in
+    /// nobody's name.
+    pub(super) fn opener(&self, request: &fuser::Request, handle: fuser::FileHandle) -> Call {
+        let file = self.0.vfs.export().and_then(|_| self.0.files.get(handle).ok());
+        self.call(request, file.and_then(|file| file.handle.opener().cloned()))
+    }
+
+    fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
+        let state = Arc::clone(&self.0);
+        Call { state, id: request.request_id(), requester, interrupted: Errno::INTR, signal: Shutdown::new() }
+    }
+}
+
+impl Call {
+    /// Marks a request that may take effect after it has been interrupted. `EINTR` would invite the program to repeat it.
+    pub(super) const fn changing(mut self) -> Self {
+        self.interrupted = Errno::IO;
+        self
+    }
+
+    pub(super) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state)
+    }
+
+    /// Returns a token that is cancelled as soon as the calling process receives a signal.
+    pub(super) fn signal(&self) -> Shutdown {
+        self.signal.clone()
+    }
+
+    /// Runs a function that does not wait.
+    pub(super) fn now<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _context = self.state.runtime.enter();
+        Requester::scope_sync(self.requester.clone(), work)
+    }
+
+    /// Runs an operation and calls `respond` once, with its result or with the error for an interruption. The result of an
+    /// interrupted operation is dropped.
+    pub(super) fn run<T: Send>(
+        self,
+        operation: impl Future<Output = Result<T>> + Send + 'static,
+        respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
+    ) {
+        let Self { state, id, requester, interrupted, signal } = self;
+        let runtime = state.runtime.clone();
+        let _context = runtime.enter();
+        let mut operation = Box::pin(Requester::scope_of(requester, operation));
+        if let std::task::Poll::Ready(result) = operation.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return respond(&state, result);
+        }
+        state.waiting.lock().insert(id, signal.clone());
+        let tasks = state.tasks.clone();
+        tasks.spawn("request", OnError::Log, async move {
+            let result = tokio::select! {
+                biased;
+                result = &mut operation => Some(result),
+                () = pin!(state.give_up(&signal)) => None,
+            };
+            state.waiting.lock().remove(&id);
+            let is_interrupted = result.is_none();
+            respond(&state, result.unwrap_or_else(|| Err(interrupted.into())));
+            if is_interrupted {
+                drop(operation.await);
+            }
+        });
+    }
+}
+
+impl State {
+    /// Returns once the caller of a request has received a signal and the request is stuck.
+    async fn give_up(&self, signal: &Shutdown) {
+        let clock = Clock::real();
+        let deadline = clock.now() + STUCK_AFTER;
+        signal.cancelled().await;
+        while self.vfs.is_connected() && clock.now() < deadline {
+            clock.sleep(STUCK_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// The thread that made a system call.
+#[derive(Clone, Copy)]
+pub(super) struct Process {
+    pub uid: u32,
+    gid: u32,
+    /// 0 if it is outside the mount's PID namespace.
+    pub thread: u32,
+}
+
+impl Process {
+    pub(super) fn of(request: &fuser::Request) -> Self {
+        // The IDs are missing only in ID-mapped mounts, which are not enabled.
+        const NOBODY: u32 = 65_534;
+        Self { uid: request.uid().unwrap_or(NOBODY), gid: request.gid().unwrap_or(NOBODY), thread: request.pid() }
+    }
+
+    pub(super) fn credentials(self) -> Credentials {
+        let mut credentials = Credentials::new(self.uid, self.gid);
+        if !credentials.is_root() {
+            credentials.groups = supplementary_groups(self.thread);
+        }
+        credentials
+    }
+}
+
+/// FUSE requests carry only the effective group. A thread in another PID namespace appears to have no others.
+fn supplementary_groups(thread: u32) -> Vec<u32> {
+    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
+    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    groups.split_whitespace().filter_map(|group| group.parse().ok()).take(Credentials::GROUPS_MAX).collect()
+}

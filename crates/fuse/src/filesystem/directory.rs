@@ -1,0 +1,114 @@
+//! Directory listings.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+
+use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
+use rustix::io::Errno;
+use types::Name;
+use vfs::{CACHE_TTL, DirectoryEntry, DirectoryReader, Result};
+
+use super::{Found, GENERATION, State};
+use crate::convert;
+
+/// The entries that precede those of the cluster in every listing.
+const DOTS: [&str; 2] = [".", ".."];
+/// The least that an entry takes in a reply, in bytes: `struct fuse_dirent` or `fuse_direntplus`, and a short name.
+pub const ENTRY_BYTES: usize = 32;
+pub const ENTRY_PLUS_BYTES: usize = 160;
+
+/// The entries for one reply.
+pub(super) struct Listing<T> {
+    directory: FileAttr,
+    /// The FUSE directory offset of the first entry, which may be a dot.
+    offset: u64,
+    entries: Vec<(Name, T)>,
+}
+
+impl<T> Listing<T> {
+    /// Returns the dots that are due, each with the offset of its successor.
+    fn dots(&self) -> impl Iterator<Item = (u64, &'static str)> + use<T> {
+        (1..).zip(DOTS).skip(usize::try_from(self.offset).unwrap_or(usize::MAX))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (u64, &OsStr, &T)> {
+        let offsets = self.offset.max(DOTS.len() as u64) + 1..;
+        offsets.zip(&self.entries).map(|(next, (name, entry))| (next, OsStr::from_bytes(name.as_bytes()), entry))
+    }
+}
+
+impl State {
+    /// Returns up to `limit` entries from a FUSE directory offset on.
+    pub(super) async fn list(
+        &self,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        limit: usize,
+    ) -> Result<Listing<DirectoryEntry>> {
+        let directory = self.directories.get(handle)?;
+        let mut reader = directory.lock().await;
+        if offset == 0 {
+            // `rewinddir` must show the current contents.
+            *reader = DirectoryReader::new(self.node(ino)?);
+        }
+        let entries = match reader.read(&self.vfs, (offset as usize).saturating_sub(DOTS.len())).await {
+            // Another client has removed the directory.
+            Err(error) if error.0 == Errno::STALE && self.inodes.deleted(ino).is_some() => &[],
+            result => result?,
+        };
+        let entries = entries.iter().take(limit.max(1)).map(|entry| (entry.name.clone(), entry.clone())).collect();
+        Ok(Listing { directory: self.attr(&self.stat(ino).await?)?, offset, entries })
+    }
+
+    /// Like [`Self::list`], with current attributes.
+    pub(super) async fn list_plus(
+        &self,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        limit: usize,
+    ) -> Result<Listing<Found>> {
+        let parent = self.node(ino)?;
+        let Listing { directory, offset, entries: listed } = self.list(ino, handle, offset, limit).await?;
+        let mut stats = Vec::with_capacity(listed.len());
+        for (_, entry) in &listed {
+            stats.push(match self.vfs.stat_entry(entry).await {
+                // Deleted since it was listed. Omitting it could yield an empty reply, which would end the listing early.
+                Err(error) if error.0 == Errno::STALE => self.vfs.listed_stat(entry),
+                stat => stat?,
+            });
+        }
+        // Only now, so that no wait comes between granting a name's lifetime and the reply.
+        let found = |((name, _), stat): ((Name, _), _)| Ok((name.clone(), self.found(parent, &name, stat)?));
+        let entries = listed.into_iter().zip(stats).map(found).collect::<Result<_>>()?;
+        Ok(Listing { directory, offset, entries })
+    }
+
+    pub(super) fn reply_entries(&self, listing: &Listing<DirectoryEntry>, mut reply: ReplyDirectory) {
+        let ino = listing.directory.ino;
+        let mut is_full = listing.dots().any(|(next, name)| reply.add(ino, next, FileType::Directory, name));
+        for (next, name, entry) in listing.entries() {
+            match self.numbers.number(entry.node) {
+                _ if is_full => break,
+                Ok(ino) => is_full = reply.add(ino, next, convert::file_type(entry.attributes.kind), name),
+                Err(error) => return reply.error(convert::errno(error)),
+            }
+        }
+        reply.ok();
+    }
+
+    pub(super) fn reply_entries_plus(self: &Arc<Self>, listing: &Listing<Found>, mut reply: ReplyDirectoryPlus) {
+        let dot = &listing.directory;
+        let is_full = listing.dots().any(|(next, name)| reply.add(dot.ino, next, name, &CACHE_TTL, dot, GENERATION));
+        for (next, name, found) in listing.entries() {
+            let Found { attr, name_ttl, .. } = found;
+            if is_full || reply.add_with_ttls(attr.ino, next, name, &CACHE_TTL, name_ttl, attr, GENERATION) {
+                break;
+            }
+            self.hand_out(found);
+        }
+        reply.ok();
+    }
+}
