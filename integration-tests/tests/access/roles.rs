@@ -100,7 +100,9 @@ fn certificates_are_issued_renewed_and_revoked() {
     run(&cluster, "--context backup-bot snapshot create monday");
     let record = json(cli, "audit --limit 1");
     assert_eq!(record["principal"]["operator"], "backup-bot", "{record}");
-    for line in ["fs ls /", "user list", "cluster token", "export create all /", "job cancel prune-1", "job cancel restore-1"] {
+    for line in
+        ["fs ls /", "user list", "cluster token", "export create all /", "job cancel prune-1", "job cancel restore-1"]
+    {
         assert_eq!(exit(&format!("--context backup-bot {line}")), DENIED, "{line}");
     }
     assert_eq!(exit("--context backup-bot job cancel verify-1"), Some(3));
