@@ -13,6 +13,7 @@ mod endpoint;
 mod failure;
 mod identity;
 mod invalid;
+mod job;
 pub mod peer;
 mod pool;
 mod reading_session;
@@ -29,6 +30,7 @@ pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX
 pub use failure::{Failure, code};
 pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
 pub use invalid::{InvalidMessage, each, time, uuid};
+pub use job::{JobDetails, JobName, JobNameError};
 pub use pool::ChannelPool;
 pub use reading_session::{read_as, reading_session};
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
