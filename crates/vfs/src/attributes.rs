@@ -9,7 +9,8 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
 use types::{
-    Acl, AttributeChanges, Attributes, Change, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN, without_set_id,
+    Acl, AttributeChanges, Attributes, Change, Credentials, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN,
+    without_set_id,
 };
 
 use crate::cache::Stamp;
@@ -284,9 +285,13 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
-    pub async fn clear_set_id(self: &Arc<Self>, node: Node) -> Result<bool> {
-        let current = self.attributes(node).await?.mode;
-        let mode = without_set_id(current);
+    pub async fn clear_set_id(self: &Arc<Self>, node: Node, by: impl FnOnce() -> Credentials) -> Result<bool> {
+        let Attributes { mode: current, gid, .. } = self.attributes(node).await?;
+        let mut mode = without_set_id(current);
+        // Without group execute permission, Linux leaves this bit to the members of the group.
+        if mode & SET_GID != 0 && !by().is_in_group(gid) {
+            mode &= !SET_GID;
+        }
         if mode != current {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             Box::pin(self.set_attributes(node, changes)).await?;

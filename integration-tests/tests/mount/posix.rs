@@ -220,6 +220,9 @@ fn set_id_bits_are_cleared_as_on_a_local_file_system() {
             echo program > file; chmod 6777 file
             sh -c \"$change\"; mode 6777 -rwsrwsrwx
             as 99 \"$change\"; mode 777 -rwxrwxrwx
+            chgrp 99 file; chmod 2666 file
+            as 99 \"$change\"; mode 2666 -rw-rwSrw-
+            as 98 \"$change\"; mode 666 -rw-rw-rw-
         done
         chown 1234:99 file; chmod 2755 file
         as 99 'setfacl -m u:1:r file'; mode 2755 -rwxr-sr-x

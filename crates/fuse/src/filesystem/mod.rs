@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use types::{AttributeChanges, FileKind, Lock, Name, RenameMode};
 use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, WriteMode};
 
+use self::call::Process;
 use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
 use crate::inode_numbers::InodeNumbers;
@@ -249,16 +250,19 @@ impl State {
         });
     }
 
+    /// `unprivileged` is the caller, if it lacks `CAP_FSETID`.
     async fn write(
         &self,
         file: &OpenFile,
         mode: WriteMode,
         data: &[u8],
-        clears_set_id: bool,
+        unprivileged: Option<Process>,
         syncs: bool,
     ) -> Result<()> {
         let node = file.handle.node();
-        if clears_set_id && self.vfs.clear_set_id(node).await? {
+        if let Some(caller) = unprivileged
+            && self.vfs.clear_set_id(node, || caller.credentials()).await?
+        {
             self.invalidate(self.numbers.number(node)?, Stale::Attributes).await;
         }
         self.vfs.write(&file.handle, mode, data).await?;
@@ -328,7 +332,7 @@ impl State {
         &self,
         ino: INodeNo,
         changes: AttributeChanges,
-        uid: u32,
+        caller: Process,
         clears_set_id: bool,
     ) -> Result<FileAttr> {
         let node = self.node(ino)?;
@@ -336,10 +340,10 @@ impl State {
         // checked no permission: `chown(file, -1, -1)` looks the same.
         let is_empty = changes == AttributeChanges::default();
         let is_announced = is_empty
-            && uid != 0
-            && (self.inodes.is_open_for_writing(ino) || self.stat(ino).await?.attributes.uid == uid);
+            && caller.uid != 0
+            && (self.inodes.is_open_for_writing(ino) || self.stat(ino).await?.attributes.uid == caller.uid);
         if is_announced || (clears_set_id && changes.size.is_some()) {
-            self.vfs.clear_set_id(node).await?;
+            self.vfs.clear_set_id(node, || caller.credentials()).await?;
         }
         let result = match is_empty && self.inodes.is_open_for_writing(ino) {
             true => self.vfs.stat(node).await,

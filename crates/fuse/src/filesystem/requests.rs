@@ -153,7 +153,7 @@ impl fuser::Filesystem for Filesystem {
         let now = self.0.vfs.now();
         let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| convert::timestamp(time, now)));
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
-        let caller = Process::of(request).uid;
+        let caller = Process::of(request);
         let call = fh.map_or_else(|| self.caller(request), |fh| self.opener(request, fh));
         serve!(call.changing(), reply, |fs| fs.set_attributes(ino, changes, caller, clears_set_id).await, |attr| {
             reply.attr(&CACHE_TTL, &attr);
@@ -329,8 +329,8 @@ impl fuser::Filesystem for Filesystem {
             Some(Err(error)) => reply.error(convert::errno(error)),
             None => {
                 let data = data.to_vec();
-                let clears_set_id = source.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-                serve!(call, reply, |fs| fs.write(&file, mode, &data, clears_set_id, syncs).await, |()| reply
+                let unprivileged = source.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| Process::of(request));
+                serve!(call, reply, |fs| fs.write(&file, mode, &data, unprivileged, syncs).await, |()| reply
                     .written(length));
             }
         }

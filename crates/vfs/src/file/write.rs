@@ -9,11 +9,12 @@ use bytes::Bytes;
 use client::{Piece, UPDATE_RANGES_MAX};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp, without_set_id};
+use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
+use crate::attributes::SET_ID;
 use crate::headroom::Usage;
 use crate::log::queue::combine;
 use crate::{Error, Requester, Result, Vfs};
@@ -184,7 +185,7 @@ impl Vfs {
         let file = handle.file.as_ref()?;
         self.check_locks(handle).ok()?;
         let mut state = file.writes.lock();
-        let inode = self.cached_attributes(handle.node).filter(|inode| without_set_id(inode.mode) == inode.mode)?;
+        let inode = self.cached_attributes(handle.node).filter(|inode| inode.mode & SET_ID == 0)?;
         let range = state.range_of(mode, data.len(), inode.size).ok()?;
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
