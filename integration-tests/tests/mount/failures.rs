@@ -261,6 +261,7 @@ fn files_can_be_removed_and_locked_while_metadata_space_is_low() {
     let configuration = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, configuration.replace(ENOUGH, "[metadata]\nreserve_mib = 1000000000\n")).unwrap();
     node.start().unwrap();
+    fixture.cluster.wait_until_ready().unwrap();
     fixture.mount("a", &[]);
     fixture.python(
         "

@@ -29,7 +29,14 @@ pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
 /// Describes a job in one line.
 pub fn status_line(job: &v1::Job) -> String {
     let state = match (&job.progress, duration(job)) {
-        (Some(current), _) => progress(current),
+        (Some(current), _) => {
+            // A restore that has no total, as while it recalls data, reports its own counts.
+            let restore = job.unpack().filter(|_| current.total == 0);
+            restore.as_ref().map_or_else(
+                || progress(current),
+                |restore| format!("{}, {}", progress(current), restore_job::counts(restore)),
+            )
+        }
         (None, Some(duration)) => format!("{} after {duration}", job.state_name()),
         (None, None) => job.state_name().to_owned(),
     };

@@ -194,6 +194,7 @@ impl Model {
             | Change::SetXattr { lin, .. }
             | Change::RemoveXattr { lin, .. }
             | Change::Write { lin, .. }
+            | Change::Patch { lin, .. }
             | Change::ClearRange { lin, .. } => vec![*lin],
             Change::Append(append) => vec![append.lin],
             Change::Clone(clone) => vec![clone.to],
