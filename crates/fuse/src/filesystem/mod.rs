@@ -11,7 +11,7 @@ pub use requests::xattr;
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ struct State {
     tasks: Tasks,
     runtime: tokio::runtime::Handle,
     notifier: OnceLock<Notifier>,
+    has_coherent_direct_io: AtomicBool,
     numbers: InodeNumbers,
     inodes: KernelInodes,
     retries: Retries,
@@ -84,6 +85,8 @@ impl<T> Handles<T> {
 struct OpenFile {
     handle: FileHandle,
     flags: OFlags,
+    /// Whether the kernel keeps the page cache coherent with writes that bypass it, as Linux 6.6 and later do.
+    has_coherent_direct_io: bool,
 }
 
 impl OpenFile {
@@ -93,8 +96,11 @@ impl OpenFile {
 
     /// The cluster decides where an append lands, so the page cache must not guess. It would also split appends at page
     /// boundaries, which lets those of other clients come between the parts.
+    ///
+    /// A handle that only writes saves a copy: the kernel would drop its pages when it next sees the modification time.
     fn bypasses_page_cache(&self) -> bool {
-        self.is_writer() && self.flags.contains(OFlags::APPEND)
+        let appends = self.is_writer() && self.flags.contains(OFlags::APPEND);
+        appends || (self.flags.contains(OFlags::WRONLY) && self.has_coherent_direct_io)
     }
 
     fn write_mode(&self, offset: u64, length: usize, appends: bool) -> WriteMode {
@@ -125,6 +131,7 @@ impl Filesystem {
             tasks,
             runtime: tokio::runtime::Handle::current(),
             notifier: OnceLock::new(),
+            has_coherent_direct_io: AtomicBool::new(false),
             inodes: KernelInodes::default(),
             retries: Retries::default(),
             files: Handles::new(),

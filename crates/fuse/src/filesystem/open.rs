@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{FopenFlags, INodeNo};
@@ -71,7 +72,8 @@ impl Drop for Opened {
 
 impl State {
     fn opened(self: &Arc<Self>, stat: Stat, handle: vfs::FileHandle, flags: OFlags) -> Opened {
-        Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags }) }
+        let has_coherent_direct_io = self.has_coherent_direct_io.load(Ordering::Relaxed);
+        Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags, has_coherent_direct_io }) }
     }
 
     /// Looks up a name. For a second attempt to open it, keeps the file from being deleted until the open arrives.

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -101,6 +102,8 @@ impl fuser::Filesystem for Filesystem {
         let _ = config.add_capabilities(CAPABILITIES & config.capabilities());
         let _ = config.set_max_write(WRITE_BYTES_MAX);
         let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
+        let is_coherent = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+        self.0.has_coherent_direct_io.store(is_coherent, Ordering::Relaxed);
         Ok(())
     }
 
