@@ -1,6 +1,6 @@
 //! Gives tiered blocks replicas again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
 use futures::stream::{self, StreamExt as _};
@@ -169,7 +169,9 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
 fn batches(view: &View, items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
     let map = PlacementMap::new(&view.pools()?, &view.placement_groups()?);
     let (mut batches, mut open) = (Vec::<Batch>::new(), None::<(PoolId, u64)>);
-    for RecallItem { block, length, lin, offset } in items {
+    // A block that several extents use would otherwise be stored once for each batch, because batches run concurrently.
+    let mut seen = BTreeSet::new();
+    for RecallItem { block, length, lin, offset } in items.into_iter().filter(|item| seen.insert(item.block)) {
         let pool = view.pool_for(lin)?;
         let bytes = open.filter(|&(known, bytes)| known == pool && bytes < BATCH_BYTES).map(|(_, bytes)| bytes);
         if bytes.is_none() {
