@@ -102,6 +102,10 @@ async fn lagging_learner_is_not_promoted() {
 
     net.heal();
     learner.wait_for_file("file 1099").await;
+    // The learner can apply entries before the leader has its acknowledgement.
+    let acknowledged =
+        nodes[0].handle.wait_status(|status| status.members.iter().all(|member| member.matched == status.last_log));
+    Clock::real().timeout(TIMEOUT, acknowledged).await.expect("timed out").unwrap();
     nodes[0].handle.promote(NodeId(4)).await.unwrap();
     wait_for_voters(&learner, &[1, 2, 3, 4]).await;
 }
