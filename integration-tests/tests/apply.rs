@@ -44,9 +44,11 @@ fn newest_job(cli: &Cli) -> Value {
 #[test]
 fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (mut cluster, proxy) = (Cluster::formed(3).unwrap(), FaultProxy::start(&store.endpoint));
+    let mut cluster = Cluster::formed(3).unwrap();
+    let proxy = FaultProxy::start(&store.endpoint);
     let cli = cluster.cli_without_cluster().clone();
-    let (tree, seed) = (cluster.path("tree"), testkit::seed());
+    let tree = cluster.path("tree");
+    let seed = testkit::seed();
     fs::create_dir(&tree).unwrap();
     let put = |name: &str| {
         make(&tree.join(name), TreeOptions { entries: 100, bytes_max: 4 << 20 }, &seed.child(name)).unwrap();
@@ -74,7 +76,8 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     let leader = node_number(&cli, &cli.json(&["cluster", "status"]).unwrap()["leader"]);
     cluster.node(leader).kill().unwrap();
     put("second");
-    let (backup, taken) = (newest_job(&cli)["backup"].as_u64(), snapshots(&cli, "s-").len());
+    let backup = newest_job(&cli)["backup"].as_u64();
+    let taken = snapshots(&cli, "s-").len();
     eventually("a later backup", || cli.json(&["policy", "show", "p"]).unwrap()["last_backup"].as_u64() > backup);
     eventually("a later snapshot", || snapshots(&cli, "s-").len() > taken);
     // Names end in HHMMSSZ.
@@ -82,13 +85,15 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     let names = snapshots(&cli, "s-");
     assert!(names.windows(2).all(|pair| slot(&pair[0]) != slot(&pair[1])), "a slot ran twice: {names:?}");
 
-    let (second, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let second = leader % 3 + 1;
+    let last = (leader + 1) % 3 + 1;
     eventually("a quorum", || cluster.node(last).metric("holdfast_cluster_has_quorum") == Some(1));
     cluster.node(second).kill().unwrap();
     eventually("no quorum", || cluster.node(last).metric("holdfast_cluster_has_quorum") == Some(0));
     cluster.destroy().unwrap();
     fs::remove_dir_all(cluster.path("home")).unwrap();
-    let (kit, restored) = (cluster.path("kit"), cluster.path("restored"));
+    let kit = cluster.path("kit");
+    let restored = cluster.path("restored");
     let restore = ["restore", "--kit", kit.to_str().unwrap(), restored.to_str().unwrap()];
     cli.clone().with_variables(&store.variables).ok(&restore).unwrap();
     for name in ["first", "second"] {
@@ -99,7 +104,8 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
 #[test]
 fn apply_validates_first_shows_a_diff_and_is_idempotent() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, bucket) = (cluster.cli(1), cluster.path("bucket"));
+    let cli = cluster.cli(1);
+    let bucket = cluster.path("bucket");
     fs::create_dir(&bucket).unwrap();
     let good = format!("{FILE}url = \"file://{}\"\n", bucket.display());
     let apply =

@@ -182,7 +182,8 @@ fn excludes_follow_changes_of_files_and_of_the_policy() {
 
 #[test]
 fn full_backup_depends_on_no_older_backup() {
-    let (f, content) = (Fixture::new(1), random(300_000));
+    let f = Fixture::new(1);
+    let content = random(300_000);
     f.put("/d/kept", &content);
     f.put("/d/deleted", b"x");
     f.ok("policy create p --site cloud /d");
@@ -214,7 +215,8 @@ fn full_backup_depends_on_no_older_backup() {
 
 #[test]
 fn unreadable_file_yields_a_partial_backup() {
-    let (mut f, content) = (Fixture::new(1), random(300_000));
+    let mut f = Fixture::new(1);
+    let content = random(300_000);
     f.put("/d/corrupt", &content);
     f.put("/d/intact", b"x");
     f.ok("policy create p --site cloud /d");
@@ -242,7 +244,8 @@ fn unreadable_file_yields_a_partial_backup() {
 
 #[test]
 fn throttled_backup_can_be_cancelled_or_sped_up() {
-    let (f, content) = (Fixture::new(3), random(6 << 20));
+    let f = Fixture::new(3);
+    let content = random(6 << 20);
     f.put("/d/file", &content);
     // At this rate the first object is due in hours.
     f.ok("policy create p --site cloud /d --bandwidth-limit 100");

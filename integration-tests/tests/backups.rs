@@ -80,12 +80,14 @@ fn append(cluster: &Cluster, path: &str, bytes: &[u8]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Rule P16: a backup captures a file exactly as in its snapshot, whether appended bytes are still in the tail or have
-/// been flushed to blocks.
+/// A backup captures a file exactly as in its snapshot, whether appended bytes are still in the tail or have
+/// been flushed to blocks (docs/protocols.md#block-integrity).
 #[test]
 fn appended_file_matches_each_snapshot_and_backup() {
     let mut fixture = Fixture::new();
-    let (seed, mut log, mut versions) = (testkit::seed(), Vec::new(), Vec::new());
+    let seed = testkit::seed();
+    let mut log = Vec::new();
+    let mut versions = Vec::new();
     for (round, appends) in [12, 3, 25].into_iter().enumerate() {
         for _ in 0..appends {
             let mut bytes = vec![0; usize::try_from(1 + seed.below(9000)).unwrap()];
@@ -143,7 +145,8 @@ fn damaged_table_error_suggests_rebuild_tables() {
     fixture.back_up();
     let table = first_file_under(&fixture.repository.join("tables/inodes"));
     fixture.damage_both_copies(&table);
-    let (target, kit) = (fixture.cluster.path("restored"), arg(&fixture.kit));
+    let target = fixture.cluster.path("restored");
+    let kit = arg(&fixture.kit);
     let cli = fixture.cluster.cli_without_cluster();
 
     let rejected = cli.run(&["restore", "--kit", &kit, &arg(&target)]).unwrap();

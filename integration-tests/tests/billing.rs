@@ -1,4 +1,5 @@
-//! Chargeback on three nodes, through a change of the leader, of ranks, of capacity and of the month (rule P44).
+//! Chargeback on three nodes, through a change of the leader, of ranks, of capacity and of the month
+//! (docs/protocols.md#billing-intervals).
 
 use std::fs;
 
@@ -138,7 +139,8 @@ fn usage_is_billed_once_at_the_prices_in_force() {
     check_first_statements(&cluster.cli(3));
 
     let leader = usize::try_from(query(&cluster.cli(1), "cluster status")["leader"].as_u64().unwrap()).unwrap();
-    let (cli, name) = (cluster.cli(leader % 3 + 1), node_name(&cluster.cli(1), leader));
+    let cli = cluster.cli(leader % 3 + 1);
+    let name = node_name(&cluster.cli(1), leader);
     cluster.node(leader).kill().unwrap();
     wait_for_sample(&cli);
     assert_billed_once(&query(&cli, "billing invoice"), enabled);

@@ -1,4 +1,5 @@
-//! Wrong clocks and clock jumps. Rule P2: cluster time follows the leader's clock only in bounded steps.
+//! Wrong clocks and clock jumps. By docs/protocols.md#cluster-time, cluster time follows the leader's clock only in
+//! bounded steps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -90,7 +91,8 @@ fn status(cluster: &Cluster) -> Value {
 fn assert_files_work(cluster: &Cluster, label: &str) {
     let local = cluster.path("local");
     for node in 1..=3 {
-        let (path, content) = (format!("/{label}-{node}"), vec![node as u8; 300_000]);
+        let path = format!("/{label}-{node}");
+        let content = vec![node as u8; 300_000];
         fs::write(&local, &content).unwrap();
         cluster.cli(node).ok(&["fs", "put", &local.display().to_string(), &path]).unwrap();
         assert!(cluster.cli(node % 3 + 1).ok(&["fs", "cat", &path]).unwrap() == content, "{path}");
@@ -107,8 +109,8 @@ fn clock_jump_is_reported_until_accepted() {
     clocks.iter().for_each(|clock| clock.set_offset(3));
     assert_files_work(&cluster, "during");
     let during = status(&cluster);
-    let (from, leader_clock) =
-        (during["time_jump"]["from"].as_str().unwrap(), during["time_jump"]["leader_clock"].as_str().unwrap());
+    let from = during["time_jump"]["from"].as_str().unwrap();
+    let leader_clock = during["time_jump"]["leader_clock"].as_str().unwrap();
     let state = during["state_time"].as_str().unwrap();
     assert!(from < state && state < leader_clock, "cluster time advances only by a bounded step: {during}");
     assert_eq!(during["ready"], true, "{during}");

@@ -172,7 +172,8 @@ fn config_dir(cluster: &Cluster) -> PathBuf {
 #[test]
 fn failing_path_does_not_stop_the_others() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
+    let cli = cluster.cli(1);
+    let path = |name: &str| arg(&cluster.path(name));
     for name in ["a", "b"] {
         fs::write(cluster.path(name), name).unwrap();
     }
@@ -210,7 +211,8 @@ fn get_does_not_create_a_missing_parent_directory() {
 #[test]
 fn unusual_names_and_file_types_round_trip() {
     let cluster = Cluster::formed(1).unwrap();
-    let (tree, back) = (cluster.path("tree"), cluster.path("back"));
+    let tree = cluster.path("tree");
+    let back = cluster.path("back");
     fs::create_dir(&tree).unwrap();
     let names: [&[u8]; 7] = [b"\xff\xfe", b"new\nline", b"-dash", &[b'x'; 255], b"\x1b[31mred", b" ", b"empty"];
     for name in names {
@@ -270,7 +272,8 @@ fn get_continues_after_a_directory_cannot_be_created() {
         return;
     }
     let cluster = Cluster::formed(1).unwrap();
-    let (tree, target) = (cluster.path("tree"), cluster.path("theirs"));
+    let tree = cluster.path("tree");
+    let target = cluster.path("theirs");
     for dir in ["a", "b", "c"] {
         fs::create_dir_all(tree.join(dir)).unwrap();
         fs::write(tree.join(dir).join("file"), dir).unwrap();
@@ -330,7 +333,8 @@ fn is_root() -> bool {
 /// Types each answer when its prompt appears. Returns the terminal output and the exit code.
 fn interact(mut on_terminal: Command, answers: &[(&str, &[u8])]) -> (String, Option<i32>) {
     let mut process = on_terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut typing, mut screen) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+    let mut typing = process.stdin.take().unwrap();
+    let mut screen = process.stdout.take().unwrap();
     let mut seen = Vec::new();
     for (prompt, answer) in answers {
         let from = seen.len();
@@ -381,7 +385,8 @@ fn new_passphrase_is_confirmed_and_never_echoed() {
 #[test]
 fn repo_ls_matches_fs_ls_and_site_in_use_cannot_be_removed() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
+    let cli = cluster.cli(1);
+    let path = |name: &str| arg(&cluster.path(name));
     fs::create_dir_all(cluster.path("tree/below")).unwrap();
     fs::write(cluster.path("tree/below/file"), b"content").unwrap();
     symlink("below/file", cluster.path("tree/link")).unwrap();
@@ -434,7 +439,8 @@ fn exit_code_survives_closed_stderr() {
 #[test]
 fn interrupted_restore_leaves_no_partial_or_temporary_files() {
     let (cluster, _) = cluster_with_big_file();
-    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
+    let cli = cluster.cli(1);
+    let path = |name: &str| arg(&cluster.path(name));
     for dir in ["repository", "temporary"] {
         fs::create_dir(cluster.path(dir)).unwrap();
     }

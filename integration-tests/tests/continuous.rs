@@ -118,7 +118,8 @@ fn kill_leader(cluster: &mut Cluster, admin: &Admin, store: &ObjectStore, proxy:
 #[test]
 fn journal_survives_outage_failover_and_disaster() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (mut cluster, proxy) = (Cluster::formed(3).unwrap(), FaultProxy::start(&store.endpoint));
+    let mut cluster = Cluster::formed(3).unwrap();
+    let proxy = FaultProxy::start(&store.endpoint);
     let admin = Admin::new(cluster.cli(1).with_variables(&store.variables), cluster.dir());
     make(&cluster.path("tree"), TreeOptions { entries: 40, bytes_max: 1 << 20 }, &testkit::seed()).unwrap();
     admin.write_random("block", 300_000);
@@ -195,7 +196,8 @@ fn assert_gap(admin: &Admin, points: &[Point]) {
 #[test]
 fn gaps_are_reported_and_journals_expire() {
     let cluster = Cluster::formed(1).unwrap();
-    let (admin, bucket) = (Admin::new(cluster.cli(1), cluster.dir()), cluster.path("bucket"));
+    let admin = Admin::new(cluster.cli(1), cluster.dir());
+    let bucket = cluster.path("bucket");
     fs::create_dir(&bucket).unwrap();
     admin.add_site("file://DIR/bucket");
     protect(
@@ -207,7 +209,8 @@ fn gaps_are_reported_and_journals_expire() {
         files_under(&bucket).into_iter().filter(|file| file.starts_with(bucket.join(prefix))).collect::<Vec<_>>()
     };
     let copies = |index: usize| ["journal", "mirror/journal"].map(|prefix| listed(prefix)[index].clone());
-    let (second, third) = (copies(1), copies(2));
+    let second = copies(1);
+    let third = copies(2);
     let times: Vec<_> =
         rows(&admin, "repo list --kit DIR/kit --points").iter().map(|row| row["time"].clone()).collect();
     assert_eq!(times[..3], [&points[2], &points[1], &points[0]].map(|point| json!(point.time)));
@@ -251,8 +254,10 @@ fn gaps_are_reported_and_journals_expire() {
 
 #[test]
 fn recovery_chooses_the_site_with_the_newest_intact_journal() {
-    let (cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
-    let (admin, new) = (Admin::new(cluster.cli(1), cluster.dir()), Admin::new(new_cluster.cli(1), cluster.dir()));
+    let cluster = Cluster::formed(1).unwrap();
+    let new_cluster = Cluster::formed(1).unwrap();
+    let admin = Admin::new(cluster.cli(1), cluster.dir());
+    let new = Admin::new(new_cluster.cli(1), cluster.dir());
     fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
     for site in ["a", "b"] {
         fs::create_dir(cluster.path(site)).unwrap();

@@ -173,7 +173,8 @@ fn a_deleted_bucket_is_replaced_and_then_rebuilt_with_its_history() {
 #[test]
 fn a_second_name_is_refused_and_a_slow_site_delays_no_other() {
     let store = ObjectStore::gcs();
-    let (f, proxy) = (Fixture::new(1, &[&store]), FaultProxy::start(&store.endpoint));
+    let f = Fixture::new(1, &[&store]);
+    let proxy = FaultProxy::start(&store.endpoint);
     f.add_site("a", &at(&store, "one", &proxy.endpoint()));
     f.add_site("alias", &at(&store, "two", &store.endpoint));
     f.add_directory("b", "");
@@ -266,7 +267,8 @@ fn damaged_sites_complete_each_other_and_fail_their_drills() {
     assert_eq!(f.ok("status")[0]["sites"][0]["last_drill"]["passed"], true);
 
     // Each site loses what the other still has: `a` one block of the second backup, `b` all of the first.
-    let (object, lost) = (f.objects("a").pop().unwrap(), f.objects("b"));
+    let object = f.objects("a").pop().unwrap();
+    let lost = f.objects("b");
     let mut bytes = fs::read(&object).unwrap();
     bytes[1000] ^= 1;
     fs::write(&object, bytes).unwrap();
@@ -312,7 +314,8 @@ fn a_rebuild_fails_if_tiered_blocks_stay_lost() {
 
 #[test]
 fn recovery_brings_back_all_sites_of_a_policy() {
-    let (old, new) = (Fixture::new(1, &[]), Cluster::formed(1).unwrap());
+    let old = Fixture::new(1, &[]);
+    let new = Cluster::formed(1).unwrap();
     for name in ["a", "b", "c"] {
         old.add_directory(name, &format!("--location {name}"));
     }

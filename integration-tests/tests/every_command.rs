@@ -203,8 +203,12 @@ fn every_command_succeeds_and_prints_json() {
     testkit::seed().fill(&mut big);
     fs::write(cluster.path("tree/big"), big).unwrap();
 
-    let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
-    let (mut key, mut backup, mut booking) = (String::new(), String::new(), String::new());
+    let mut ran = BTreeSet::new();
+    let mut token = String::new();
+    let mut job = String::new();
+    let mut key = String::new();
+    let mut backup = String::new();
+    let mut booking = String::new();
     for &(node, line, fields) in STEPS {
         let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
         let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup).replace("BOOKING", &booking);

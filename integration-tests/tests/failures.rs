@@ -20,7 +20,7 @@ fn read_with_retry(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
     wait_for("a readable file", RECOVERY_DEADLINE, || cluster.cli(node).ok(&["fs", "cat", path])).unwrap()
 }
 
-/// Invariant 1: acknowledged writes survive the loss of any minority of nodes, including the leader.
+/// Acknowledged writes survive the loss of any minority of nodes, including the leader.
 #[test]
 fn losing_any_one_of_three_nodes_loses_no_acknowledged_file() {
     let mut cluster = Cluster::formed(3).unwrap();
@@ -37,7 +37,7 @@ fn losing_any_one_of_three_nodes_loses_no_acknowledged_file() {
     }
 }
 
-/// Invariant 1: acknowledged writes survive a simultaneous crash of all nodes.
+/// Acknowledged writes survive a simultaneous crash of all nodes.
 #[test]
 fn cluster_recovers_after_all_nodes_are_killed() {
     let mut cluster = Cluster::formed(3).unwrap();

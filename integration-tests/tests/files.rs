@@ -26,15 +26,18 @@ fn file_written_on_one_node_is_readable_on_the_others() {
 
 #[test]
 fn arbitrary_ranges_read_back_correctly() {
-    let (cluster, seed) = (Cluster::formed(1).unwrap(), testkit::seed());
-    let (cli, local) = (cluster.cli(1), cluster.path("file"));
+    let cluster = Cluster::formed(1).unwrap();
+    let seed = testkit::seed();
+    let cli = cluster.cli(1);
+    let local = cluster.path("file");
     // An inline file, and a file with blocks followed by a hole.
     for (written, size) in [(1000, 1000), (5_000_000, 7_000_000)] {
         let mut bytes = vec![0; written];
         seed.fill(&mut bytes);
         fs::write(&local, &bytes).unwrap();
         fs::File::options().write(true).open(&local).unwrap().set_len(size).unwrap();
-        let (bytes, path) = (fs::read(&local).unwrap(), format!("/{size}"));
+        let bytes = fs::read(&local).unwrap();
+        let path = format!("/{size}");
         cli.ok(&["fs", "put", &local.display().to_string(), &path]).unwrap();
         let random = (0..12).map(|halved| (seed.below(size), seed.below(size) >> halved));
         for (offset, length) in random.chain([(0, 0), (size - 1, u64::MAX), (size, 1), (u64::MAX, 1)]) {
@@ -61,7 +64,8 @@ fn tree_round_trips() {
 #[test]
 fn snapshot_restore_puts_back_a_deleted_tree() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, [tree, back]) = (cluster.cli(1), ["tree", "back"].map(|name| cluster.path(name)));
+    let cli = cluster.cli(1);
+    let [tree, back] = ["tree", "back"].map(|name| cluster.path(name));
     make(&tree, TreeOptions { entries: 100, bytes_max: 2 << 20 }, &testkit::seed()).unwrap();
     // More than one page of entries, with a hard link across pages.
     fs::create_dir(tree.join("many")).unwrap();
@@ -121,7 +125,8 @@ fn put_updates_metadata_of_existing_directories() {
 #[test]
 fn rejected_hard_link_keeps_the_existing_file() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, tree) = (cluster.cli(1), cluster.path("tree"));
+    let cli = cluster.cli(1);
+    let tree = cluster.path("tree");
     for dir in ["a", "b"] {
         fs::create_dir_all(tree.join(dir)).unwrap();
         fs::write(tree.join(dir).join("file"), b"old").unwrap();
@@ -149,7 +154,8 @@ fn rejected_hard_link_keeps_the_existing_file() {
 #[test]
 fn put_over_quota_exits_with_the_quota_code() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, local) = (cluster.cli(1), cluster.path("file").display().to_string());
+    let cli = cluster.cli(1);
+    let local = cluster.path("file").display().to_string();
     cli.ok(&["quota", "set", "--user", &rustix::process::geteuid().as_raw().to_string(), "--bytes", "10"]).unwrap();
     // Small files are batched; large ones are streamed.
     for size in [100, 3_000_000] {
@@ -165,7 +171,8 @@ const MANY: usize = 5000;
 #[test]
 fn recursive_remove_tolerates_concurrent_removal() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, tree) = (cluster.cli(1), cluster.path("tree"));
+    let cli = cluster.cli(1);
+    let tree = cluster.path("tree");
     // More directories than `fs rm` prefetches.
     for number in 10..50 {
         fs::create_dir_all(tree.join(number.to_string())).unwrap();

@@ -36,7 +36,8 @@ impl Shell {
         bash.current_dir(checkout).env("HOME", home).env("PATH", path).env_remove("XDG_CONFIG_HOME");
         bash.env("HOLDFAST_PASSPHRASE", "correct horse battery").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = bash.spawn().unwrap();
-        let (stdin, stdout) = (process.stdin.take(), BufReader::new(process.stdout.take().unwrap()).lines());
+        let stdin = process.stdin.take();
+        let stdout = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut shell = Self { process, stdin, stdout };
         // Kills the nodes even if the test fails.
         shell.run("trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT");
@@ -87,7 +88,8 @@ fn copy_examples(checkout: &Path) {
 #[test]
 fn guides_run_as_written() {
     let dir = tempfile::tempdir().unwrap();
-    let (home, checkout) = (dir.path().join("home"), dir.path().join("checkout"));
+    let home = dir.path().join("home");
+    let checkout = dir.path().join("checkout");
     copy_examples(&checkout);
     fs::create_dir_all(home.join("photos")).unwrap();
     fs::write(home.join("photos/one"), vec![1; 100_000]).unwrap();

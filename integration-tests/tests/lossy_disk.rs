@@ -52,7 +52,8 @@ fn assert_listing_matches(dir: &Path, disk: &Disk, directory: InodeNumber) {
     let listed: BTreeSet<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(listed.iter().eq(surviving.keys()), "{}: listed {listed:?}, expected {surviving:?}", dir.display());
     for (name, number) in surviving {
-        let (path, is_directory) = (dir.join(name), disk.status(number).unwrap().is_directory);
+        let path = dir.join(name);
+        let is_directory = disk.status(number).unwrap().is_directory;
         assert_eq!(path.metadata().unwrap().is_dir(), is_directory, "{}", path.display());
         if is_directory {
             assert_listing_matches(&path, disk, number);

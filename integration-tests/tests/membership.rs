@@ -1,4 +1,5 @@
-//! Growing and shrinking a cluster, failure detection, disks and certificate renewal (rule P36).
+//! Growing and shrinking a cluster, failure detection, disks and certificate renewal
+//! (docs/protocols.md#failure-detection).
 
 use std::fs;
 use std::process::Stdio;
@@ -54,7 +55,8 @@ fn join(cluster: &Cluster, node: usize, through: usize) {
 fn create(cluster: &Cluster) {
     ok(&cluster.cli(1), "cluster init --bootstrap-expect 1");
     ok(&cluster.cli(1), "cluster status --wait");
-    let (seed, mut content) = (testkit::seed(), vec![0; 100_000]);
+    let seed = testkit::seed();
+    let mut content = vec![0; 100_000];
     for number in 0..16 {
         seed.fill(&mut content);
         fs::create_dir_all(cluster.path(&format!("tree/{number}"))).unwrap();
@@ -179,16 +181,18 @@ fn lost_node_is_replaced_unless_it_is_in_maintenance() {
 fn disks_are_added_and_retired_and_certificates_renewed() {
     const LIFETIME: Duration = Duration::from_secs(6);
     let mut cluster = Cluster::start_prepared(2, |node| {
-        let (path, setting) =
-            (node.dir().join("holdfastd.toml"), format!("certificate_seconds = {}\n[admin]", LIFETIME.as_secs()));
+        let path = node.dir().join("holdfastd.toml");
+        let setting = format!("certificate_seconds = {}\n[admin]", LIFETIME.as_secs());
         fs::write(&path, fs::read_to_string(&path).unwrap().replace("[admin]", &setting)).unwrap();
     })
     .unwrap();
     create(&cluster);
     let cli = cluster.cli(1);
     ok(&cli, "pool set default --replicas 1");
-    let (old, new) = (cluster.path("n1/volume"), cluster.path("new"));
-    let (add, retire) = (format!("disk add {}", new.display()), format!("disk retire n1 {}", old.display()));
+    let old = cluster.path("n1/volume");
+    let new = cluster.path("new");
+    let add = format!("disk add {}", new.display());
+    let retire = format!("disk retire n1 {}", old.display());
     assert_refused(&cli, &retire, "last disk");
     assert_refused(&cli, &add, "cannot use");
     assert_refused(&cli, &format!("disk add {}", cluster.path("tree").display()), "not empty");

@@ -112,7 +112,8 @@ fn dashboard_and_alerts_get_data_from_real_nodes() {
     let mut cluster = Cluster::start(3).unwrap();
     let prometheus = Prometheus::start(&program, &mut cluster);
     cluster.form().unwrap();
-    let (cli, dir) = (cluster.cli(1), cluster.dir().display().to_string());
+    let cli = cluster.cli(1);
+    let dir = cluster.dir().display().to_string();
     let run = |line: &str| {
         let line = line.replace("DIR", &dir);
         cli.ok(&line.split(' ').collect::<Vec<_>>()).unwrap();
@@ -131,7 +132,8 @@ fn dashboard_and_alerts_get_data_from_real_nodes() {
     run("backup run daily");
     run("repo verify cloud");
 
-    let (queries, rules) = (dashboard_queries(), packaged("alerts.yml"));
+    let queries = dashboard_queries();
+    let rules = packaged("alerts.yml");
     let metrics = metric_names(&rules);
     assert!(queries.len() >= 20 && metrics.len() >= 10, "{queries:?} {metrics:?}");
     for query in queries.iter().map(String::as_str).chain(metrics) {

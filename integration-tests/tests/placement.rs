@@ -223,7 +223,8 @@ fn distant_node_is_diagnosed_and_avoided() {
         }
     };
     let cluster = Cluster::start_prepared(3, prepare).unwrap();
-    let (cli, candidate) = (cluster.cli(1), cluster.cli(2));
+    let cli = cluster.cli(1);
+    let candidate = cluster.cli(2);
     run(&cli, "cluster init --bootstrap-expect 1 --location office");
     let tokens = query(&cli, "cluster token --count 2")["tokens"].clone();
     let [token, other] = [0, 1].map(|index| tokens[index].as_str().unwrap());

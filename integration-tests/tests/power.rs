@@ -1,5 +1,5 @@
-//! Simultaneous power loss on all nodes, which discards unsynced data. Checks invariants 1 (acknowledged writes are
-//! durable) and 2 (blocks are durable before the metadata that references them).
+//! Simultaneous power loss on all nodes, which discards unsynced data. Checks that acknowledged writes are durable,
+//! and that blocks are durable before the metadata that references them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,13 +61,16 @@ fn put_until(stop: &AtomicBool, cli: &Cli, dir: &Path, label: &str, enough: &dyn
 /// Cuts the power during writes through every node, and returns the acknowledged files.
 fn write_until_power_loss(cluster: &mut Cluster, disks: &mut [LossyDisk], round: u64, seed: &Seed) -> Acknowledged {
     let stop = AtomicBool::new(false);
-    let (clis, dir): (Vec<_>, _) = ((1..=NODES).map(|node| cluster.cli(node)).collect(), cluster.dir().to_owned());
+    let clis: Vec<_> = (1..=NODES).map(|node| cluster.cli(node)).collect();
+    let dir = cluster.dir().to_owned();
     std::thread::scope(|scope| {
         let (sender, enough) = std::sync::mpsc::sync_channel(NODES);
         let writers: Vec<_> = (1..=NODES)
             .zip(&clis)
             .map(|(node, cli)| {
-                let (sender, stop, dir) = (sender.clone(), &stop, &dir);
+                let sender = sender.clone();
+                let stop = &stop;
+                let dir = &dir;
                 let enough = move || sender.try_send(()).unwrap_or_default();
                 scope.spawn(move || put_until(stop, cli, dir, &format!("round-{round}-node-{node}"), &enough))
             })
@@ -87,7 +90,7 @@ fn write_until_power_loss(cluster: &mut Cluster, disks: &mut [LossyDisk], round:
 }
 
 /// Writes until every node has purged its first log segment, so that those entries survive only in the state store.
-/// Rule P5: the log is purged only up to the flushed state.
+/// The log is purged only up to the flushed state (docs/protocols.md#write-ahead-log).
 fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
     let first_segment = |node| {
         let segments = fs::read_dir(cluster.node(node).dir().join("data/raft/log")).unwrap();
@@ -109,8 +112,8 @@ fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
     purged.unwrap();
 }
 
-/// Only the first definite answer counts, because a file that appears later means a stale read. Rule P4: reads are
-/// linearizable.
+/// Only the first definite answer counts, because a file that appears later means a stale read. Rule
+/// docs/protocols.md#linearizable-reads: reads are linearizable.
 fn check_files(cluster: &Cluster, acknowledged: &Acknowledged) {
     for (number, (path, length)) in acknowledged.iter().enumerate() {
         let cli = cluster.cli(number % NODES + 1);
@@ -162,7 +165,8 @@ fn power_loss_on_all_nodes_loses_no_acknowledged_write() {
     })
     .unwrap();
     cluster.form().unwrap();
-    let (rounds, mut acknowledged) = (testkit::rounds(ROUNDS), Acknowledged::new());
+    let rounds = testkit::rounds(ROUNDS);
+    let mut acknowledged = Acknowledged::new();
     for round in 1..=rounds {
         if round == 2 {
             write_until_the_logs_are_purged(&mut cluster);

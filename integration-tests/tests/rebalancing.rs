@@ -64,7 +64,8 @@ fn copied(cluster: &mut Cluster, nodes: &[usize]) -> u64 {
 fn write_tree(cluster: &Cluster) {
     let seed = testkit::seed();
     for directory in 0..DIRECTORIES {
-        let (directory, mut content) = (cluster.path(&format!("tree/{directory}")), vec![0; FILE_BYTES as usize]);
+        let directory = cluster.path(&format!("tree/{directory}"));
+        let mut content = vec![0; FILE_BYTES as usize];
         seed.fill(&mut content);
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("file"), content).unwrap();
@@ -98,7 +99,8 @@ fn one_node_grows_heals_and_shrinks() {
     let before = copied(&mut cluster, &[1, 2, 3]);
     join(&cluster, 4);
     wait_for_status(&cli, "data on the new node", |status| status["nodes"][3]["block_bytes"].as_u64() > Some(0));
-    let (held, share) = (settle(&cli, 3)[3], 3 * TOTAL / 4);
+    let held = settle(&cli, 3)[3];
+    let share = 3 * TOTAL / 4;
     let moved = copied(&mut cluster, &[1, 2, 3, 4]) - before;
     assert!(held.abs_diff(share) <= share * 15 / 100 && moved <= share * 13 / 10, "{held} and {moved} for {share}");
     assert_eq!(run(&cli, "fs df")["capacity_bytes"], 4 * CAPACITY / 3);
@@ -119,9 +121,11 @@ fn one_node_grows_heals_and_shrinks() {
 
 /// Kills node 2, whose replicas are rebuilt on the others, but only after the timeout.
 fn heal(cluster: &mut Cluster) {
-    let (cli, survivors) = (cluster.cli(1), [1, 3, 4]);
+    let cli = cluster.cli(1);
+    let survivors = [1, 3, 4];
     let volumes = run(&cli, "pool show default")["volumes"].clone();
-    let (lost, before) = (number(&volumes[1]["data_bytes"]), copied(cluster, &survivors));
+    let lost = number(&volumes[1]["data_bytes"]);
+    let before = copied(cluster, &survivors);
     cluster.node(2).kill().unwrap();
     let status = wait_for_status(&cli, "a degraded cluster", |status| status["health"] == "degraded");
     assert_eq!(status["recovery"]["under_replicated_bytes"], lost, "{status}");

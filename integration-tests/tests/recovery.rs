@@ -125,7 +125,8 @@ fn listing(admin: &Admin, path: &str) -> String {
 }
 
 fn rehearse(old: &Admin) {
-    let (cluster, before) = (Cluster::formed(1).unwrap(), contents(&old.dir.join("bucket")));
+    let cluster = Cluster::formed(1).unwrap();
+    let before = contents(&old.dir.join("bucket"));
     let rehearsal = Admin::new(cluster.cli(1), &old.dir);
     assert_eq!(rehearsal.json("cluster recover --kit DIR/kit --no-adopt")["generation"], Value::Null);
     assert_eq!(listing(&rehearsal, "/"), listing(old, "/"));
@@ -138,9 +139,11 @@ fn rehearse(old: &Admin) {
 
 #[test]
 fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
-    let (old_cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
+    let old_cluster = Cluster::formed(1).unwrap();
+    let new_cluster = Cluster::formed(1).unwrap();
     let dir = old_cluster.dir();
-    let (old, new) = (Admin::new(old_cluster.cli(1), dir), Admin::new(new_cluster.cli(1), dir));
+    let old = Admin::new(old_cluster.cli(1), dir);
+    let new = Admin::new(new_cluster.cli(1), dir);
     populate(&old);
     old.fails("cluster recover --kit DIR/kit", "not empty (it has files, snapshots");
     rehearse(&old);
@@ -277,9 +280,11 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
 #[test]
 fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (proxy, clusters) = (FaultProxy::start(&store.endpoint), [1, 1].map(|nodes| Cluster::formed(nodes).unwrap()));
+    let proxy = FaultProxy::start(&store.endpoint);
+    let clusters = [1, 1].map(|nodes| Cluster::formed(nodes).unwrap());
     let admin = |cluster: &Cluster| Admin::new(cluster.cli(1).with_variables(&store.variables), clusters[0].dir());
-    let (old, new) = (admin(&clusters[0]), admin(&clusters[1]));
+    let old = admin(&clusters[0]);
+    let new = admin(&clusters[1]);
     old.add_site(&format!("{} --endpoint {} --allow-http", store.url("archived"), proxy.endpoint()));
     ["fs mkdir /d", "policy create p --site cloud /d"].iter().for_each(|line| drop(old.ok(line)));
     let mut objects = Vec::new();
@@ -377,7 +382,8 @@ fn restores_into_the_cluster_recreate_parents_and_follow_no_links() {
         let stats = ["/homes/ada", "/homes/ada/papers"].map(|dir| admin.json(&format!("fs stat {dir}")));
         stats.map(|stat| ["mode", "uid", "gid", "xattrs"].map(|field| stat.get(field).unwrap().clone()))
     };
-    let (before, file) = (access(), "/homes/ada/papers/t.txt");
+    let before = access();
+    let file = "/homes/ada/papers/t.txt";
     assert!(before[0][0] == "0750" && before[0][3].to_string().contains("user.19"), "{before:?}");
 
     for restore in
@@ -446,7 +452,8 @@ fn back_up_large_file(old: &Admin, site: &str) -> u64 {
 #[test]
 fn recovery_resumes_after_losing_the_cli_and_every_node() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (proxy, mut lost) = (FaultProxy::start(&store.endpoint), Cluster::formed(1).unwrap());
+    let proxy = FaultProxy::start(&store.endpoint);
+    let mut lost = Cluster::formed(1).unwrap();
     let admin =
         |cluster: &Cluster, node, dir: &Path| Admin::new(cluster.cli(node).with_variables(&store.variables), dir);
     let site = format!("{} --endpoint {} --allow-http", store.url("recovery"), proxy.endpoint());
@@ -465,7 +472,8 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
         }
     });
     let mut cluster = Cluster::formed(3).unwrap();
-    let (first, second) = (admin(&cluster, 1, lost.dir()), admin(&cluster, 2, lost.dir()));
+    let first = admin(&cluster, 1, lost.dir());
+    let second = admin(&cluster, 2, lost.dir());
     let mut cli =
         first.cli.command(&first.words("cluster recover --kit DIR/kit")).stderr(Stdio::null()).spawn().unwrap();
     let stalled = wait_for("the job to stall", DEADLINE, || {

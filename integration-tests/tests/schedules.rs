@@ -35,7 +35,9 @@ pub fn snapshots(cli: &Cli, prefix: &str) -> Vec<String> {
 fn cluster_with_site(configuration: &str) -> (Cluster, Cli) {
     let cluster = Cluster::start_prepared(1, |node| node.configure(configuration).unwrap()).unwrap();
     cluster.form().unwrap();
-    let (cli, bucket, passphrase) = (cluster.cli(1), cluster.path("bucket"), cluster.path("passphrase"));
+    let cli = cluster.cli(1);
+    let bucket = cluster.path("bucket");
+    let passphrase = cluster.path("passphrase");
     fs::create_dir(&bucket).unwrap();
     fs::write(&passphrase, "correct horse battery staple").unwrap();
     let url = format!("file://{}", bucket.display());
@@ -111,14 +113,16 @@ fn policies_take_turns_under_the_job_limit_and_stop_when_paused() {
     let runs = |name| list(&cli, &["job", "list", "--subject", name]).len();
     eventually("three runs of each", || ["a", "b", "c"].into_iter().all(|name| runs(name) >= 3));
     assert_eq!(cli.json(&["policy", "pause", "a"]).unwrap()["next_run"], Value::Null);
-    let (a, b) = (runs("a"), runs("b"));
+    let a = runs("a");
+    let b = runs("b");
     eventually("more runs of b", || runs("b") >= b + 3);
     assert_eq!(runs("a"), a);
     cli.ok(&["policy", "resume", "a"]).unwrap();
     eventually("another run of a", || runs("a") > a);
 
     for pair in list(&cli, &["job", "list"]).windows(2) {
-        let (newer, older) = (&pair[0], &pair[1]);
+        let newer = &pair[0];
+        let older = &pair[1];
         assert_eq!(older["phase"], "succeeded");
         // Without the zone, times in UTC sort as text even if their fractions differ in length.
         let time = |time: &Value| time.as_str().unwrap().trim_end_matches('Z').to_owned();

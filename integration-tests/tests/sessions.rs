@@ -1,4 +1,5 @@
-//! The CLI closes its session on exit. Rule P10: unpublished blocks are garbage collected once their session has ended.
+//! The CLI closes its session on exit. By docs/protocols.md#orphans, unpublished blocks are garbage collected once
+//! their session has ended.
 
 use std::fs;
 use std::io::Write;
@@ -55,7 +56,7 @@ fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
     assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
 }
 
-/// Rule P8: a pinned snapshot cannot be deleted.
+/// A pinned snapshot cannot be deleted (docs/protocols.md#deadlists).
 #[test]
 fn clone_pins_its_snapshot_while_running() {
     let cluster = Cluster::formed(1).unwrap();

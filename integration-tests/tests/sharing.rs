@@ -60,7 +60,8 @@ impl Link {
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let headers = [["Host: holdfast", "Connection: close"].as_slice(), headers].concat().join("\r\n");
         stream.write_all(format!("{method} {}{suffix} HTTP/1.1\r\n{headers}\r\n\r\n", self.path).as_bytes()).unwrap();
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).unwrap() > 2 {}
         (Reply { status: head[9..12].parse().unwrap(), head: head.to_lowercase(), body: Vec::new() }, stream)
     }
@@ -78,7 +79,8 @@ impl Link {
     /// Checks that the response cannot be told from that to a link which never existed.
     #[track_caller]
     fn assert_hidden(&self, suffix: &str) {
-        let (reply, unknown) = (self.get(suffix), Self { path: format!("/s/{}", "A".repeat(32)), ..self.clone() });
+        let reply = self.get(suffix);
+        let unknown = Self { path: format!("/s/{}", "A".repeat(32)), ..self.clone() };
         assert_eq!((reply.status, reply.text()), (404, unknown.get("").text()), "{suffix}");
     }
 }
@@ -101,7 +103,8 @@ fn fails(cli: &Cli, line: &str, message: &str) {
 
 /// Uploads `/top`, and returns the content of `/top/public/data`.
 fn upload_tree(cluster: &Cluster) -> Vec<u8> {
-    let (top, mut data) = (cluster.path("top"), vec![0; (2 << 20) + 5]);
+    let top = cluster.path("top");
+    let mut data = vec![0; (2 << 20) + 5];
     testkit::seed().fill(&mut data);
     for directory in ["public/sub", "public/many", "public/closed"] {
         fs::create_dir_all(top.join(directory)).unwrap();
@@ -137,7 +140,8 @@ fn check_pages(link: &Link) {
     assert_eq!((hostile.text(), hostile.header("content-type")), ("content", "application/octet-stream"));
     assert!(hostile.header("content-disposition").starts_with("attachment;"));
 
-    let (first, second) = (link.get("/many"), link.get("/many?after=f199"));
+    let first = link.get("/many");
+    let second = link.get("/many?after=f199");
     assert!(first.text().contains("/many?after=f199\"") && !first.text().contains("f200"));
     assert!(second.text().contains("/many/f200") && !second.text().contains("f199"));
     assert_eq!(link.get("/sub/note").text(), "content");
@@ -148,7 +152,8 @@ fn check_pages(link: &Link) {
 }
 
 fn check_downloads(link: &Link, data: &[u8]) {
-    let (whole, size) = (link.get("/data"), data.len());
+    let whole = link.get("/data");
+    let size = data.len();
     assert!(whole.body == data);
     let tag = whole.header("etag");
     for (range, expected) in [("1048570-1048580", 1_048_570..1_048_581), ("-7", size - 7..size), ("9-", 9..size)] {
@@ -288,7 +293,8 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
     })
     .unwrap();
     cluster.form().unwrap();
-    let (cli, data) = (&cluster.cli(1), upload_tree(&cluster));
+    let cli = &cluster.cli(1);
+    let data = upload_tree(&cluster);
     let link = Link::create(cli, "share create /top/public --expires 7d");
     check_pages(&link);
     check_downloads(&link, &data);

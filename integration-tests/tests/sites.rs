@@ -107,7 +107,8 @@ fn is_data_upload(request: &Request) -> bool {
 }
 
 fn round_trip(store: &ObjectStore) {
-    let (mut fixture, site) = (Fixture::new(1, store), site_at(store, &store.endpoint));
+    let mut fixture = Fixture::new(1, store);
+    let site = site_at(store, &store.endpoint);
     fixture.protect(&site);
     assert_eq!(fixture.probed(), [store.server != "garage", true, true]);
     store.request("PUT", "/nas/keys/Icon%0D").unwrap();
@@ -137,8 +138,10 @@ fn gcs_round_trip() {
 #[test]
 fn s3_backup_and_restore_survive_a_bad_network() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (fixture, proxy) = (Fixture::new(3, &store), FaultProxy::start(&store.endpoint));
-    let (seed, mut seen) = (testkit::seed(), BTreeSet::new());
+    let fixture = Fixture::new(3, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
+    let seed = testkit::seed();
+    let mut seen = BTreeSet::new();
     let faults = [
         Action::Reply(Response::error(503, "SlowDown")),
         Action::Reply(Response::error(401, "Unauthorized")),
@@ -162,7 +165,8 @@ fn s3_backup_and_restore_survive_a_bad_network() {
 #[test]
 fn mistakes_are_reported_with_node_and_cause() {
     let Some(store) = ObjectStore::minio() else { return };
-    let (mut fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let mut fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     let site = site_at(&store, &proxy.endpoint());
     let add = format!("{ADD} {site}");
     fixture.fails(&add.replace("--allow-http", ""), &["--allow-http"]);
@@ -190,7 +194,8 @@ fn mistakes_are_reported_with_node_and_cause() {
 #[test]
 fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_down() {
     let Some(store) = ObjectStore::minio() else { return };
-    let (mut fixture, proxy) = (Fixture::new(3, &store), FaultProxy::start(&store.endpoint));
+    let mut fixture = Fixture::new(3, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     let [old, new] = ["old-user", "new-user"].map(|name| store.add_user(name, &documented_policy()));
     fixture.log_in(&old);
     fixture.protect(&site_at(&store, &proxy.endpoint()));
@@ -229,7 +234,8 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
 fn role_credentials_are_refreshed_when_rejected() {
     let Some(store) = ObjectStore::s3() else { return };
     let proxy = FaultProxy::start(&store.endpoint);
-    let (key, issued) = (store.variables.clone(), Arc::new(AtomicU32::new(0)));
+    let key = store.variables.clone();
+    let issued = Arc::new(AtomicU32::new(0));
     let count = Arc::clone(&issued);
     let metadata = HttpServer::start(move |request, _| {
         if !request.target.ends_with("/role") && request.header("authorization") != "container-token" {
@@ -267,7 +273,8 @@ fn role_credentials_are_refreshed_when_rejected() {
 #[test]
 fn kit_remembers_a_private_ca_but_not_the_proxy() {
     let Some(store) = ObjectStore::minio_with_tls() else { return };
-    let (fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     proxy.set(|request| match request.header("proxy-authorization") {
         "Basic bWU6cHJveHktc2VjcmV0" => Action::Forward,
         _ => Action::Reply(Response::new(407, "")),
@@ -292,7 +299,8 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
     let Some(store) = ObjectStore::minio() else { return };
     store.mc("mb --with-lock store/locked");
     store.mc("retention set --default compliance 1d store/locked");
-    let (fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     proxy.set(|request| match request.header("x-amz-checksum-crc64nvme") {
         "" => Action::Forward,
         _ => Action::Reply(Response::error(400, "InvalidArgument")),
@@ -336,7 +344,8 @@ fn locks_are_extended_and_outlast_delete_markers() {
     let Some(store) = ObjectStore::minio() else { return };
     store.mc("mb --with-lock store/locked");
     store.mc("retention set --default governance 1d store/locked");
-    let (mut fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let mut fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     fixture.protect(&site_at(&store, &proxy.endpoint()).replace("backups", "locked"));
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
     // Returns the days for which the first backup is locked, and the objects whose locks the new backup extended.
@@ -379,7 +388,8 @@ fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
     let Some(store) = ObjectStore::minio() else { return };
     store.mc("mb --with-lock store/locked");
     store.mc("retention set --default governance 1d store/locked");
-    let (mut fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let mut fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     fixture.log_in(&store.add_user("writer", &documented_policy().replace("backups", "locked")));
     fixture.protect(&site_at(&store, &proxy.endpoint()).replace("backups", "locked"));
     fixture.ok("fs put DIR/passphrase /tree/expired");
@@ -425,7 +435,8 @@ fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
 fn store_without_conditional_writes_is_reported_and_safe() {
     const CONDITION: &str = "x-goog-if-generation-match";
     let store = ObjectStore::gcs();
-    let (fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    let fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
     proxy.set(|request| {
         request.headers.remove(CONDITION);
         Action::Forward

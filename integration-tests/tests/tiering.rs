@@ -25,7 +25,8 @@ impl Fixture {
         let cluster = Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
         cluster.form().unwrap();
         let fixture = Self { cluster, proxy: FaultProxy::start(&store.endpoint), store, seed: testkit::seed() };
-        let (url, endpoint) = (fixture.store.url("nas"), fixture.proxy.endpoint());
+        let url = fixture.store.url("nas");
+        let endpoint = fixture.proxy.endpoint();
         fixture.ok(&format!("site add cloud {url} --endpoint {endpoint} --allow-http"));
         fixture.ok("repo kit cloud --output DIR/kit");
         fixture.ok("fs mkdir /data");
@@ -127,7 +128,8 @@ impl Fixture {
 #[test]
 fn tiered_files_stay_readable_and_keep_their_only_copy() {
     let Some(fixture) = Fixture::new(3, "[sessions]\nlease_seconds = 30\n") else { return };
-    let (big, small) = (fixture.put("/data/big", 12 * MIB), fixture.put("/data/small", 50_000));
+    let big = fixture.put("/data/big", 12 * MIB);
+    let small = fixture.put("/data/small", 50_000);
     fixture.put("/data/doomed", 6 * MIB);
     fixture.fails("fs tier /data", "not in a backup yet");
     fixture.ok("backup run p");

@@ -38,7 +38,8 @@ fn start(archive: &Path, members: &[&str]) -> Cluster {
 fn run_steps(cli: &Cli, dir: &Path, steps: &Value) {
     assert!(!steps.as_array().unwrap().is_empty());
     for (number, step) in steps.as_array().unwrap().iter().enumerate() {
-        let (line, out) = (step["command"].as_str().unwrap(), format!("out-{number}"));
+        let line = step["command"].as_str().unwrap();
+        let out = format!("out-{number}");
         let words: Vec<_> = line.split(' ').map(|word| if word == "OUT" { out.as_str() } else { word }).collect();
         let output = cli.command(&words).arg("--json").current_dir(dir).output().unwrap();
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));

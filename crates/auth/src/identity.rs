@@ -1,5 +1,5 @@
-//! The identity file, which binds a data directory to a cluster, a node ID and a set of volumes (rule P6: a node
-//! without its identity must join as a new node, and never votes with an old log).
+//! The identity file, which binds a data directory to a cluster, a node ID and a set of volumes (a node
+//! without its identity must join as a new node, and never votes with an old log; see docs/protocols.md#node-identity).
 //!
 //! The file is written twice: as [`MembershipState::Joining`] before any other membership state, and as
 //! [`MembershipState::Member`] after all of it. Nothing is acknowledged before the second write, so a directory found
@@ -82,7 +82,6 @@ pub enum IdentityError {
 
 impl IdentityError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::File(_) => ErrorKind::Internal,
@@ -93,7 +92,6 @@ impl IdentityError {
 
 impl Identity {
     /// Creates an identity in the joining state.
-    #[must_use]
     pub const fn joining(cluster: ClusterId, node: NodeId, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Self {
         let state = MembershipState::Joining;
         Self { format: FORMAT, state, cluster, node, bootstrap_expect, volumes, retired: Vec::new(), added: Vec::new() }
@@ -101,7 +99,6 @@ impl Identity {
 
     /// Returns the directories of all volumes and the IDs expected in them, given the `configured` directories. The two
     /// differ in length if the configuration is wrong.
-    #[must_use]
     pub fn locate_volumes(&self, configured: &[PathBuf]) -> (Vec<PathBuf>, Vec<VolumeId>) {
         let added = || self.added.iter().map(|volume| &volume.dir);
         let is_original = |dir: &&PathBuf| !self.retired.iter().chain(added()).any(|other| is_same_path(dir, other));
@@ -149,7 +146,6 @@ pub struct IdentityFile {
 
 impl IdentityFile {
     /// Refers to the identity file in the data directory `dir`.
-    #[must_use]
     pub const fn new(files: Files, dir: PathBuf) -> Self {
         Self { files, dir }
     }
@@ -209,7 +205,8 @@ mod tests {
 
     #[test]
     fn configuration_may_or_may_not_list_added_and_retired_volumes() {
-        let (mut identity, id) = (identity(), |number| VolumeId(uuid::Uuid::from_u128(number)));
+        let mut identity = identity();
+        let id = |number| VolumeId(uuid::Uuid::from_u128(number));
         identity.retire(id(10), Path::new("/a"));
         identity.added.push(AddedVolume { id: id(12), dir: "/c".into() });
         for configured in [&["/a", "/b"][..], &["/b"], &["/c", "/b"], &["/a", "/b", "/c"]] {
@@ -261,7 +258,8 @@ mod tests {
                 );
 
                 // After a process kill, an identity that the next process reads must also be durable.
-                let (root, left) = (testkit::power::dir(), testkit::power::dir());
+                let root = testkit::power::dir();
+                let left = testkit::power::dir();
                 let killed = Recorder::materialize(root.path(), recorder.disk(moment)).unwrap();
                 let observed = IdentityFile::new(killed.files(), data(root.path())).read().unwrap();
                 let disk = killed.disk(killed.now()).after_power_loss(&seed);

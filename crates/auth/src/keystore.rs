@@ -1,4 +1,5 @@
-//! A node's on-disk secrets (rule P32: secrets never enter Raft, logs, metrics or `--json` output).
+//! A node's on-disk secrets (secrets never enter Raft, logs, metrics or `--json` output; see
+//! docs/protocols.md#secrets).
 //!
 //! The keystore is a directory of mode 0700 with one atomically written file of mode 0600 per secret. Secrets travel
 //! only over mutual TLS, to nodes that need them. Raft stores fingerprints, so that a node can detect a missing or
@@ -54,7 +55,6 @@ pub enum KeystoreError {
 
 impl KeystoreError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::File(_) => ErrorKind::Internal,
@@ -66,7 +66,8 @@ impl KeystoreError {
 }
 
 /// The repository keys that nodes hold, as laid out by the `repo` crate: public data key, metadata key and digest key.
-/// They allow writing backups but not reading file data (rules P28 and P29).
+/// They allow writing backups but not reading file data (docs/protocols.md#write-only-nodes and
+/// docs/protocols.md#position-binding).
 pub type RepositoryKeys = Secret<96>;
 
 /// A node's keystore. All methods block on file I/O.
@@ -218,7 +219,7 @@ impl Keystore {
         Ok(())
     }
 
-    /// Stores the private key of a repository that holds tiered blocks (rule P41).
+    /// Stores the private key of a repository that holds tiered blocks (docs/protocols.md#block-locations).
     pub fn put_read_key(&self, repository: RepositoryId, key: &Secret<32>) -> Result<(), KeystoreError> {
         self.put_secret(&format!("{READ_KEY_PREFIX}{repository}"), key.expose())
     }

@@ -10,13 +10,11 @@ pub struct Secret<const LENGTH: usize>([u8; LENGTH]);
 
 impl<const LENGTH: usize> Secret<LENGTH> {
     /// Wraps `bytes`.
-    #[must_use]
     pub const fn new(bytes: [u8; LENGTH]) -> Self {
         Self(bytes)
     }
 
     /// Returns the secret. The name makes uses easy to audit.
-    #[must_use]
     pub const fn expose(&self) -> &[u8; LENGTH] {
         &self.0
     }
@@ -34,13 +32,11 @@ pub struct SecretText(String);
 
 impl SecretText {
     /// Wraps `text`.
-    #[must_use]
     pub const fn new(text: String) -> Self {
         Self(text)
     }
 
     /// Returns the secret.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }

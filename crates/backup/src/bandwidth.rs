@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn reservations_queue_up_with_bounded_credit_until_the_limit_changes() {
-        let (mut pacer, start) = (Pacer::default(), runtime::Clock::real().now());
+        let mut pacer = Pacer::default();
+        let start = runtime::Clock::real().now();
         for (second, limit, wait) in [(0, 100, 3), (0, 100, 6), (5, 100, 4), (60, 100, 2), (60, 1, 300), (61, 300, 1)] {
             let found = pacer.reserve(300, NonZeroU64::new(limit).unwrap(), start + Duration::from_secs(second));
             assert_eq!(found, Duration::from_secs(wait), "at {second} s with {limit} B/s");

@@ -66,7 +66,8 @@ impl v1::catalog_server::Catalog for CatalogService {
         &self,
         request: Request<v1::ListRetainedRequest>,
     ) -> Result<Response<v1::ListRetainedResponse>, Status> {
-        let (context, site) = (self.context()?, SiteId(request.into_inner().site));
+        let context = self.context()?;
+        let site = SiteId(request.into_inner().site);
         let site = read_site(&context, site).await.map_err(failure)?;
         let repository = Box::pin(open_repository(&context, &site)).await.map_err(failure)?;
         let backups = repository.backups().iter().map(describe).collect();
@@ -75,7 +76,8 @@ impl v1::catalog_server::Catalog for CatalogService {
     }
 
     async fn browse(&self, request: Request<v1::BrowseRequest>) -> Result<Response<v1::BrowseResponse>, Status> {
-        let (context, request) = (self.context()?, request.into_inner());
+        let context = self.context()?;
+        let request = request.into_inner();
         let backup = self.open(&context, SiteId(request.site), Epoch(request.backup)).await.map_err(failure)?;
         // The next request opens the site again: it may have been remounted, or pruned by another cluster.
         let page = Box::pin(page(&backup, &request)).await.inspect_err(|_| *self.latest.lock() = None);
@@ -100,7 +102,8 @@ async fn read_site(context: &BackupContext, id: SiteId) -> Result<types::Site, M
 }
 
 async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>, MaintenanceError> {
-    let (shared, record) = (context.clone(), site.clone());
+    let shared = context.clone();
+    let record = site.clone();
     let keys = blocking(move || shared.writer_keys(&record)).await;
     let keys = keys.ok_or_else(|| MaintenanceError::NoKeys { site: site.name.clone(), node: context.node })?;
     let options =
@@ -125,7 +128,9 @@ fn describe(info: &BackupInfo) -> v1::RetainedBackup {
 async fn page(backup: &Backup, request: &v1::BrowseRequest) -> Result<Option<v1::BrowseResponse>, RepoError> {
     let names: Vec<&[u8]> = request.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
     let Some(found) = backup.lookup(names).await? else { return Ok(None) };
-    let (limit, mut listed, mut next) = (request.limit.min(PAGE_MAX) as usize, Vec::new(), Bytes::new());
+    let limit = request.limit.min(PAGE_MAX) as usize;
+    let mut listed = Vec::new();
+    let mut next = Bytes::new();
     if found.kind == FileKind::Directory && limit > 0 {
         let mut rows = backup.directory_from(found.lin, &request.from).await?;
         while let Some(row) = rows.next().await? {
@@ -143,7 +148,8 @@ async fn page(backup: &Backup, request: &v1::BrowseRequest) -> Result<Option<v1:
             || RepoError::Damaged { name: format!("backup {}", request.backup), reason: "an entry has no inode" };
         let inode = inodes.get(&lin).ok_or_else(missing)?;
         let target = if inode.kind == FileKind::Symlink { inode.target.clone() } else { Bytes::new() };
-        let (attributes, unreadable) = (Some(inode.attributes(lin).into()), backup.info().unreadable.contains(&lin));
+        let attributes = Some(inode.attributes(lin).into());
+        let unreadable = backup.info().unreadable.contains(&lin);
         Ok::<_, RepoError>(v1::CatalogEntry { name, attributes, target, unreadable })
     };
     Ok(Some(v1::BrowseResponse {

@@ -1,4 +1,5 @@
-//! The cluster configuration saved with each backup (P24), from which a cluster is recovered. It contains no secrets.
+//! The cluster configuration saved with each backup (docs/protocols.md#table-rebuild), from which a cluster is
+//! recovered. It contains no secrets.
 //!
 //! Quotas that exceed the size limit are omitted and counted.
 
@@ -104,7 +105,10 @@ fn records(view: &View) -> Result<Vec<SavedRecord>, Failure> {
 
 /// Returns the quotas that fit, and the number of the others.
 fn quotas(view: &View) -> Result<(Vec<SavedQuota>, u64), Failure> {
-    let (mut quotas, mut length, mut left_out, mut after) = (Vec::new(), 0, 0, None);
+    let mut quotas = Vec::new();
+    let mut length = 0;
+    let mut left_out = 0;
+    let mut after = None;
     loop {
         let page = view.quotas(after, PAGE)?;
         let Some(last) = page.last().map(|quota| quota.account) else { return Ok((quotas, left_out)) };

@@ -54,10 +54,12 @@ pub struct BlockReadError {
 
 /// Access to this node's keystore.
 pub trait Keys: Send + Sync + 'static {
-    /// Returns a repository's write keys. A node without them gets no work for that repository (P32).
+    /// Returns a repository's write keys. A node without them gets no work for that repository
+    /// (docs/protocols.md#secrets).
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys>;
 
-    /// Returns a repository's private key, if an administrator has granted it for tiering (P41).
+    /// Returns a repository's private key, if an administrator has granted it for tiering
+    /// (docs/protocols.md#block-locations).
     fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey>;
 }
 

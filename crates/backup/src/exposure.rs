@@ -26,9 +26,6 @@ const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPORT_PAUSE_FACTOR: u32 = 50;
 
 /// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
-///
-/// # Errors
-/// The store failed.
 pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
     let mut policies = active_policies(view)?;
     policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.id));
@@ -37,11 +34,13 @@ pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanE
 
 /// Returns the exposure of the part of a set that is at or below `top`. Blocks.
 pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin, now: Timestamp) -> Result<v1::Exposure, PlanError> {
-    let (journal, site) = (Journal::of(view, policy.id)?, view.site(policy.spec.site)?);
+    let journal = Journal::of(view, policy.id)?;
+    let site = view.site(policy.spec.site)?;
     let position = journal.ahead_of_base(view, policy);
     let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
     let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
-    let (changes, now) = (Changes::since(view, policy, point.as_ref(), top)?, now.max(view.state_time()));
+    let changes = Changes::since(view, policy, point.as_ref(), top)?;
+    let now = now.max(view.state_time());
 
     // A file's ctime is that of its last change, so the first one is known only to be later than these bounds.
     let period = policy.spec.continuous.filter(|_| !site.is_read_only());
@@ -126,7 +125,8 @@ impl Changes {
     }
 
     fn add(&mut self, differ: &mut Differ, lin: Lin, view: &View, base: Option<&View>) -> Result<(), Failure> {
-        let (mut differs, mut bytes) = (false, 0);
+        let mut differs = false;
+        let mut bytes = 0;
         differ.diff(Item::whole(lin), &mut |difference| {
             differs = true;
             bytes += match difference {
@@ -153,9 +153,11 @@ impl Changes {
 
 /// Exports the exposures as metrics until `shutdown`.
 pub(crate) async fn export(context: BackupContext, shutdown: Shutdown) {
-    let (mut pause, mut exported) = (EXPORT_INTERVAL, Vec::new());
+    let mut pause = EXPORT_INTERVAL;
+    let mut exported = Vec::new();
     while shutdown.unless_cancelled(context.clock.sleep(pause)).await.is_some() {
-        let (state, started) = (context.state.clone(), context.clock.now());
+        let state = context.state.clone();
+        let started = context.clock.now();
         let now = crate::verify::now(&context);
         if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?, now).ok()).await {
             context.metrics.set_exposures(&exported, &current);

@@ -81,7 +81,8 @@ impl Fixture {
     }
 
     pub fn rename(&mut self, from_parent: Lin, from: &str, to_parent: Lin, to: &str) {
-        let (from_name, to_name) = (Name::new(from.to_owned()).unwrap(), Name::new(to.to_owned()).unwrap());
+        let from_name = Name::new(from.to_owned()).unwrap();
+        let to_name = Name::new(to.to_owned()).unwrap();
         let mode = RenameMode::Replace;
         self.apply(Operation::Change(Change::Rename(Rename { from_parent, from_name, to_parent, to_name, mode })));
     }

@@ -34,7 +34,6 @@ where
 }
 
 /// Returns valid inputs for [`work`].
-#[must_use]
 pub fn work_examples() -> Vec<Vec<u8>> {
     let messages = [
         (0, proto::PullRequest::from(examples::pull()).encode_to_vec()),
@@ -57,7 +56,6 @@ pub fn spooled_unit(file: File) {
 }
 
 /// Returns a valid input for [`spooled_unit`].
-#[must_use]
 pub fn spooled_unit_example() -> Vec<u8> {
     encode(&examples::unit())
 }

@@ -31,7 +31,6 @@ pub struct BackupMetrics {
 
 impl BackupMetrics {
     /// Registers the metrics. Call once per process.
-    #[must_use]
     pub fn new(metrics: &Metrics) -> Self {
         Self {
             jobs: metrics.counters("backup_jobs", "Finished backup jobs coordinated by this node, by outcome"),

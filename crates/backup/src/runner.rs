@@ -60,7 +60,6 @@ impl Drop for ExitGuard {
 
 impl Runner {
     /// Creates a node's runner.
-    #[must_use]
     pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node, context.clock.clone());
         let sequence = Arc::<AtomicU64>::default();
@@ -79,19 +78,16 @@ impl Runner {
     }
 
     /// Returns the handler for requests from workers to the jobs that this node coordinates.
-    #[must_use]
     pub fn work(&self) -> Arc<dyn Work> {
         Arc::new(self.dispatchers.clone())
     }
 
     /// Returns the node's verifier of repositories.
-    #[must_use]
     pub fn verifier(&self) -> Verifier {
         Verifier::new(self.context.clone(), self.options, self.maintainer())
     }
 
     /// Returns the node's handle for pruning and other maintenance of repositories.
-    #[must_use]
     pub fn maintainer(&self) -> Maintainer {
         self.maintainer.clone()
     }
@@ -114,7 +110,8 @@ impl Runner {
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
         tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
-        let (context, sequence) = (self.context.clone(), Arc::clone(&self.sequence));
+        let context = self.context.clone();
+        let sequence = Arc::clone(&self.sequence);
         tasks.spawn("journals", OnError::Exit, journal::supervise(context, self.options, sequence, tasks.clone()));
         tasks.spawn("exposure", OnError::Exit, exposure::export(self.context.clone(), tasks.shutdown()));
         let shutdown = tasks.shutdown();
@@ -181,8 +178,12 @@ impl Runner {
 
     fn start_coordinator(&mut self, job: &Job, tasks: &Tasks) {
         let (running, exited) = self.running(job, tasks);
-        let (context, options, dispatchers) = (self.context.clone(), self.options, self.dispatchers.clone());
-        let (job, sequence, stop) = (job.clone(), Arc::clone(&self.sequence), running.stop.clone());
+        let context = self.context.clone();
+        let options = self.options;
+        let dispatchers = self.dispatchers.clone();
+        let job = job.clone();
+        let sequence = Arc::clone(&self.sequence);
+        let stop = running.stop.clone();
         self.coordinators.insert(job.id, running);
         info!(job = %job.id, fence = %job.fence, phase = phase(&job), "coordinating backup job");
         tasks.spawn(&format!("coordinator-{}", job.id), OnError::Log, async move {
@@ -204,8 +205,12 @@ impl Runner {
         let (running, exited) = self.running(job, tasks);
         let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
         let failed = client.clone();
-        let (context, options, sequence) = (self.context.clone(), self.options, Arc::clone(&self.sequence));
-        let (job, index, stop) = (job.clone(), self.index.clone(), running.stop.clone());
+        let context = self.context.clone();
+        let options = self.options;
+        let sequence = Arc::clone(&self.sequence);
+        let job = job.clone();
+        let index = self.index.clone();
+        let stop = running.stop.clone();
         self.workers.insert(job.id, running);
         tasks.spawn(&format!("worker-{}", job.id), OnError::Log, async move {
             let _exited = exited;
@@ -231,7 +236,8 @@ impl Runner {
 
     fn running(&self, job: &Job, tasks: &Tasks) -> (Running, ExitGuard) {
         let exited = Arc::new(AtomicBool::new(false));
-        let (stop, since) = (tasks.shutdown().child(), self.context.clock.now());
+        let stop = tasks.shutdown().child();
+        let since = self.context.clock.now();
         (Running { fence: job.fence, stop, exited: Arc::clone(&exited), since }, ExitGuard(exited))
     }
 
@@ -295,10 +301,13 @@ async fn create_worker(
     sequence: Arc<AtomicU64>,
     index: IndexCache,
 ) -> Result<Option<Worker>, WorkerError> {
-    let (shared, policy_id, site_id) = (context.clone(), job.policy, job.site);
+    let shared = context.clone();
+    let policy_id = job.policy;
+    let site_id = job.site;
     let read = runtime::blocking(move || {
         let view = shared.state.view()?;
-        let (policy, site_record) = (view.policy(policy_id)?, view.site(site_id)?);
+        let policy = view.policy(policy_id)?;
+        let site_record = view.site(site_id)?;
         let keys = shared.writer_keys(&site_record);
         Ok::<_, WorkerError>((policy, site_record, keys))
     });
@@ -330,7 +339,7 @@ async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<(),
 }
 
 /// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is prepared
-/// (and so must complete, P22), or another node can use the site.
+/// (and so must complete, docs/protocols.md#commit-protocol), or another node can use the site.
 async fn handle_start_failure(
     context: &BackupContext,
     job: &Job,

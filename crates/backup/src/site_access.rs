@@ -53,7 +53,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Site(error) => error.kind(),
@@ -77,7 +76,8 @@ impl BackupContext {
     ///
     /// A thread blocked on a hung mount cannot be cancelled and is leaked.
     pub(crate) async fn open_site(&self, record: &types::Site, options: &Options) -> Result<Site, OpenError> {
-        let (sites, owned) = (Arc::clone(&self.sites), record.clone());
+        let sites = Arc::clone(&self.sites);
+        let owned = record.clone();
         let opening = runtime::blocking(move || sites.open(&owned));
         let opened = self.clock.timeout(options.check_deadline, opening).await;
         let site = opened.map_err(|elapsed| self.timed_out(record, elapsed.limit))??;
@@ -123,7 +123,9 @@ impl BackupContext {
             Err(RepoError::Missing { .. }) => format!("holds no repository: it has no {BOOTSTRAP_NAME}"),
             Err(error) => format!("holds no recognized repository ({error})"),
         };
-        let (site, url, expected) = (record.name.clone(), record.url.clone(), record.repository);
+        let site = record.name.clone();
+        let url = record.url.clone();
+        let expected = record.repository;
         Err(OpenError::WrongRepository { site, url, node: self.node, found, expected })
     }
 

@@ -1,4 +1,5 @@
-//! Recognizes a storage system that already holds the original or a copy, whatever its name (rule P39).
+//! Recognizes a storage system that already holds the original or a copy, whatever its name
+//! (docs/protocols.md#independent-copies).
 //!
 //! A storage system is a bucket, a network mount or a directory tree. URLs and endpoints have aliases, so a bucket is
 //! asked instead: if it has another site's bootstrap object under that site's prefix, the two are one. Only the site in
@@ -33,7 +34,8 @@ impl BackupContext {
             if here == theirs && service(site) == service(other) {
                 return true;
             }
-            let (sites, record) = (Arc::clone(&self.sites), Site { url: here.to_string(), ..site.clone() });
+            let sites = Arc::clone(&self.sites);
+            let record = Site { url: here.to_string(), ..site.clone() };
             let Ok(bucket) = blocking(move || sites.open(&record)).await else { return false };
             Bootstrap::new(other.repository).confirm(&self.with_retries(&bucket, options)).await.is_ok()
         };

@@ -1,4 +1,4 @@
-//! All billing records together, and how they advance to a later time (rule P44).
+//! All billing records together, and how they advance to a later time (docs/protocols.md#billing-intervals).
 //!
 //! The meter holds a time and the last sample. Advancing bills the interval since then at that sample and at the prices in
 //! force, and only then are the sample, the settings or the prices replaced. One conditional update writes the result, so
@@ -63,7 +63,9 @@ struct AsRead {
 impl Books {
     /// Reads the records, and advances them to the time of the view.
     pub fn read(view: &View) -> Result<Self, StoreError> {
-        let (settings, pricing, meter) = (view.record(SINGLETON)?, view.record(SINGLETON)?, view.record(SINGLETON)?);
+        let settings = view.record(SINGLETON)?;
+        let pricing = view.record(SINGLETON)?;
+        let meter = view.record(SINGLETON)?;
         let read = AsRead { settings, pricing, meter };
         let credits = view.records_after::<Credit>("", CREDITS_PER_UPDATE)?;
         let mut books = Self {
@@ -92,7 +94,8 @@ impl Books {
     }
 
     pub fn rates(&self) -> Rates<'_> {
-        let (settings, Meter { usage, nodes, .. }) = (&self.settings, &self.meter);
+        let settings = &self.settings;
+        let Meter { usage, nodes, .. } = &self.meter;
         Rates { settings, prices: self.pricing.prices(settings), usage, nodes }
     }
 
@@ -182,7 +185,9 @@ impl Books {
 
     /// Returns the update that stores the changes, unless another has been stored since the records were read.
     pub fn update(&self) -> RecordUpdate {
-        let (mut update, mut meter, read) = (self.deletions.clone(), self.meter.clone(), &self.read);
+        let mut update = self.deletions.clone();
+        let mut meter = self.meter.clone();
+        let read = &self.read;
         // Every update writes the settings or the meter, and once there is a meter, always that.
         if read.meter.is_none() || self.settings != value(read.settings.as_ref()) {
             update = update.put(SINGLETON, &self.settings, Condition::as_read(read.settings.as_ref()));

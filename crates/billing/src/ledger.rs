@@ -126,7 +126,8 @@ impl Ledger {
         for (&uid, owned) in rates.usage {
             let account = self.account(uid);
             for rank in RANKS.into_iter().filter(|&rank| owned.of(rank) > 0) {
-                let (price, bytes) = (rates.prices.of(rank), owned.of(rank));
+                let price = rates.prices.of(rank);
+                let bytes = owned.of(rank);
                 let new = Charge { rank, price, ..Charge::default() };
                 let charge = line(&mut account.charges, new, |charge| charge.rank == rank && charge.price == price);
                 charge.byte_seconds = charge.byte_seconds.saturating_add(over_time(bytes));
@@ -135,7 +136,8 @@ impl Ledger {
         }
         self.lendings.iter_mut().for_each(|lending| lending.current = None);
         for node in rates.nodes {
-            let (terms, space) = (Terms::new(rates.settings, node), node.space());
+            let terms = Terms::new(rates.settings, node);
+            let space = node.space();
             let new = Lending { terms: terms.clone(), ..Lending::default() };
             let lending = line(&mut self.lendings, new, |lending| lending.terms == terms);
             lending.lent_byte_seconds = lending.lent_byte_seconds.saturating_add(over_time(space.lent));

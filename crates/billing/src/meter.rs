@@ -30,7 +30,6 @@ pub struct MeterTask {
 
 impl MeterTask {
     /// Creates the task.
-    #[must_use]
     pub const fn new(billing: Billing) -> Self {
         Self { billing, last_scan: None, nodes: Vec::new(), extra_samples: 0 }
     }
@@ -62,7 +61,8 @@ impl Task for MeterTask {
         if nodes != self.nodes {
             (self.nodes, self.extra_samples) = (nodes, EXTRA_SAMPLES);
         }
-        let (started, mut usage) = (clock.now(), None);
+        let started = clock.now();
+        let mut usage = None;
         if self.last_scan.is_none_or(|(ended, took)| started - ended >= interval.max(took * PAUSE_FACTOR)) {
             usage = Some(self.scan(clock).await?);
             // Also if the sample cannot be stored, so that failures do not cause continuous scans.

@@ -79,7 +79,8 @@ impl Pricing {
     pub fn review(&mut self, settings: &Settings, nodes: &[LentNode], now: i64, mut reasons: Vec<String>) {
         let capacity = |node: &LentNode| NodeCapacity { rank: node.rank, bytes: node.space().lent };
         let nodes: BTreeMap<_, _> = nodes.iter().map(|node| (node.name.clone(), capacity(node))).collect();
-        let (before, supply) = (self.supplies(), supplies(&nodes));
+        let before = self.supplies();
+        let supply = supplies(&nodes);
         if self.notices.is_empty() {
             reasons = vec!["billing was enabled".to_owned()];
         } else if settings.automatic && RANKS.into_iter().any(|rank| differs(before.of(rank), supply.of(rank))) {
@@ -89,8 +90,10 @@ impl Pricing {
             return;
         }
         let prices = ByRank::from_fn(|rank| {
-            let (reference, base) = (self.references.of_mut(rank), settings.base_prices.of(rank));
-            let (cluster, own) = (ratio(&mut reference.cluster, supply.c), ratio(&mut reference.rank, supply.of(rank)));
+            let reference = self.references.of_mut(rank);
+            let base = settings.base_prices.of(rank);
+            let cluster = ratio(&mut reference.cluster, supply.c);
+            let own = ratio(&mut reference.rank, supply.of(rank));
             if settings.automatic { price(base, (cluster + own) / Decimal::TWO) } else { base }
         });
         let before = self.notices.last().map(|notice| notice.prices);
@@ -158,7 +161,8 @@ fn explain(before: &BTreeMap<String, NodeCapacity>, now: &BTreeMap<String, NodeC
         details.push(format!("and {more} more"));
     }
 
-    let (old, new) = (supplies(before).c, supplies(now).c);
+    let old = supplies(before).c;
+    let new = supplies(now).c;
     let summary = match (Decimal::from(old.abs_diff(new)) * Decimal::ONE_HUNDRED).checked_div(Decimal::from(old)) {
         Some(percent) if differs(old, new) => {
             let verb = if new < old { "fell" } else { "rose" };

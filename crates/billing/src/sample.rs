@@ -109,10 +109,12 @@ impl LentNode {
 
 /// Returns the nodes with their volumes that are neither out nor being emptied. The sizes are left at 0.
 pub fn lent_nodes(view: &View) -> Result<Vec<LentNode>, ClusterError> {
-    let (states, mut labels) = (NodeStates::read(view)?, view.node_labels()?);
+    let states = NodeStates::read(view)?;
+    let mut labels = view.node_labels()?;
     let mut nodes = Vec::new();
     for node in view.nodes()? {
-        let (state, labels) = (states.of(node.id), labels.remove(&node.id).unwrap_or_default());
+        let state = states.of(node.id);
+        let labels = labels.remove(&node.id).unwrap_or_default();
         let mut volumes = BTreeMap::new();
         for &volume in &node.volumes {
             if matches!(state.disposition(volume), Disposition::Target | Disposition::Keep) {

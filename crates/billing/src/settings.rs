@@ -60,9 +60,6 @@ impl Default for Settings {
 }
 
 /// Returns the currency of invoices, or `None` while billing is disabled.
-///
-/// # Errors
-/// The state store failed.
 pub fn currency(view: &View) -> Result<Option<String>, StoreError> {
     Ok(Settings::if_enabled(view)?.map(|settings| settings.currency))
 }
@@ -78,7 +75,8 @@ impl Settings {
         let currency = request.currency.as_deref().map(|currency| checked_name("currency", currency, 16));
         changes.set("currency", &mut self.currency, currency.transpose()?);
         for price in &request.base_prices {
-            let (rank, value) = (Rank::from_number("rank", price.rank)?, parse_amount(&price.value)?);
+            let rank = Rank::from_number("rank", price.rank)?;
+            let value = parse_amount(&price.value)?;
             changes.set(&format!("base price of rank {rank}"), self.base_prices.of_mut(rank), Some(value));
         }
         for factor in &request.factors {
@@ -134,6 +132,7 @@ fn checked_name(what: &str, name: &str, length_max: usize) -> Result<String, Fai
     if (1..=length_max).contains(&name.len()) && name.trim() == name && !name.contains(char::is_control) {
         return Ok(name.to_owned());
     }
-    let (name, rule) = (excerpt(name, length_max), "without control characters or surrounding spaces");
+    let name = excerpt(name, length_max);
+    let rule = "without control characters or surrounding spaces";
     Err(invalid(format!("invalid {what} {name:?}: use 1 to {length_max} bytes, {rule}")))
 }

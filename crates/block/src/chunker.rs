@@ -43,7 +43,6 @@ struct Gear {
 
 impl Chunker {
     /// Creates a chunker for a new stream.
-    #[must_use]
     pub fn new(options: ChunkerOptions) -> Self {
         Self { gear: Gear::new(options.seed), buffer: Vec::new() }
     }
@@ -60,7 +59,6 @@ impl Chunker {
     }
 
     /// Ends the stream and returns the remaining chunks.
-    #[must_use]
     pub fn finish(mut self) -> Vec<Bytes> {
         let mut chunks = Vec::new();
         self.drain_chunks(1, &mut chunks);
@@ -69,7 +67,6 @@ impl Chunker {
 
     /// Splits a buffer that starts at a chunk boundary, without copying. Returns the chunks whose end does not depend on
     /// the bytes that may follow, and the remainder.
-    #[must_use]
     pub fn split(options: ChunkerOptions, mut bytes: Bytes) -> (Vec<Bytes>, Bytes) {
         let mut chunks = Vec::new();
         if bytes.len() <= CHUNK_LENGTH_MIN {

@@ -8,7 +8,6 @@ use crate::table::Frame;
 use crate::{BlockError, FrameTable};
 
 /// Returns the BLAKE3 digest of uncompressed data.
-#[must_use]
 pub fn digest(plain: &[u8]) -> Digest {
     Digest(*blake3::hash(plain).as_bytes())
 }
@@ -98,15 +97,18 @@ pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<(), Blo
 /// Checks the excerpt's length and returns its table and the number of bytes omitted after the head.
 fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable, usize), BlockError> {
     let table = FrameTable::parse(excerpt)?;
-    let (head, frames) = (FrameTable::head_length(table.plain_length()), table.stored_range(offset, length)?);
-    let (expected, found) = (head + frames.len(), excerpt.len());
+    let head = FrameTable::head_length(table.plain_length());
+    let frames = table.stored_range(offset, length)?;
+    let expected = head + frames.len();
+    let found = excerpt.len();
     if expected == found { Ok((table, frames.start - head)) } else { Err(BlockError::WrongLength { expected, found }) }
 }
 
 /// Parses the table and checks that the block has exactly the length it declares.
 fn block_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
     let table = FrameTable::parse(stored)?;
-    let (expected, found) = (table.stored_length(), stored.len());
+    let expected = table.stored_length();
+    let found = stored.len();
     if expected == found { Ok(table) } else { Err(BlockError::WrongLength { expected, found }) }
 }
 
@@ -149,7 +151,8 @@ fn read_frames(frames: &[Frame], part: &[u8], omitted: usize) -> Result<Vec<u8>,
 fn verified_frame<'a>(frame: &Frame, part: &'a [u8], omitted: usize) -> Result<&'a [u8], BlockError> {
     let range = frame.stored.start.saturating_sub(omitted)..frame.stored.end.saturating_sub(omitted);
     let stored = part.get(range.clone()).ok_or(BlockError::WrongLength { expected: range.end, found: part.len() })?;
-    let (expected, found) = (frame.crc, crc32fast::hash(stored));
+    let expected = frame.crc;
+    let found = crc32fast::hash(stored);
     if expected == found { Ok(stored) } else { Err(BlockError::FrameDamaged { frame: frame.index, expected, found }) }
 }
 

@@ -91,7 +91,6 @@ pub enum BlockError {
 
 impl BlockError {
     /// Returns the error category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::TooLong { .. } | Self::OutOfRange { .. } => ErrorKind::InvalidRequest,

@@ -4,7 +4,7 @@
 //! chunk once ([`encode()`]); replication, repair and backup then copy the stored bytes unchanged.
 //!
 //! A stored block is a frame table followed by independent zstd frames, each with a CRC-32 (see `FORMAT.md`). Every
-//! consumer verifies what it uses (invariant 3):
+//! consumer verifies what it uses:
 //!
 //! - [`check`] verifies the CRC-32s, for code that only moves stored bytes.
 //! - [`decode()`] decodes a complete block and verifies its digest.

@@ -61,20 +61,17 @@ impl FrameTable {
     }
 
     /// Returns how many bytes [`FrameTable::parse`] needs for a block of the given uncompressed length.
-    #[must_use]
     pub const fn head_length(plain_length: u32) -> usize {
         head_length(plain_length as usize)
     }
 
     /// Returns the uncompressed block length in bytes.
-    #[must_use]
     #[expect(clippy::cast_possible_truncation, reason = "validated to be at most BLOCK_LENGTH_MAX")]
     pub const fn plain_length(&self) -> u32 {
         self.plain_length as u32
     }
 
     /// Returns the stored block length in bytes.
-    #[must_use]
     pub fn stored_length(&self) -> usize {
         self.frames.last().map_or(head_length(self.plain_length), |frame| frame.stored.end)
     }
@@ -85,7 +82,8 @@ impl FrameTable {
     /// The range is out of bounds.
     pub fn stored_range(&self, offset: u32, length: u32) -> Result<Range<usize>, BlockError> {
         let frames = self.frames_of(offset, length)?;
-        let (first, last) = (frames.first(), frames.last());
+        let first = frames.first();
+        let last = frames.last();
         let empty = self.stored_length()..self.stored_length();
         Ok(first.zip(last).map_or(empty, |(first, last)| first.stored.start..last.stored.end))
     }
@@ -96,7 +94,8 @@ impl FrameTable {
 
     /// Returns the frames that overlap an uncompressed range.
     pub(crate) fn frames_of(&self, offset: u32, length: u32) -> Result<&[Frame], BlockError> {
-        let (begin, end) = (offset as usize, offset as usize + length as usize);
+        let begin = offset as usize;
+        let end = offset as usize + length as usize;
         let frames = if length == 0 { 0..0 } else { begin / FRAME_LENGTH..end.div_ceil(FRAME_LENGTH) };
         let outside = || BlockError::OutOfRange { offset, length, plain_length: self.plain_length() };
         self.frames.get(frames).filter(|_| end <= self.plain_length).ok_or_else(outside)
@@ -147,7 +146,8 @@ fn parse_header(bytes: &[u8]) -> Result<usize, BlockError> {
 fn checked_rows(head: &[u8]) -> Result<&[u8], BlockError> {
     let (covered, checksum) =
         head.split_last_chunk::<CHECKSUM_LENGTH>().ok_or_else(|| too_short(head, head_length(0)))?;
-    let (expected, found) = (u32::from_le_bytes(*checksum), crc32fast::hash(covered));
+    let expected = u32::from_le_bytes(*checksum);
+    let found = crc32fast::hash(covered);
     if expected != found {
         return Err(BlockError::TableDamaged { expected, found });
     }

@@ -66,9 +66,12 @@ proptest! {
         b in any::<prop::sample::Index>(),
     ) {
         let encoded = encode(&plain).unwrap();
-        let (a, b) = (a.index(plain.len() + 1), b.index(plain.len() + 1));
-        let (begin, end) = (a.min(b), a.max(b));
-        let (offset, length) = (u32::try_from(begin).unwrap(), u32::try_from(end - begin).unwrap());
+        let a = a.index(plain.len() + 1);
+        let b = b.index(plain.len() + 1);
+        let begin = a.min(b);
+        let end = a.max(b);
+        let offset = u32::try_from(begin).unwrap();
+        let length = u32::try_from(end - begin).unwrap();
         prop_assert_eq!(&decode_range(&encoded.stored, offset, length).unwrap(), &plain[begin..end]);
         let table = FrameTable::parse(&encoded.stored).unwrap();
         let part = &encoded.stored[table.stored_range(offset, length).unwrap()];
@@ -152,7 +155,8 @@ fn enforces_max_block_length() {
 
 #[test]
 fn rejects_wrong_digest() {
-    let (one, other) = (encode(b"one").unwrap(), encode(b"other").unwrap());
+    let one = encode(b"one").unwrap();
+    let other = encode(b"other").unwrap();
     let error = decode(&one.stored, &other.digest).unwrap_err();
     assert!(matches!(error, BlockError::WrongDigest { .. }) && error.kind() == ErrorKind::Corrupt);
 }

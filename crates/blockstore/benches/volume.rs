@@ -33,7 +33,9 @@ struct Volume {
 
 impl Volume {
     fn new() -> Self {
-        let (runtime, dir, seed) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap(), Seed::fixed(1));
+        let runtime = Runtime::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let seed = Seed::fixed(1);
         let context = Context {
             files: Files::real(),
             tasks: Tasks::new("bench"),
@@ -135,7 +137,8 @@ fn uncached_gets(criterion: &mut Criterion) {
 /// Stores a block among others of the same length, and creates a plain file of its stored size.
 fn block_and_file(volume: &Volume, dir: &Path, length: usize) -> (BlockId, File, usize) {
     let blocks = volume.blocks(length, 16);
-    let (id, stored) = (blocks.first().unwrap().id, blocks.first().unwrap().stored.clone());
+    let id = blocks.first().unwrap().id;
+    let stored = blocks.first().unwrap().stored.clone();
     volume.put(blocks);
     let file = Files::real().create(&dir.join(length.to_string())).unwrap();
     file.write_all_at(0, &stored).unwrap();

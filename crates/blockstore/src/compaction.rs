@@ -221,7 +221,8 @@ impl LiveRecords {
         offset: u64,
         header: &RecordHeader,
     ) -> Result<(), BlockStoreError> {
-        let (id, number) = (header.id, segment.id.number);
+        let id = header.id;
+        let number = segment.id.number;
         if header.kind == RecordKind::Tombstone {
             self.tombstones.extend(reader.index.tombstone(id)?.filter(|location| *location == number).map(|_| id));
             return Ok(());

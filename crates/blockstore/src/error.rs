@@ -46,7 +46,8 @@ pub enum BlockStoreError {
         /// The index directory.
         path: PathBuf,
     },
-    /// The directory has segments but no identity file (rule P6: volumes are identified by UUID).
+    /// The directory has segments but no identity file (volumes are identified by UUID; see
+    /// docs/protocols.md#node-identity).
     #[error("{} has segments but no volume identity file and cannot be used", dir.display())]
     NoIdentity {
         /// The volume directory.
@@ -60,7 +61,8 @@ pub enum BlockStoreError {
         /// Why parsing failed.
         reason: &'static str,
     },
-    /// The directory does not contain the expected volume (rule P6: volumes are identified by UUID).
+    /// The directory does not contain the expected volume (volumes are identified by UUID; see
+    /// docs/protocols.md#node-identity).
     #[error("{} contains {found}, expected volume {expected}", dir.display())]
     VolumeMismatch {
         /// The volume directory.
@@ -78,7 +80,7 @@ pub enum BlockStoreError {
         /// The validation error.
         source: BlockError,
     },
-    /// The ID is in use for different content (rule P11: a block ID has one digest).
+    /// The ID is in use for different content (a block ID has one digest; see docs/protocols.md#group-versions).
     #[error("block {id} already exists with digest {stored}; rejected a put with digest {given}")]
     DigestMismatch {
         /// The block.
@@ -210,7 +212,6 @@ impl std::fmt::Display for FoundVolume {
 impl BlockStoreError {
     /// Returns whether the disk or its contents caused the error, so that other volumes remain usable. Returns `false`
     /// for invalid requests, lack of space, misconfiguration and process-level failures.
-    #[must_use]
     pub const fn is_disk_fault(&self) -> bool {
         match self {
             Self::File(_) | Self::Lock(LockError::File(_)) | Self::Index { .. } | Self::IndexRow { .. } => true,
@@ -224,7 +225,6 @@ impl BlockStoreError {
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) | Self::Lock(LockError::File(error)) if error.is_no_space() => ErrorKind::NoSpace,

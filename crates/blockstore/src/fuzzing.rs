@@ -35,7 +35,6 @@ pub fn record(bytes: &[u8]) {
 }
 
 /// Returns a block header and a tombstone header.
-#[must_use]
 pub fn record_examples() -> Vec<Vec<u8>> {
     let block = RecordHeader { synced_before: 4096, ..block_header(4, &[9; 800]) };
     [block, RecordHeader::tombstone(block.id)].map(|header| header.to_bytes(PLACE).to_vec()).into()
@@ -72,7 +71,6 @@ pub fn segment(bytes: &[u8]) {
 }
 
 /// Returns a segment header and one of each metadata file.
-#[must_use]
 pub fn segment_examples() -> Vec<Vec<u8>> {
     let header = SegmentHeader { id: SEGMENT, previous_length: 4096 };
     let mut retired = RetiredSegments::default();
@@ -88,13 +86,11 @@ pub fn segment_examples() -> Vec<Vec<u8>> {
 }
 
 /// Scans a segment file, and checks that the scan covers every byte exactly once.
-///
-/// # Errors
-/// The file cannot be read.
 pub fn segment_file(file: File) -> Result<(), FileError> {
     let segment = Segment { id: SEGMENT, file };
     let _ = segment.read_header()?;
-    let (length, mut end) = (segment.file.len()?, SEGMENT_HEADER_LENGTH);
+    let length = segment.file.len()?;
+    let mut end = SEGMENT_HEADER_LENGTH;
     for found in segment.scan(end)? {
         let found = found?;
         assert!(found.begin() == end && found.end() > end && found.end() <= length, "{found:?} of {length} bytes");
@@ -111,9 +107,6 @@ pub fn segment_file(file: File) -> Result<(), FileError> {
 }
 
 /// Builds a segment in the empty `file`. Returns it intact, with a torn tail, and corrupted in the synced part.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn segment_file_examples(file: File) -> Result<Vec<Vec<u8>>, FileError> {
     file.write_all_at(0, &SegmentHeader { id: SEGMENT, previous_length: 4096 }.to_bytes())?;
     let mut segment = ActiveSegment::new(Segment { id: SEGMENT, file: file.clone() }, SEGMENT_HEADER_LENGTH);
@@ -135,7 +128,6 @@ pub fn segment_file_examples(file: File) -> Result<Vec<Vec<u8>>, FileError> {
 }
 
 /// Recomputes the checksums of the segment header and of everything that looks like a record.
-#[must_use]
 pub fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let (head, mut rest) = bytes.split_at(bytes.len().min(SEGMENT_HEADER_LENGTH as usize));
     let mut fixed = with_checksum(head, crc32fast::hash);
@@ -184,10 +176,12 @@ pub fn index_value(bytes: &[u8]) {
 }
 
 /// Returns one index value of each kind.
-#[must_use]
 pub fn index_value_examples() -> Vec<Vec<u8>> {
-    let (segment, volume) = (SegmentNumber(2), VolumeId(Uuid::from_u128(7)));
-    let (state, pg, digest) = (RowState::Live, PgId(6), Digest([7; 32]));
+    let segment = SegmentNumber(2);
+    let volume = VolumeId(Uuid::from_u128(7));
+    let state = RowState::Live;
+    let pg = PgId(6);
+    let digest = Digest([7; 32]);
     vec![
         Row { state, segment, offset: 56, payload_length: 4, plain_length: 5, pg, digest }.to_bytes(),
         SegmentUse { live_blocks: 1, live_bytes: 200, quarantined: 3, tombstones: 4, length: 500 }.to_bytes(),

@@ -25,7 +25,6 @@ pub struct BlockStoreMetrics {
 
 impl BlockStoreMetrics {
     /// Registers the metric families. Call it once per registry.
-    #[must_use]
     pub fn new(metrics: &Metrics) -> Self {
         Self {
             puts: metrics.counters("volume_puts", "Blocks written"),

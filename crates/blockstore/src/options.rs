@@ -31,7 +31,6 @@ pub struct Options {
 
 impl Options {
     /// Returns the default options for `dir`.
-    #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),

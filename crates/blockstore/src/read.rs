@@ -70,7 +70,8 @@ impl Reader {
 
     /// Lists up to `limit` live, non-suspect blocks of a placement group after `after`.
     pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
-        let (mut ids, mut after) = (Vec::new(), after);
+        let mut ids = Vec::new();
+        let mut after = after;
         while ids.len() < limit {
             let page = self.index.ids(pg, after, limit - ids.len())?;
             let Some(last) = page.last() else { break };
@@ -217,7 +218,8 @@ pub(crate) fn verify(row: &Row, stored: &[u8], depth: ScrubDepth) -> Result<(), 
 /// Reads a record's payload and verifies its CRC-32.
 pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
     let (header, payload) = read_prefix(segment, id, row, row.payload_length as usize)?;
-    let (expected, found) = (header.payload_crc, crc32fast::hash(&payload));
+    let expected = header.payload_crc;
+    let found = crc32fast::hash(&payload);
     if expected == found { Ok(payload) } else { Err(Damage::Payload { expected, found }.into()) }
 }
 

@@ -1,4 +1,5 @@
-//! Reconciliation state (rule P14: check a volume for missing replicas after any possible loss).
+//! Reconciliation state (check a volume for missing replicas after any possible loss; see
+//! docs/protocols.md#reconciliation).
 //!
 //! When an index or part of a segment is lost, the volume cannot name the missing blocks, and the cluster would keep
 //! counting them as replicas. The node must then compare the volume with the replicated state. A marker in the index
@@ -14,25 +15,16 @@ use crate::writer::Command;
 
 impl BlockStore {
     /// Returns whether the volume has been reconciled since the last possible loss.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn is_reconciled(&self) -> Result<bool, BlockStoreError> {
         self.read(|reader| Ok(reader.index.reconciled()? == Reconciled::Yes)).await
     }
 
     /// Returns the Unix time of the last completed reconciliation in seconds, if known.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn reconciled_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
         self.read(|reader| reader.index.reconciled_seconds()).await
     }
 
     /// Returns those of `ids` that are absent, quarantined or suspect, in the given order.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn missing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| {
             let mut missing = Vec::new();

@@ -78,7 +78,6 @@ pub struct Usage {
 
 impl Usage {
     /// Returns the bytes available to puts.
-    #[must_use]
     pub fn available_bytes(&self) -> u64 {
         let on_disk = self.free_bytes.saturating_sub(self.reserve_bytes);
         on_disk.min(self.capacity_bytes.saturating_sub(self.live_bytes))
@@ -119,13 +118,11 @@ impl BlockStore {
     }
 
     /// Returns the volume ID.
-    #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.inner.volume
     }
 
     /// Returns what recovery found when the volume was opened.
-    #[must_use]
     pub fn recovery(&self) -> &Recovery {
         &self.inner.recovery
     }
@@ -186,17 +183,11 @@ impl BlockStore {
 
     /// Returns whether the block exists and is not quarantined. A suspect block is reread, and counts only if that
     /// succeeds.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn contains(&self, id: BlockId) -> Result<bool, BlockStoreError> {
         self.read(move |reader| reader.contains(id)).await
     }
 
     /// Returns those of `ids` that exist, including quarantined ones, in the given order.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn existing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| {
             let mut existing = Vec::new();
@@ -211,53 +202,39 @@ impl BlockStore {
     }
 
     /// Lists up to `limit` blocks of a placement group after `after`, in order, omitting quarantined and suspect ones.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| reader.ids(pg, after, limit)).await
     }
 
     /// Lists up to `limit` blocks after `after`, in order, including quarantined ones.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| reader.index.all_ids(after, limit)).await
     }
 
     /// Lists up to `limit` quarantined blocks after `after`, in order.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| reader.index.quarantined(after, limit)).await
     }
 
     /// Lists up to `limit` blocks after `after` whose last read failed or timed out, in order.
-    #[must_use]
     pub fn suspect_blocks(&self, after: Option<BlockId>, limit: usize) -> Vec<BlockId> {
         self.inner.reader.suspects.blocks(after, limit)
     }
 
     /// Marks a block as suspect after a read timed out. It counts as missing until it is read completely or rewritten.
     /// Returns `false` if the block does not exist or the suspect set is full.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn mark_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
         self.read(move |reader| reader.mark_suspect(id)).await
     }
 
     /// Returns the number of completed block reads, including failed and abandoned ones. If it does not advance while
     /// reads are pending, the disk is hung.
-    #[must_use]
     pub fn completed_reads(&self) -> u64 {
         self.inner.reader.completed_reads.load(Ordering::Relaxed)
     }
 
     /// Durably removes blocks and reclaims their space, ignoring unknown IDs. The caller must ensure that they are
-    /// unreferenced (rule P9: the replicated state decides what is freed).
+    /// unreferenced (the replicated state decides what is freed; see docs/protocols.md#freed-blocks).
     ///
     /// # Errors
     /// I/O failed. Some blocks may have been removed.
@@ -371,10 +348,12 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         index.mark_new_volume_reconciled()?;
     }
 
-    let (index, suspects) = (Arc::new(index), Arc::new(SuspectRecords::default()));
+    let index = Arc::new(index);
+    let suspects = Arc::new(SuspectRecords::default());
     let (writer, queue) = mpsc::channel(QUEUE_COMMANDS);
     let log = Log::new(Arc::clone(&segments), active, options.segment_bytes);
-    let (fault, metrics) = (log.fault(), metrics.of(volume));
+    let fault = log.fault();
+    let metrics = metrics.of(volume);
     let thread = Writer {
         volume,
         options: options.clone(),
@@ -442,7 +421,7 @@ fn start(tasks: &Tasks, writer: Writer, commands: mpsc::WeakSender<Command>) -> 
     Ok(())
 }
 
-/// Verifies a block's checksums before it is stored (invariant 3: stored bytes are checked whenever they move).
+/// Verifies a block's checksums before it is stored (stored bytes are checked whenever they move).
 fn validate(new: NewBlock) -> Result<NewRecord, BlockStoreError> {
     let NewBlock { id, pg, digest, stored } = new;
     let plain_length = block::check(&stored).and_then(|()| block::plain_length(&stored));

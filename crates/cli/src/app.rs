@@ -18,7 +18,6 @@ use crate::ui::output::{Format, Output, Verbosity, print_stderr};
 const DEFAULT_LOG: &str = "error,site=warn";
 
 /// Runs `holdfast` with the arguments of the process and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     wire::install_crypto_provider();
     let arguments = match Arguments::try_parse() {

@@ -203,7 +203,8 @@ impl ClusterOptions {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         let user = issued.user.clone().unwrap_or_default();
-        let (cluster, endpoints) = (issued.cluster.clone(), issued.addresses.clone());
+        let cluster = issued.cluster.clone();
+        let endpoints = issued.addresses.clone();
         let new = Context { cluster, endpoints, user: Some(user.name), export: None };
         let context = configuration.contexts.entry(name.to_owned()).or_insert(new);
         if context.cluster != issued.cluster {
@@ -211,7 +212,8 @@ impl ClusterOptions {
         }
         let kept = context.export.take().filter(|export| user.exports.contains(export));
         context.export = export.or(kept).or(user.exports.into_iter().next());
-        let (files, dir) = (Files::real(), dir(&file, name));
+        let files = Files::real();
+        let dir = dir(&file, name);
         let [certificate, key] = context.credential_files(&dir);
         files.create_dirs(&dir)?;
         files.write_atomic(&dir.join(AUTHORITY_FILE), issued.authority_pem.as_bytes(), PUBLIC_MODE)?;
@@ -249,7 +251,8 @@ impl ClusterOptions {
         configuration.contexts.remove(name);
         configuration.current = configuration.current.filter(|current| current != name);
         configuration.write(&file)?;
-        let (files, dir) = (Files::real(), dir(&file, name));
+        let files = Files::real();
+        let dir = dir(&file, name);
         for file_name in [KEY_FILE, CERTIFICATE_FILE, USER_KEY_FILE, USER_CERTIFICATE_FILE, AUTHORITY_FILE] {
             files.remove_if_exists(&dir.join(file_name))?;
         }

@@ -15,7 +15,6 @@ pub fn configuration(bytes: &[u8]) {
 }
 
 /// Returns a seed input with one context.
-#[must_use]
 pub fn configuration_example() -> Vec<u8> {
     let endpoints = vec!["node-1:7400".to_owned(), "node-2:7400".to_owned()];
     let context = Context { cluster: "a cluster".to_owned(), endpoints, user: Some("ada".to_owned()), export: None };

@@ -178,7 +178,8 @@ mod tests {
     /// Creates an empty repository in `dir` and returns its URL.
     fn repository(dir: &Path) -> String {
         fs::create_dir(dir).unwrap();
-        let (url, seed) = (format!("file://{}", dir.display()), Seed::from_os());
+        let url = format!("file://{}", dir.display());
+        let seed = Seed::from_os();
         let repository = RepositoryId(seed.uuid());
         let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::MIN, &seed).unwrap().object;
         let cluster = ClusterId(seed.uuid());

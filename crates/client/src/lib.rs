@@ -1,11 +1,11 @@
 //! The Holdfast client library: sessions, namespace operations, file I/O and administration.
 //!
 //! **Writes** take three steps: data is chunked and encoded into blocks, the blocks are stored on a quorum of a
-//! placement group, and only then does one change publish the metadata (invariant 2). A crash leaves orphaned blocks,
+//! placement group, and only then does one change publish the metadata. A crash leaves orphaned blocks,
 //! never a file with missing data.
 //!
 //! **Retries** fail over between endpoints until [`Options::retry_timeout`] expires. They are safe: changes are
-//! deduplicated by session and sequence number (invariant 5), and administrative requests by request ID.
+//! deduplicated by session and sequence number, and administrative requests by request ID.
 //!
 //! **Sessions** are kept alive in the background. A client that is disconnected or suspended for longer than the lease
 //! (one hour by default) gets [`ClientError::SessionExpired`]; changes in flight may or may not have been applied.

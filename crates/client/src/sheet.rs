@@ -14,7 +14,6 @@ pub struct Sheet {
 
 impl Sheet {
     /// Returns a row for each line and credit of each invoice, and one for its totals.
-    #[must_use]
     pub fn invoices(list: &v1::InvoiceList) -> Self {
         let mut sheet =
             Self::new("month currency owner name item gb unit_price monthly gb_months amount projected due");
@@ -23,7 +22,9 @@ impl Sheet {
             let owner = invoice.owner.to_string();
             let start: [&str; 4] = [month, currency, &owner, &invoice.name];
             for line in &invoice.lines {
-                let (item, gb, monthly) = (format!("rank {}", rank(line.rank)), cell(&line.gb), cell(&line.monthly));
+                let item = format!("rank {}", rank(line.rank));
+                let gb = cell(&line.gb);
+                let monthly = cell(&line.monthly);
                 sheet.push(&start, &[&item, gb, &line.unit_price, monthly, &line.gb_months, &line.amount]);
             }
             for credit in &invoice.credits {
@@ -37,7 +38,6 @@ impl Sheet {
     }
 
     /// Returns a row for each line of each payout, and one without a node for its totals.
-    #[must_use]
     pub fn payouts(list: &v1::PayoutList) -> Self {
         let mut sheet = Self::new(
             "month currency lender node item lent_gb lent_rate used_gb used_rate factor monthly lent_gb_months \
@@ -47,7 +47,9 @@ impl Sheet {
         for payout in &list.payouts {
             for line in &payout.lines {
                 let item = format!("rank {}", rank(line.rank));
-                let (lent, used, monthly) = (cell(&line.lent_gb), cell(&line.used_gb), cell(&line.monthly));
+                let lent = cell(&line.lent_gb);
+                let used = cell(&line.used_gb);
+                let monthly = cell(&line.monthly);
                 sheet.push(
                     &[month, currency, &payout.lender, &line.node, &item, lent, &line.lent_rate, used, &line.used_rate],
                     &[&line.factor, monthly, &line.lent_gb_months, &line.used_gb_months, &line.amount],
@@ -61,7 +63,6 @@ impl Sheet {
     }
 
     /// Returns a row for each rank.
-    #[must_use]
     pub fn prices(list: &v1::PriceList) -> Self {
         let mut sheet = Self::new("rank currency unit_price base_price capacity_gb lent_rate used_rate factor");
         for price in &list.ranks {
@@ -72,7 +73,6 @@ impl Sheet {
     }
 
     /// Returns a row for each notice. `time` formats seconds since the Unix epoch.
-    #[must_use]
     pub fn notices(list: &v1::PriceList, time: impl Fn(i64) -> String) -> Self {
         let mut sheet = Self::new("effective prices reason");
         for notice in &list.notices {
@@ -88,7 +88,6 @@ impl Sheet {
 
     /// Returns the columns of invoices or payouts that a table shows: neither the period, nor those without a value, nor a
     /// node's GB-months beside its current capacity.
-    #[must_use]
     pub fn condensed(&self) -> Self {
         let has_value = |name: &str| {
             let index = self.columns.iter().position(|column| *column == name);
@@ -109,7 +108,6 @@ impl Sheet {
     }
 
     /// Returns the sheet as CSV (RFC 4180). Text that a spreadsheet would run as a formula gets a leading apostrophe.
-    #[must_use]
     pub fn csv(&self) -> Vec<u8> {
         let mut writer = csv::Writer::from_writer(Vec::new());
         let rows = self.rows.iter().map(|row| row.iter().map(|cell| inert(cell)).collect::<Vec<_>>());

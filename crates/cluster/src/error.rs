@@ -64,14 +64,12 @@ pub enum ClusterError {
 
 impl ClusterError {
     /// Returns the error for an outcome that `operation` cannot produce.
-    #[must_use]
     pub fn unexpected(operation: &str, outcome: &Outcome) -> Self {
         let reason = format!("{operation} returned {outcome:?}");
         Self::InvalidResponse { peer: "the state machine".to_owned(), reason }
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Consensus(error) => error.kind(),

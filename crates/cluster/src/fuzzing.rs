@@ -18,7 +18,6 @@ pub fn block(bytes: &[u8]) {
 }
 
 /// Returns a valid input for [`block()`].
-#[must_use]
 pub fn block_example() -> Vec<u8> {
     let id = BlockId { session: SessionId(3), sequence: 4 };
     let block = StoredBlock { id, digest: Digest([6; 32]), stored: Bytes::from_static(b"some bytes") };
@@ -31,7 +30,6 @@ pub fn clock(bytes: &[u8]) {
 }
 
 /// Returns a valid input for [`clock`].
-#[must_use]
 pub fn clock_example() -> Vec<u8> {
     clock_report::record(1_700_000_000).into_bytes()
 }

@@ -32,7 +32,8 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Sets the health, its reasons and the progress of recovery in a status that covers all nodes.
 pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
     let topology = &with_space(read_topology(view)?, &status.nodes);
-    let (mut redundancy, plan) = (topology.redundancy(&topology.pools), topology.plan());
+    let mut redundancy = topology.redundancy(&topology.pools);
+    let plan = topology.plan();
     redundancy.unreadable_groups = redundancy.unreadable_groups.max(unreadable_groups(view, topology)?);
     let mut reasons = control_failures(status);
     status.ready = reasons.is_empty() && redundancy.writable_groups > 0;
@@ -82,7 +83,8 @@ fn has_lost_blocks(view: &View, topology: &Topology) -> Result<bool, ClusterErro
 /// Returns the reasons why the metadata is unavailable.
 fn control_failures(status: &v1::ClusterStatus) -> Vec<String> {
     let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    let (online, voters) = (voters().filter(|node| node.reachable).count(), voters().count());
+    let online = voters().filter(|node| node.reachable).count();
+    let voters = voters().count();
     let mut reasons = Vec::new();
     if 2 * online <= voters {
         reasons.push(format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1));
@@ -90,7 +92,8 @@ fn control_failures(status: &v1::ClusterStatus) -> Vec<String> {
         reasons.push("No leader: a majority of the voters must be online and connected.".to_owned());
     }
     if status.pools.is_empty() {
-        let (joined, expected) = (status.nodes.len(), status.bootstrap_expect);
+        let joined = status.nodes.len();
+        let expected = status.bootstrap_expect;
         reasons.push(format!("The cluster is forming: {joined} of {expected} expected nodes have joined."));
     }
     reasons
@@ -175,7 +178,6 @@ pub struct HealthMonitor {
 
 impl HealthMonitor {
     /// Creates the task and registers its metrics.
-    #[must_use]
     pub fn new(
         state: ReplicatedState,
         survey: Survey,

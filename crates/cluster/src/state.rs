@@ -22,7 +22,6 @@ pub struct ReplicatedState {
 
 impl ReplicatedState {
     /// Creates the handle of a node.
-    #[must_use]
     pub fn new(node: NodeId, consensus: consensus::Handle, clock: Clock) -> Self {
         Self { node, consensus, clock, lease_counts: watch::Sender::default() }
     }

@@ -194,7 +194,8 @@ impl Records {
     fn volumes(&self, node: NodeId, reported: &[v1::VolumeStatus]) -> Vec<v1::VolumeStatus> {
         let registered = self.nodes.iter().filter(|record| record.id == node).flat_map(|record| &record.volumes);
         let describe = |id: &types::VolumeId| {
-            let (volume, state) = (id.to_string(), self.states.of(node));
+            let volume = id.to_string();
+            let state = self.states.of(node);
             let replicas = self.groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.volume == *id);
             let reported = reported.iter().find(|found| found.volume == volume).cloned().unwrap_or_default();
             v1::VolumeStatus {
@@ -230,7 +231,8 @@ impl Records {
     }
 
     fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
-        let (node, mut warnings) = (self.name(node_id(status)), Vec::new());
+        let node = self.name(node_id(status));
+        let mut warnings = Vec::new();
         let state = self.states.of(node_id(status));
         if state.health == Health::Out && !status.reachable && !state.mode.is_leaving() {
             warnings.push(format!(

@@ -31,7 +31,8 @@ pub struct TaskRunner {
 impl TaskRunner {
     /// Runs `task` until shutdown. A panic stops the process.
     pub fn spawn(&self, name: &str, mut task: impl Task) {
-        let (shutdown, clock) = (self.tasks.shutdown(), self.clock.clone());
+        let shutdown = self.tasks.shutdown();
+        let clock = self.clock.clone();
         self.tasks.spawn(name, OnError::Exit, async move {
             while let Some(result) = shutdown.unless_cancelled(Box::pin(task.step(&clock))).await {
                 let delay = result.unwrap_or_else(|error| task.on_error(&error));

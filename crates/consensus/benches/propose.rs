@@ -31,13 +31,15 @@ impl Transport for NoPeers {
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        let (address, reason) = (address.to_owned(), "no peers".to_owned());
+        let address = address.to_owned();
+        let reason = "no peers".to_owned();
         Box::pin(async move { Err(TransportError::Unreachable { node, address, reason }) })
     }
 }
 
 async fn group_of_one(dir: &TempDir) -> Handle {
-    let (raft, marker) = (dir.path().join("raft"), dir.path().join("raft.marker"));
+    let marker = dir.path().join("raft.marker");
+    let raft = dir.path().join("raft");
     let options = Options::new(NodeId(1), "127.0.0.1:1".to_owned(), raft, marker);
     create(&options, &Files::real()).unwrap();
     let context = Context {

@@ -104,7 +104,7 @@ pub enum ConsensusError {
         /// The version.
         version: u8,
     },
-    /// A member's log or vote is missing. It must not vote again under its old id (rule P6).
+    /// A member's log or vote is missing. It must not vote again under its old id (docs/protocols.md#node-identity).
     #[error(
         "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
          data directory and volumes aside and join it as a new node with a new token",
@@ -187,7 +187,6 @@ pub enum ConsensusError {
 
 impl ConsensusError {
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NotLeader { .. } => ErrorKind::NotLeader,
@@ -218,7 +217,6 @@ impl ConsensusError {
     /// Returns whether the requests may have been applied, or may be applied later.
     ///
     /// If so, only requests with a key are safe to retry.
-    #[must_use]
     pub fn maybe_applied(&self) -> bool {
         matches!(self, Self::OutcomeUnknown | Self::Stopped { .. })
     }

@@ -24,7 +24,6 @@ const REQUEST: u8 = 0;
 const RESPONSE: u8 = 1;
 
 /// Returns a segment with one record of each kind.
-#[must_use]
 pub fn segment_example() -> Vec<u8> {
     fuzzing::segment_with(at(6), &entries(&types::Batch::default()))
 }
@@ -41,7 +40,6 @@ pub fn small_files(bytes: &[u8]) {
 }
 
 /// Returns valid examples for [`small_files`].
-#[must_use]
 pub fn small_file_examples() -> Vec<Vec<u8>> {
     let texts = [encode_pointer(2), encode_marker(NODE)].map(String::into_bytes);
     fuzzing::small_file_examples().into_iter().chain(texts).collect()
@@ -61,7 +59,6 @@ pub fn payload(bytes: &[u8]) {
 }
 
 /// Returns the entry payload for `batch`.
-#[must_use]
 pub fn payload_example(batch: &types::Batch) -> Vec<u8> {
     payload::assemble(batch.proposed_at, [EncodedRequests::new(&batch.requests)].iter()).into()
 }
@@ -78,7 +75,6 @@ pub fn position(bytes: &[u8]) {
 }
 
 /// Returns an encoded position and a joint membership.
-#[must_use]
 pub fn position_examples() -> Vec<Vec<u8>> {
     let at = Position { term: 3, leader: 2, index: 700 };
     let nodes = (1..=3).map(|node| (node, format!("node-{node}:7400"))).collect();
@@ -106,7 +102,6 @@ fn check_round_trip(bytes: &[u8], recode: impl Fn(&[u8]) -> Result<Bytes, Consen
 }
 
 /// Returns one request and one response of each kind.
-#[must_use]
 pub fn message_examples(batch: &types::Batch) -> Vec<Vec<u8>> {
     let messages = messages(batch).into_iter().map(|message| (REQUEST, encode_message(NODE, &message)));
     let responses = responses().into_iter().map(|response| (RESPONSE, encode_response(&response)));

@@ -15,7 +15,7 @@ pub struct Options {
     /// The directory of the log, vote and state store; created by [`create`](crate::create).
     pub dir: PathBuf,
     /// A file outside `dir` that records that this node has a log. Without it, a node that lost `dir` could vote twice
-    /// in one term (rule P6).
+    /// in one term (docs/protocols.md#node-identity).
     pub marker: PathBuf,
     /// Elections, heartbeats and deadlines.
     pub timing: Timing,
@@ -85,7 +85,6 @@ pub struct Retention {
 
 impl Options {
     /// Returns the production defaults.
-    #[must_use]
     pub fn new(node: NodeId, address: String, dir: PathBuf, marker: PathBuf) -> Self {
         Self {
             node,
@@ -130,7 +129,6 @@ impl Default for Batching {
 
 impl Retention {
     /// Retains `keep_entries` applied entries and purges in steps of a fifth of that.
-    #[must_use]
     pub fn of_entries(keep_entries: u64) -> Self {
         Self {
             keep_entries,

@@ -95,7 +95,8 @@ impl Chart<'_> {
         let Some((first, last)) = times().min().zip(times().max()) else { return Ok(None) };
         let time = TimeAxis::covering(first, last);
         let value = ValueAxis::covering(self.unit, points().map(|(_, value)| value).fold(0.0, f64::max));
-        let (time_label, value_label) = (|at: &i64| time.label(*at), |at: &i64| value.label(*at));
+        let time_label = |at: &i64| time.label(*at);
+        let value_label = |at: &i64| value.label(*at);
         let mut svg = String::new();
         {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
@@ -139,7 +140,8 @@ struct TimeAxis {
 impl TimeAxis {
     fn covering(first: i64, last: i64) -> Self {
         let margin = ((last - first) / 40).max(1);
-        let (start, end) = (first - margin, last + margin);
+        let start = first - margin;
+        let end = last + margin;
         let least = (end - start) / TIME_INTERVALS_MAX + 1;
         let step = TIME_STEPS.into_iter().find(|step| *step >= least).unwrap_or((least / DAY + 1) * DAY);
         Self { start, end, step }

@@ -23,7 +23,6 @@ pub struct PageError {
 
 impl PageError {
     /// Creates an error.
-    #[must_use]
     pub fn new(status: StatusCode, message: impl ToString) -> Self {
         let title = match status {
             StatusCode::UNAUTHORIZED => "Sign in",
@@ -38,13 +37,11 @@ impl PageError {
     }
 
     /// Rejects invalid input.
-    #[must_use]
     pub fn invalid(message: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// Reports that something does not exist.
-    #[must_use]
     pub fn not_found(message: impl ToString) -> Self {
         Self::new(StatusCode::NOT_FOUND, message)
     }

@@ -39,7 +39,6 @@ impl Page {
     }
 
     /// Returns the transport for a gRPC client that acts as the user.
-    #[must_use]
     pub fn api(&self) -> Channel {
         Channel::InProcess(self.handler())
     }
@@ -54,7 +53,8 @@ impl Page {
 
     /// Returns the node's services, called as the user.
     pub(crate) fn handler(&self) -> wire::Handler {
-        let (api, delegation) = (Arc::clone(&self.app.api), self.session.delegation.clone());
+        let api = Arc::clone(&self.app.api);
+        let delegation = self.session.delegation.clone();
         Arc::new(move |mut request: Request<tonic::body::Body>| {
             request.extensions_mut().insert(delegation.clone());
             api(request)
@@ -63,75 +63,63 @@ impl Page {
 
     /// Returns whether the user may call a method, such as `Policies/Create`. This only decides which controls to show;
     /// the API enforces the rule.
-    #[must_use]
     pub fn may(&self, method: &str) -> bool {
         self.app.policy.allows(&format!("/holdfast.v1.{method}"), self.caller())
     }
 
     /// Returns the user.
-    #[must_use]
     pub fn caller(&self) -> &Caller {
         self.session.delegation.caller()
     }
 
     /// Returns the user's role.
-    #[must_use]
     pub fn role(&self) -> UserRole {
         self.session.delegation.role()
     }
 
     /// Returns the node's clock.
-    #[must_use]
     pub const fn clock(&self) -> &Clock {
         &self.app.clock
     }
 
     /// Returns the seconds since the Unix epoch.
-    #[must_use]
     pub fn now(&self) -> i64 {
         self.clock().wall().seconds
     }
 
     /// Returns the bytes of a query parameter, which need not be UTF-8.
-    #[must_use]
     pub fn query(&self, key: &str) -> Option<Vec<u8>> {
         web::name::query(self.uri.query()?, key)
     }
 
     /// Responds with `body` inside the console's layout.
-    #[must_use]
     pub fn render(&self, title: &str, body: Markup) -> Response {
         self.render_with(title, html! {}, body)
     }
 
     /// Like [`Self::render`], with buttons beside the title.
-    #[must_use]
     pub fn render_with(&self, title: &str, actions: Markup, body: Markup) -> Response {
         let notice = if self.is_refresh { None } else { self.session.notice.lock().take() };
         layout::page(self, title, &actions, notice.as_deref(), &body)
     }
 
     /// Responds to a successful form by redirecting to `location`, a percent-encoded path, which shows `notice` once.
-    #[must_use]
     pub fn redirect(&self, location: &str, notice: impl ToString) -> Response {
         *self.session.notice.lock() = Some(notice.to_string()).filter(|notice| !notice.is_empty());
         Redirect::to(location).into_response()
     }
 
     /// Returns the hidden field that every form with the method POST needs.
-    #[must_use]
     pub fn csrf(&self) -> Markup {
         html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf_token); }
     }
 
     /// Returns a form that posts `fields` to `action`.
-    #[must_use]
     pub fn form(&self, action: &str, fields: Markup) -> Markup {
         html! { form method="post" action=(action) { (self.csrf()) (fields) } }
     }
 
     /// Returns a button that posts to `action`. A destructive one first asks the question `confirm`.
-    #[must_use]
     pub fn button(&self, action: &str, label: impl Render, confirm: Option<&str>) -> Markup {
         html! {
             form.inline method="post" action=(action) data-confirm=[confirm] {

@@ -95,8 +95,10 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
         None if bound.ip().is_unspecified() => format!("{}:{}", host_of(&advertise), bound.port()),
         None => bound.to_string(),
     };
-    let (host, is_loopback) = (Arc::<str>::from(host_of(&address)), bound.ip().is_loopback());
-    let (configured, subject) = (config.certificate.clone().zip(config.key.clone()), Arc::clone(&host));
+    let host = Arc::<str>::from(host_of(&address));
+    let is_loopback = bound.ip().is_loopback();
+    let configured = config.certificate.clone().zip(config.key.clone());
+    let subject = Arc::clone(&host);
     let is_self_signed = configured.is_none();
     let load = move || match configured {
         Some((certificate, key)) => Tls::load(&files, &certificate, &key).map(Some),
@@ -115,7 +117,8 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     };
     // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
     let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();
-    let (sessions, policy) = (Arc::new(Sessions::new(clock.clone(), seed)), Arc::new(RolePolicy::of_protocol()));
+    let sessions = Arc::new(Sessions::new(clock.clone(), seed));
+    let policy = Arc::new(RolePolicy::of_protocol());
     let is_https = tls.is_some();
     let app = App {
         api,

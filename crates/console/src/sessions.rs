@@ -34,7 +34,8 @@ pub struct Sessions {
 
 impl Sessions {
     pub fn new(clock: Clock, seed: Seed) -> Self {
-        let (links, sessions) = (Tokens::new(LINK_LIFETIME), Tokens::new(SESSION_LIFETIME));
+        let links = Tokens::new(LINK_LIFETIME);
+        let sessions = Tokens::new(SESSION_LIFETIME);
         Self { clock, seed, links: Mutex::new(links), sessions: Mutex::new(sessions) }
     }
 
@@ -48,7 +49,8 @@ impl Sessions {
     /// Consumes a link, and returns the token of the new session.
     pub fn redeem(&self, link: &str) -> Option<String> {
         let delegation = self.links.lock().remove(link, self.now())?;
-        let (token, owner) = (self.random_token(), delegation.caller().to_string());
+        let token = self.random_token();
+        let owner = delegation.caller().to_string();
         let session = Session { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
         self.sessions.lock().insert(&token, owner, Arc::new(session), self.now());
         Some(token)

@@ -20,7 +20,6 @@ pub enum Tone {
 
 impl Tone {
     /// Returns the CSS class.
-    #[must_use]
     pub const fn class(self) -> &'static str {
         match self {
             Self::Good => "good",
@@ -44,7 +43,6 @@ pub fn alert(tone: Tone, text: impl Render) -> Markup {
 }
 
 /// A message from the API, in which text between backticks is shown as code.
-#[must_use]
 pub fn message(text: &str) -> Markup {
     html! {
         @for (index, part) in web::name::display(text.as_bytes()).split('`').enumerate() {
@@ -85,7 +83,6 @@ pub fn empty(title: impl Render, hint: impl Render) -> Markup {
 }
 
 /// A list of names and values.
-#[must_use]
 pub fn facts(facts: &[(&str, Markup)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { dt { (name) } dd { (value) } } } }
 }
@@ -96,19 +93,16 @@ pub fn field(label: impl Render, hint: &str, control: impl Render) -> Markup {
 }
 
 /// A bar that is filled to `done` of `total`.
-#[must_use]
 pub fn progress(done: u64, total: u64) -> Markup {
     html! { progress value=(done.min(total)) max=(total.max(1)) {} }
 }
 
 /// A time in UTC, given in seconds since the Unix epoch.
-#[must_use]
 pub fn time(seconds: i64) -> Markup {
     html! { time { (format::time(seconds)) } }
 }
 
 /// A time relative to `now`, with the exact time as its tooltip. Both are seconds since the Unix epoch.
-#[must_use]
 pub fn ago(now: i64, seconds: i64) -> Markup {
     let distance = now.abs_diff(seconds);
     let rounded = format::duration(if distance < 60 { distance } else { distance / 60 * 60 });
@@ -116,7 +110,6 @@ pub fn ago(now: i64, seconds: i64) -> Markup {
 }
 
 /// A file name or path, which cannot affect the text around it.
-#[must_use]
 pub fn name(bytes: &[u8]) -> Markup {
     html! { bdi.name { (web::name::display(bytes)) } }
 }
@@ -127,13 +120,11 @@ pub fn live(id: &str, body: impl Render) -> Markup {
 }
 
 /// A line icon, given as SVG path data on a grid of 24 by 24.
-#[must_use]
 pub fn icon(outline: &str) -> Markup {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(outline) {} } }
 }
 
 /// The badge for a state of a schedule, job or site, as the API names it.
-#[must_use]
 pub fn state(name: &str) -> Markup {
     let tone = match name {
         "ok" | "succeeded" => Tone::Good,
@@ -146,7 +137,6 @@ pub fn state(name: &str) -> Markup {
 }
 
 /// The badges for all states of a policy or snapshot schedule.
-#[must_use]
 pub fn states(status: &wire::v1::ScheduleStatus) -> Markup {
     html! { @for name in status.states() { (state(name)) " " } }
 }

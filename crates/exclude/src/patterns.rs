@@ -63,14 +63,12 @@ impl Excludes {
     }
 
     /// Returns whether any pattern matches more than the last component of a path.
-    #[must_use]
     pub const fn depend_on_path(&self) -> bool {
         self.depend_on_path
     }
 
     /// Returns whether the last matching pattern excludes an absolute path, whose first `root_length` bytes name its
     /// root.
-    #[must_use]
     pub fn matches(&self, path: &[u8], root_length: usize, is_directory: bool) -> bool {
         let verdict = self.groups.iter().rev().find_map(|group| {
             let start = if group.is_absolute { 0 } else { root_length };

@@ -39,19 +39,16 @@ impl Access {
     }
 
     /// Returns the underlying file system, which checks nothing. Use it only on inodes that have been authorized.
-    #[must_use]
     pub fn vfs(&self) -> &Arc<Vfs> {
         &self.files.vfs
     }
 
     /// Returns the root directory of the export.
-    #[must_use]
     pub fn root(&self) -> Node {
         Node::head(self.subject().map_or(Lin::ROOT, |subject| subject.root))
     }
 
     /// Returns the caller's credentials after squashing.
-    #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.subject().map_or(Credentials::ROOT, |subject| subject.credentials.clone())
     }
@@ -68,7 +65,6 @@ impl Access {
     }
 
     /// Returns whether an inode is in a snapshot or a read-only export.
-    #[must_use]
     pub fn is_read_only(&self, node: Node) -> bool {
         node.view != View::Head || self.subject().is_some_and(|subject| subject.read_only)
     }
@@ -151,7 +147,8 @@ impl Access {
         mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<(), E> {
         self.clear_set_id(&self.writable_file(node).await?).await?;
-        let (vfs, handle) = (&self.files.vfs, self.vfs().open_stateless(node, None));
+        let vfs = &self.files.vfs;
+        let handle = self.vfs().open_stateless(node, None);
         let write = async {
             while let Some(chunk) = chunks.next().await.transpose()? {
                 vfs.write(&handle, WriteMode::At(offset), &chunk).await?;
@@ -192,7 +189,8 @@ impl Access {
 
     /// Renames an entry, replacing the target.
     pub async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<()> {
-        let (from, to) = ((from.0, Name::new(from.1)?), (to.0, new_name(to.1)?));
+        let from = (from.0, Name::new(from.1)?);
+        let to = (to.0, new_name(to.1)?);
         self.as_caller(self.vfs().rename(from, to, RenameMode::Replace)).await.map(drop)
     }
 

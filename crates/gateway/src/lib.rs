@@ -42,13 +42,11 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway that will connect with `options`.
-    #[must_use]
     pub fn new(state: ReplicatedState, options: Options) -> Self {
         Self { state, options, files: OnceCell::new() }
     }
 
     /// Returns the gateway's task group.
-    #[must_use]
     pub const fn tasks(&self) -> &Tasks {
         &self.options.tasks
     }

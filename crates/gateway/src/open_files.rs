@@ -62,7 +62,8 @@ impl OpenFiles {
         Ok(self.table.lock().verifier)
     }
 
-    /// Opens a new file ahead of its first write, which can then be stored inline or next to its siblings (rule P16).
+    /// Opens a new file ahead of its first write, which can then be stored inline or next to its siblings
+    /// (docs/protocols.md#block-integrity).
     pub async fn open_created(&self, node: Node, directory: Node) {
         self.open(node, Some(directory)).await;
     }
@@ -72,7 +73,8 @@ impl OpenFiles {
             Box::pin(self.close_idle(Duration::ZERO)).await;
         }
         let mut table = self.table.lock();
-        let (now, verifier) = (self.clock.now(), table.verifier);
+        let now = self.clock.now();
+        let verifier = table.verifier;
         let open = || Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in) });
         let (file, used) = table.files.entry(node).or_insert_with(|| (open(), now));
         *used = now;

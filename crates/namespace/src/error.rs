@@ -107,7 +107,6 @@ impl DatabaseFault {
 
 impl StoreError {
     /// Returns the error category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             // The failure is local, so another node can serve the request.
@@ -148,7 +147,6 @@ pub enum Failure {
 
 impl Failure {
     /// Returns the error category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Rejected(error) => error.kind(),

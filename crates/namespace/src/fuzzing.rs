@@ -54,8 +54,8 @@ pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreErro
 
 /// Returns sample orphan and search rows.
 fn deferred_work_rows() -> Vec<Vec<u8>> {
-    let (content, block) =
-        (ContentKey { lin: Lin(10), since: Revision(14) }, BlockId { session: SessionId(2), sequence: 1 });
+    let content = ContentKey { lin: Lin(10), since: Revision(14) };
+    let block = BlockId { session: SessionId(2), sequence: 1 };
     let orphans = OrphanKey { content, death: Revision(30) };
     let mapping = MappingKey { block, content, start: BLOCK_LENGTH_MAX.into() };
     let from = ExtentKey { content, offset: 4096 }.encode();

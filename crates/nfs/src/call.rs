@@ -113,8 +113,10 @@ impl Procedure {
             P::NFSPROC3_READLINK => Self::ReadLink,
             P::NFSPROC3_READ => Self::Read { offset: input.fixed()?, count: TRANSFER_BYTES_MAX.min(input.fixed()?) },
             P::NFSPROC3_WRITE => {
-                let (offset, count, stable, data) =
-                    (input.fixed()?, input.fixed::<u32>()?, input.fixed()?, input.opaque()?);
+                let offset = input.fixed()?;
+                let count = input.fixed::<u32>()?;
+                let stable = input.fixed()?;
+                let data = input.opaque()?;
                 if count as usize != data.len() {
                     return Err(Rejection::Garbage);
                 }
@@ -134,7 +136,8 @@ impl Procedure {
             P::NFSPROC3_LINK => Self::Link { directory: input.opaque()?, name: input.opaque()? },
             P::NFSPROC3_READDIR | P::NFSPROC3_READDIRPLUS => {
                 // Cookies never expire, so their verifier is unused. `dircount` is only a hint.
-                let (cookie, _verifier) = (input.fixed()?, input.fixed::<u64>()?);
+                let cookie = input.fixed()?;
+                let _verifier = input.fixed::<u64>()?;
                 let is_plus = procedure == P::NFSPROC3_READDIRPLUS;
                 let _dircount = is_plus.then(|| input.fixed::<u32>()).transpose()?;
                 Self::ReadDir { cookie, count: DIRECTORY_BYTES_MAX.min(input.fixed()?), is_plus }
@@ -144,7 +147,8 @@ impl Procedure {
             P::NFSPROC3_PATHCONF => Self::PathConf,
             P::NFSPROC3_COMMIT => {
                 // The whole file is committed, whatever the range.
-                let (_offset, _count) = (input.fixed::<u64>()?, input.fixed::<u32>()?);
+                let _offset = input.fixed::<u64>()?;
+                let _count = input.fixed::<u32>()?;
                 Self::Commit
             }
         })

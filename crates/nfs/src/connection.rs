@@ -48,7 +48,9 @@ struct Connection {
 
 /// Serves connections in `tasks` until it is shut down.
 pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
-    let (server, budget, shutdown) = (Arc::new(server), ByteBudget::new(BUDGET_BYTES), tasks.shutdown());
+    let server = Arc::new(server);
+    let budget = ByteBudget::new(BUDGET_BYTES);
+    let shutdown = tasks.shutdown();
     let connections = Arc::new(Mutex::new(HashMap::<u64, Arc<Connection>>::new()));
     for id in 0_u64.. {
         let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {
@@ -62,7 +64,9 @@ pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
         };
         let (connection, reader) = Connection::new(Arc::clone(&server), stream, peer.ip(), shutdown.child());
         register(&mut connections.lock(), id, Arc::clone(&connection));
-        let (connections, budget, calls) = (Arc::clone(&connections), budget.clone(), tasks.clone());
+        let connections = Arc::clone(&connections);
+        let budget = budget.clone();
+        let calls = tasks.clone();
         tasks.spawn("connection", OnError::Log, async move {
             let result = connection.closed.unless_cancelled(connection.receive(reader, &budget, &calls)).await;
             tracing::debug!(%peer, ?result, "NFS connection closed");
@@ -92,7 +96,8 @@ impl Connection {
 
     /// Reads calls until the client closes the connection, and executes them concurrently.
     async fn receive(self: &Arc<Self>, mut reader: Reader, budget: &ByteBudget, tasks: &Tasks) -> io::Result<()> {
-        let (clock, slots) = (&self.server.clock, Arc::new(Semaphore::new(CALLS_PER_CONNECTION)));
+        let clock = &self.server.clock;
+        let slots = Arc::new(Semaphore::new(CALLS_PER_CONNECTION));
         loop {
             let slot = Arc::clone(&slots).acquire_owned().await.map_err(io::Error::other)?;
             if clock.timeout(IDLE_TIMEOUT, reader.stream.fill_buf()).await.map_err(io::Error::other)??.is_empty() {
@@ -145,7 +150,8 @@ struct Reader {
 impl Reader {
     /// Reads and joins the fragments of a record. For an address without an export, it discards all but the start.
     async fn read_record(&mut self, connection: &Connection) -> io::Result<Bytes> {
-        let (mut record, mut total) = (Vec::new(), 0);
+        let mut record = Vec::new();
+        let mut total = 0;
         loop {
             let mark = fragment_header { header: self.stream.read_u32().await? };
             let length = mark.fragment_length() as usize;

@@ -46,7 +46,8 @@ impl Cookies {
 
     /// Returns the cookie that resumes a listing between two consecutive names.
     pub fn between(&self, name: &Name, next: &Name) -> u64 {
-        let (name, next) = (name.as_bytes(), next.as_bytes());
+        let name = name.as_bytes();
+        let next = next.as_bytes();
         // If the names differ at some byte, the separator ends there and is padded with 0xFF. Otherwise it is `name` itself.
         let difference = name.iter().zip(next).position(|(one, other)| one != other);
         let separator = difference.and_then(|index| name.get(..=index)).unwrap_or(name);
@@ -116,7 +117,8 @@ mod tests {
             b"\xff",
         ];
         let names = names.map(|name| Name::new(name.to_vec()).unwrap());
-        let (issuer, other) = (Cookies::new(b"secret"), Cookies::new(b"secret"));
+        let issuer = Cookies::new(b"secret");
+        let other = Cookies::new(b"secret");
         for (index, name) in names.iter().enumerate() {
             for next in &names[index + 1..] {
                 let cookie = issuer.between(name, next);

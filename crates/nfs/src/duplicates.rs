@@ -48,7 +48,8 @@ impl DuplicateCache {
 
     /// Executes a call, or waits for the result of its first transmission. A request to retry is not a result.
     pub async fn execute_once(&self, key: Key, execute: impl Future<Output = Result<Bytes>>) -> Result<Bytes> {
-        let (slot, mut is_duplicate) = (self.slot(key), true);
+        let slot = self.slot(key);
+        let mut is_duplicate = true;
         let first = async {
             is_duplicate = false;
             let result = execute.await;
@@ -60,7 +61,8 @@ impl DuplicateCache {
     }
 
     fn slot(&self, key: Key) -> Slot {
-        let (mut slots, now) = (self.slots.lock(), self.clock.now());
+        let mut slots = self.slots.lock();
+        let now = self.clock.now();
         let (created, slot) = slots.get_or_insert_with(key, || (now, Slot::default()));
         if slot.initialized() && *created + LIFETIME < now {
             (*created, *slot) = (now, Slot::default());

@@ -23,7 +23,6 @@ pub fn call(bytes: &[u8]) {
 ///
 /// # Panics
 /// The decoder rejects one of them.
-#[must_use]
 pub fn call_examples() -> Vec<Vec<u8>> {
     const AUTH_SYS: [u32; 10] = [1, 24, 0, 0, 1000, 1000, 1, 27, 0, 0];
     let nfs = (0..22).map(|procedure| [nfs3::PROGRAM, nfs3::VERSION, procedure]);

@@ -73,7 +73,6 @@ pub struct Server {
 
 impl Server {
     /// Creates a server for `port`. All nodes of a cluster must pass the same `secret`, which authenticates file handles.
-    #[must_use]
     pub fn new(gateway: Arc<Gateway>, port: u16, secret: &[u8], clock: Clock, metrics: &Metrics) -> Self {
         Self {
             gateway,

@@ -40,7 +40,8 @@ impl Server {
         if path.len() > MNTPATHLEN {
             return Err(Status(nfsstat3::NFS3ERR_NAMETOOLONG));
         }
-        let (exports, names) = (self.exports_for(client).await?, components(path));
+        let exports = self.exports_for(client).await?;
+        let names = components(path);
         let containing = exports.iter().filter_map(|export| {
             Some((export, names.strip_prefix(components(export.path.as_bytes()).as_slice())?.join(&b'/')))
         });

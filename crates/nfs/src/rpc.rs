@@ -49,21 +49,28 @@ fn decode_call(xid: u32, mut input: Decoder) -> Result<Request, Rejection> {
         return Err(Rejection::RpcVersion);
     }
     let encoded_call = input.0.clone();
-    let (program, version, procedure) = (input.fixed()?, input.fixed()?, input.fixed()?);
+    let program = input.fixed()?;
+    let version = input.fixed()?;
+    let procedure = input.fixed()?;
     let credentials = decode_authentication(&mut input).map_err(|_| Rejection::Credentials)?;
     Ok(Request { xid, credentials, call: Call::decode(program, version, procedure, &mut input)?, encoded_call })
 }
 
 /// Decodes the credentials and skips the verifier. A call without credentials is anonymous.
 fn decode_authentication(input: &mut Decoder) -> Result<Credentials, Rejection> {
-    let (flavor, mut body) = (input.fixed::<auth_flavor>()?, Decoder(input.opaque()?));
-    let (_, verifier) = (input.fixed::<u32>()?, input.opaque()?);
+    let flavor = input.fixed::<auth_flavor>()?;
+    let mut body = Decoder(input.opaque()?);
+    let _ = input.fixed::<u32>()?;
+    let verifier = input.opaque()?;
     match flavor {
         _ if body.0.len().max(verifier.len()) > AUTH_BYTES_MAX => Err(Rejection::Credentials),
         auth_flavor::AUTH_NULL => Ok(Credentials::NOBODY),
         auth_flavor::AUTH_UNIX => {
-            let (_stamp, _machine_name) = (body.fixed::<u32>()?, body.opaque()?);
-            let (uid, gid, count) = (body.fixed()?, body.fixed()?, body.fixed::<u32>()?);
+            let _stamp = body.fixed::<u32>()?;
+            let _machine_name = body.opaque()?;
+            let uid = body.fixed()?;
+            let gid = body.fixed()?;
+            let count = body.fixed::<u32>()?;
             if count > GROUPS_MAX {
                 return Err(Rejection::Credentials);
             }

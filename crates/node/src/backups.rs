@@ -61,7 +61,8 @@ pub struct BackupLauncher {
 impl BackupLauncher {
     /// Retries until Raft assigns an incarnation, which the names of upload objects contain.
     pub async fn run(self) {
-        let (shutdown, state) = (self.tasks.shutdown(), &self.host.state);
+        let shutdown = self.tasks.shutdown();
+        let state = &self.host.state;
         let register = || {
             state.propose(Operation::Register(Registration::StartNode {
                 node: state.node,
@@ -81,7 +82,8 @@ impl BackupLauncher {
 
     fn start(&self, incarnation: Incarnation) {
         tracing::info!(%incarnation, "registered incarnation");
-        let (host, platform) = (&self.host, self.platform.clone());
+        let host = &self.host;
+        let platform = self.platform.clone();
         let context = BackupContext {
             cluster: self.cluster,
             node: host.state.node,
@@ -171,7 +173,8 @@ impl BackupHost {
 
 impl BlockSource for BackupHost {
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
-        let (pg, block) = (extent.pg, extent.block);
+        let pg = extent.pg;
+        let block = extent.block;
         async move {
             let read = self.reader.read(pg, block.into()).await;
             let failed = |error: ClusterError| BlockReadError { block, kind: error.kind(), reason: error.to_string() };

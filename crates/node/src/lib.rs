@@ -37,7 +37,6 @@ pub use self::config::{Config, ConfigError};
 use self::error::NodeError;
 
 /// Runs `holdfastd` with the given arguments and returns its exit code.
-#[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments = match Arguments::try_parse_from(arguments) {
         Ok(arguments) => arguments,

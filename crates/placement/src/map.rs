@@ -20,19 +20,16 @@ pub struct PlacementKey {
 
 impl PlacementKey {
     /// Returns the key for the small files of a directory.
-    #[must_use]
     pub fn of_directory(directory: Lin) -> Self {
         Self::hashed(directory, &[])
     }
 
     /// Returns the key for an offset in a new large file, which has no LIN yet.
-    #[must_use]
     pub fn of_range(directory: Lin, name: &Name, offset: u64) -> Self {
         Self::hashed(directory, &[&(offset / STRIPE_LENGTH).to_be_bytes(), name.as_bytes()])
     }
 
     /// Returns the key for an offset in an existing file.
-    #[must_use]
     pub fn of_file(file: Lin, offset: u64) -> Self {
         Self::hashed(file, &[&(offset / STRIPE_LENGTH).to_be_bytes(), b"/"])
     }
@@ -73,7 +70,6 @@ pub struct PlacementMap {
 
 impl PlacementMap {
     /// Selects the writable groups.
-    #[must_use]
     pub fn new(pools: &[Pool], groups: &[PlacementGroup]) -> Self {
         let is_writable = |group: &&PlacementGroup| {
             let pool = pools.iter().find(|pool| pool.id == group.pool);
@@ -90,7 +86,6 @@ impl PlacementMap {
     }
 
     /// Returns a pool's group for a key, or `None` if it has no writable one. Each further attempt selects the next.
-    #[must_use]
     pub fn choose(&self, pool: PoolId, key: PlacementKey, attempt: u32) -> Option<Group> {
         let groups = self.pools.get(&pool)?;
         let index = key.hash.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
@@ -98,19 +93,16 @@ impl PlacementMap {
     }
 
     /// Returns the pool if there is only one, in which case no placement rule needs to be looked up.
-    #[must_use]
     pub fn only_pool(&self) -> Option<PoolId> {
         self.pools.keys().next().copied().filter(|_| self.pools.len() == 1)
     }
 
     /// Returns whether no group is writable.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pools.values().all(Vec::is_empty)
     }
 
     /// Returns whether the group is writable at that version.
-    #[must_use]
     pub fn contains(&self, group: Group) -> bool {
         self.pools.values().any(|groups| groups.contains(&group))
     }

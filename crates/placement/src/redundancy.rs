@@ -23,7 +23,6 @@ pub struct Redundancy {
 
 impl Topology {
     /// Returns the state of the placement groups of `pools`.
-    #[must_use]
     pub fn redundancy(&self, pools: &[Pool]) -> Redundancy {
         let mut total = Redundancy::default();
         for pool in pools {
@@ -34,7 +33,6 @@ impl Topology {
 
     /// Returns the groups in which every online replica lacks some block, each with the nodes of those replicas. Only the
     /// repair queues tell whether they lack the same one.
-    #[must_use]
     pub fn incomplete_groups(&self) -> Vec<(PgId, Vec<NodeId>)> {
         let incomplete = |group: &PlacementGroup| {
             let usage = self.usage_of(group.id);
@@ -54,7 +52,8 @@ impl Topology {
     }
 
     fn assess(&self, pool: &Pool, group: &PlacementGroup, total: &mut Redundancy) {
-        let (usage, wanted) = (self.usage_of(group.id), usize::from(pool.replicas));
+        let usage = self.usage_of(group.id);
+        let wanted = usize::from(pool.replicas);
         let online: Vec<&Replica> = group.replicas.iter().filter(|replica| self.is_online(replica.volume)).collect();
         let source = |replica: &Replica| self.volumes.get(&usage.backfills.get(&replica.node)?.replaces?);
         let online_source = |replica: &Replica| source(replica).filter(|source| source.space.is_some());

@@ -1,4 +1,4 @@
-//! Chooses the sites that receive the copies of a snapshot (rule P39).
+//! Chooses the sites that receive the copies of a snapshot (docs/protocols.md#independent-copies).
 
 use types::Distinct;
 
@@ -22,7 +22,6 @@ pub enum SiteConflict {
 
 impl FailureDomain<'_> {
     /// Returns why a site with these labels is not independent of `others`, if it is not. Case is ignored.
-    #[must_use]
     pub fn conflict(&self, distinct: Distinct, others: &[FailureDomain<'_>]) -> Option<SiteConflict> {
         let check = |name, own: &str, others: Vec<&str>| {
             if own.is_empty() {
@@ -41,7 +40,6 @@ impl FailureDomain<'_> {
 /// holders of the original and of the other copies.
 ///
 /// The result is as long as possible, and among those prefers earlier candidates. It takes up to 2ⁿ steps for n of them.
-#[must_use]
 pub fn choose_sites<'a>(
     distinct: Distinct,
     taken: &[FailureDomain<'a>],

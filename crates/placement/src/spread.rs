@@ -7,7 +7,6 @@ use types::{Node, PgId, PgVersion, PlacementGroup, Pool, Replica, ReplicaState};
 ///
 /// # Panics
 /// If `members` is empty or a member has no volume.
-#[must_use]
 pub fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
     let group = |number: u32| {
         let start = number as usize;
@@ -34,7 +33,8 @@ mod tests {
 
     fn node(id: u64, volumes: u128) -> Node {
         let volumes = (0..volumes).map(|volume| VolumeId(Uuid::from_u128(u128::from(id) * 100 + volume))).collect();
-        let (address, key_fingerprint) = (String::new(), String::new());
+        let address = String::new();
+        let key_fingerprint = String::new();
         Node { id: NodeId(id), name: "node".to_owned(), address, volumes, incarnation: Incarnation(0), key_fingerprint }
     }
 

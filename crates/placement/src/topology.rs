@@ -33,7 +33,7 @@ pub struct Volume {
     pub disposition: Disposition,
     /// Its size and use; `None` if it has failed or its node is unreachable.
     pub space: Option<Space>,
-    /// Whether it is known to have the blocks that the state expects on it (rule P14).
+    /// Whether it is known to have the blocks that the state expects on it (docs/protocols.md#reconciliation).
     pub is_reconciled: bool,
 }
 
@@ -105,7 +105,6 @@ static EMPTY: GroupUsage = GroupUsage {
 
 impl Topology {
     /// Returns the usage of a placement group.
-    #[must_use]
     pub fn usage_of(&self, pg: PgId) -> &GroupUsage {
         self.usage.get(&pg).unwrap_or(&EMPTY)
     }
@@ -130,13 +129,11 @@ impl Topology {
     }
 
     /// Returns the size of the largest set of nodes that could hold the replicas of one block under `constraint`.
-    #[must_use]
     pub fn eligible_nodes(&self, constraint: &Constraint) -> usize {
         self.nearby_sets(constraint).iter().map(BTreeSet::len).max().unwrap_or_default()
     }
 
     /// Returns the reason, if any, why a pool cannot have all its replicas. Nodes that are only briefly down count.
-    #[must_use]
     pub fn shortfall(&self, pool: &Pool) -> Option<Shortfall> {
         let nodes = self.eligible_nodes(&pool.constraint);
         (nodes < usize::from(pool.replicas)).then(|| Shortfall { pool: pool.clone(), nodes })
@@ -170,7 +167,6 @@ impl Topology {
 
     /// Returns the space for a pool's data, counting each block once. Nodes that are offline or being drained do not
     /// contribute, nor does the part of a large node that the others cannot match. Pools may share this space.
-    #[must_use]
     pub fn usable_space(&self, pool: &Pool) -> Space {
         let eligible = self.nodes_of(pool);
         let usable = |bytes: fn(Space) -> u64| {
@@ -191,7 +187,6 @@ impl Topology {
     }
 
     /// Summarizes what determines each volume's share of the data. It does not change while a node restarts.
-    #[must_use]
     pub fn fingerprint(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         for pool in &self.pools {

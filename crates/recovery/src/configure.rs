@@ -96,7 +96,8 @@ impl Configurer<'_> {
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
     async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, RecoveryError> {
         let RecoveryContext { state, keyring, seed, .. } = self.context;
-        let (id, keys) = (self.repository.id(), self.repository.keys());
+        let id = self.repository.id();
+        let keys = self.repository.keys();
         if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
             return Ok(site);
         }
@@ -130,7 +131,8 @@ impl Configurer<'_> {
         saved: &Configuration,
         adopted: &Site,
     ) -> Result<Vec<SiteId>, RecoveryError> {
-        let (state, mut ids) = (&self.context.state, Vec::new());
+        let state = &self.context.state;
+        let mut ids = Vec::new();
         for id in policy.spec.sites() {
             let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
             if old.repository != adopted.repository {
@@ -148,7 +150,8 @@ impl Configurer<'_> {
 
     /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
     async fn add_policy(&mut self, saved: &Policy, site: &Site, sites: Vec<SiteId>) -> Result<(), RecoveryError> {
-        let (state, name) = (&self.context.state, saved.spec.name.clone());
+        let state = &self.context.state;
+        let name = saved.spec.name.clone();
         let mut spec = PolicySpec { site: site.id, ..saved.spec.clone() };
         spec.set_sites(sites);
         spec.schedule.paused |= site.is_read_only();

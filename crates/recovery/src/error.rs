@@ -54,7 +54,6 @@ impl RecoveryError {
     }
 
     /// Converts the error to its wire form.
-    #[must_use]
     pub fn into_failure(self) -> Failure {
         let (kind, code) = match self {
             Self::Cluster(error) => return error.into(),

@@ -1,4 +1,4 @@
-//! Grants: the secrets that a job may use until it ends (P28).
+//! Grants: the secrets that a job may use until it ends (docs/protocols.md#write-only-nodes).
 
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ impl Grant {
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
     /// read-only unless the job adopts it.
     pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, RecoveryError> {
-        let (url, repository) = (job.site.url.clone(), job.site.repository);
+        let url = job.site.url.clone();
+        let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
         let opening = async {
             let location: site::Location = url.parse()?;

@@ -1,4 +1,4 @@
-//! Extends the sources of a recovery to the ends of their journals (P40).
+//! Extends the sources of a recovery to the ends of their journals (docs/protocols.md#continuous-backup).
 //!
 //! A recovery that adopts the repository *promotes* each end to a new backup, so that the later stages and the next
 //! backup treat it like any other. Otherwise each node replays the journal for itself. A journal with a gap is used up
@@ -43,7 +43,8 @@ pub async fn extend_sources(
     job: &mut Job,
     configuration: &mut Configuration,
 ) -> Result<Promoted, RepoError> {
-    let (journals, sources) = (repository.journals().await?, job.sources.clone());
+    let journals = repository.journals().await?;
+    let sources = job.sources.clone();
     let promoted = Promoted::default();
     let mut extension = Extension { context, scratch, repository, journals, job, configuration, promoted };
     let mut extended = Vec::new();
@@ -66,7 +67,8 @@ pub async fn replay(
     repository: &Repository<Listed>,
     interval: Interval,
 ) -> Result<Repository<Listed>, RepoError> {
-    let (journals, options) = (repository.journals().await?, options(context, scratch));
+    let journals = repository.journals().await?;
+    let options = options(context, scratch);
     Ok(Box::pin(journals.replay(repository, interval, &options)).await?.0)
 }
 
@@ -94,14 +96,16 @@ impl Extension<'_> {
 
     /// Promotes an interval, or else verifies that it can be replayed.
     async fn open(&mut self, interval: Interval) -> Result<Source, RepoError> {
-        let (repository, options) = (self.repository, options(self.context, self.scratch));
+        let repository = self.repository;
+        let options = options(self.context, self.scratch);
         let anchor = self.journals.anchor(interval.journal).cloned().unwrap_or_default();
         let is_base = |policy: &Policy| (policy.set, policy.base) == (anchor.set, Some(anchor.epoch));
         let saved = self.configuration.policies.iter().position(is_base);
         let (source, Chain { last, .. }) = match saved.filter(|_| self.may_promote()) {
             Some(index) => {
-                let (site, keys, RebuildOptions { files, seed, dir }) =
-                    (repository.site(), repository.keys(), &options);
+                let site = repository.site();
+                let keys = repository.keys();
+                let RebuildOptions { files, seed, dir } = &options;
                 let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
                 self.job.site.state.epoch = self.job.site.state.epoch.next();
                 let writer = writer(self.context, &self.job.site);

@@ -16,7 +16,8 @@ pub async fn create(
     backup: &Backup,
     source: &[u8],
 ) -> Result<Lin, RecoveryError> {
-    let (mut parent, mut path) = (Lin::ROOT, Vec::new());
+    let mut parent = Lin::ROOT;
+    let mut path = Vec::new();
     for name in names {
         path.push(b'/');
         path.extend_from_slice(name.as_bytes());

@@ -141,7 +141,8 @@ async fn prepare_adoption(
     promoted: Promoted,
     configuration: &Configuration,
 ) -> Result<CommitTicket, RecoveryError> {
-    let (writer, time) = (writer(context, site), context.view().await?.state_time());
+    let writer = writer(context, site);
+    let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
     if !promoted.backups.is_empty() {
         let json = serde_json::to_vec(configuration).expect("the configuration serializes to JSON");
@@ -226,7 +227,8 @@ async fn newest_configuration(repository: &Repository<Listed>, sources: &[Source
     let is_source = |epoch| sources.iter().any(|source| source.epoch == epoch);
     let sources = repository.backups().iter().filter(|backup| is_source(backup.epoch));
     let states: Vec<_> = sources.filter_map(|backup| backup.state).collect();
-    let (name, mut saved) = (|| "the saved configuration".to_owned(), Vec::<Configuration>::new());
+    let name = || "the saved configuration".to_owned();
+    let mut saved = Vec::<Configuration>::new();
     for state in states {
         let json = SealedState::read(repository.site(), state.writer, repository.id(), repository.keys()).await?;
         let malformed = |_| RepoError::Damaged { name: name(), reason: "malformed or of another release" };

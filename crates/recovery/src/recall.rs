@@ -1,4 +1,5 @@
-//! The last stages of an instant recovery, which give the imported blocks their replicas (P42).
+//! The last stages of an instant recovery, which give the imported blocks their replicas
+//! (docs/protocols.md#instant-recovery).
 //!
 //! Files are recalled in the order of their LINs, which is roughly the order of their data in the repository. Recalling
 //! skips what has replicas, so a unit that is repeated downloads nothing twice. The files of a policy that tiers stay in
@@ -54,7 +55,8 @@ pub async fn rest(context: &RecoveryContext, site: &Site) -> Result<(), Recovery
 /// Returns the first files of a range that no policy tiers, and where the rest of the range starts.
 fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), ClusterError> {
     let lins = view.lins(range.start.checked_sub(1).map(Lin), PAGE)?;
-    let (next, mut files) = (lins.last().map_or(range.end, |last| last.0 + 1), BTreeSet::new());
+    let next = lins.last().map_or(range.end, |last| last.0 + 1);
+    let mut files = BTreeSet::new();
     for lin in lins.into_iter().filter(|lin| range.contains(&lin.0)) {
         files.extend((view.attributes(lin)?.kind == FileKind::File).then_some(lin));
     }

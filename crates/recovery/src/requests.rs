@@ -111,7 +111,8 @@ impl RecoveryContext {
             return Err(RecoveryError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
         }
         let record = self.state.read(move |view| view.site(id)).await?;
-        let (keystore, given) = (self.keystore.clone(), request.private_key.clone());
+        let keystore = self.keystore.clone();
+        let given = request.private_key.clone();
         runtime::blocking(move || {
             let (private, problem) = if given.is_empty() {
                 (ReadKey::stored(&keystore, record.repository), "this node does not hold the key")

@@ -39,7 +39,6 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Creates the task. Runners are spawned in `tasks`, and keep their plans in the directory `scratch`.
-    #[must_use]
     pub const fn new(context: RecoveryContext, tasks: Tasks, scratch: PathBuf) -> Self {
         Self { context, tasks, scratch, runners: BTreeMap::new(), is_scratch_empty: false }
     }
@@ -62,7 +61,8 @@ impl Supervisor {
             return Ok(());
         }
         // The linearizable read rules out that this node merely lags.
-        let (running, keystore) = (self.context.state.read(running_jobs).await?, self.context.keystore.clone());
+        let running = self.context.state.read(running_jobs).await?;
+        let keystore = self.context.keystore.clone();
         unused.retain(|id| running.get(id) != Some(&true));
         Ok(blocking(move || unused.into_iter().try_for_each(|id| keystore.remove_grant(id))).await?)
     }
@@ -71,7 +71,8 @@ impl Supervisor {
 impl Task for Supervisor {
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         if !self.is_scratch_empty {
-            let (files, dir) = (self.context.files.clone(), self.scratch.clone());
+            let files = self.context.files.clone();
+            let dir = self.scratch.clone();
             blocking(move || files.remove_dir_all(&dir)).await?;
             self.is_scratch_empty = true;
         }
@@ -127,7 +128,9 @@ impl Runner {
     /// Fails the job, or offers this node's units to the others.
     async fn report(&self, seen: &Job, error: &RecoveryError) {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
-        let (node, is_permanent, reason) = (self.context.state.node, error.is_permanent(), error.to_string());
+        let node = self.context.state.node;
+        let is_permanent = error.is_permanent();
+        let reason = error.to_string();
         let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
             true if is_permanent => job.fail(&reason, is_damage),
@@ -201,7 +204,8 @@ impl Runner {
 
     async fn grant(&self) -> Result<Grant, RecoveryError> {
         for attempt in 0..GRANT_ATTEMPTS {
-            let (keystore, id) = (self.context.keystore.clone(), self.id);
+            let keystore = self.context.keystore.clone();
+            let id = self.id;
             if let Some(grant) =
                 blocking(move || keystore.grant(id)).await?.and_then(|json| Grant::decode(json.expose()))
             {

@@ -1,4 +1,5 @@
-//! Compaction: merges runs, so that the cost of a read does not depend on the number of backups (rule P25).
+//! Compaction: merges runs, so that the cost of a read does not depend on the number of backups
+//! (docs/protocols.md#read-cost).
 //!
 //! The runs that one writer produced for a table have disjoint key ranges and count as one *sequence*. When a table has
 //! too many sequences, the smallest are merged, as in the universal compaction of RocksDB, until the next is much
@@ -21,9 +22,6 @@ const ATTEMPT_RUNS_MAX: u64 = 1 << 14;
 
 /// Merges the runs of each table that has too many, and returns the new list. New runs are numbered from
 /// `writer.sequence`. Damaged runs are left as they are.
-///
-/// # Errors
-/// A site request failed.
 pub async fn compact(
     context: CoalesceContext<'_>,
     writer: Writer,
@@ -117,7 +115,8 @@ mod tests {
 
     #[test]
     fn rows_are_rewritten_few_times() {
-        let (mut sizes, mut written) = (vec![1_000_000], 0);
+        let mut sizes = vec![1_000_000];
+        let mut written = 0;
         for _ in 0..10_000 {
             sizes.sort_unstable();
             if sizes.len() > SEQUENCES_MAX {

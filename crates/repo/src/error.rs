@@ -92,7 +92,7 @@ pub enum RepoError {
         /// The ID of its key object.
         id: String,
     },
-    /// Another cluster has adopted the repository (rule P21).
+    /// Another cluster has adopted the repository (docs/protocols.md#repository-owner).
     #[error(
         "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
          retire this cluster, take the repository back with `holdfast site adopt SITE --kit FILE`, or move the policies \
@@ -155,7 +155,8 @@ pub enum RepoError {
         /// Why the commit is unreadable.
         reason: String,
     },
-    /// An interval cannot be restored, because it or an earlier one is missing, damaged or out of order (rule P40).
+    /// An interval cannot be restored, because it or an earlier one is missing, damaged or out of order
+    /// (docs/protocols.md#continuous-backup).
     #[error(
         "the journal has a gap at {name}: {reason}; restore the last recovery point before it with --at @{}.{:09}",
         .intact.seconds,
@@ -216,7 +217,6 @@ impl RepoError {
     }
 
     /// Splits the error into an object name and a description. Returns `None` unless it concerns one damaged object.
-    #[must_use]
     pub fn finding(&self) -> Option<(&str, String)> {
         Some(match self {
             Self::NoRepository { .. } => (BOOTSTRAP_NAME, "missing (required by all readers)".to_owned()),
@@ -240,13 +240,11 @@ impl RepoError {
 
     /// Returns whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the
     /// version field is read before authentication, so it proves nothing.
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         self.kind() == ErrorKind::Corrupt || matches!(self, Self::Version { .. })
     }
 
     /// Returns the name of the object that could not be read because it is in an offline storage class.
-    #[must_use]
     pub fn archived_object(&self) -> Option<&str> {
         if let Self::Site(SiteError::Archived { name, .. }) = self { Some(name) } else { None }
     }
@@ -256,13 +254,11 @@ impl RepoError {
     }
 
     /// Returns whether a run is damaged or missing. Such runs can be rebuilt from the upload objects' footers.
-    #[must_use]
     pub fn is_table_damage(&self) -> bool {
         self.kind() == ErrorKind::Corrupt && self.finding().is_some_and(|(name, _)| name.starts_with(TABLES_PREFIX))
     }
 
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Site(error) => error.kind(),

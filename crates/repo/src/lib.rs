@@ -1,7 +1,7 @@
 //! The backup repository format: upload objects, tables, keys and commits.
 //!
-//! A repository holds one cluster's backups at a site. Objects are never overwritten (invariant 6), and everything
-//! except a small bootstrap and the check trailers is encrypted (invariant 8). It can be read with its key alone,
+//! A repository holds one cluster's backups at a site. Objects are never overwritten, and everything
+//! except a small bootstrap and the check trailers is encrypted. It can be read with its key alone,
 //! without a cluster. `FORMAT.md` specifies the bytes.
 //!
 //! A backup is written in three durable steps:

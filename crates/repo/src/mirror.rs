@@ -17,7 +17,6 @@ use crate::names::{MIRROR_PREFIX, Name};
 use crate::{RepoError, requests};
 
 /// Returns the primary and mirror names of an object or prefix.
-#[must_use]
 pub fn names(name: &str) -> [String; 2] {
     [name.to_owned(), format!("{MIRROR_PREFIX}{name}")]
 }

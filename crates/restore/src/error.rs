@@ -44,7 +44,6 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Repository(error) => error.kind(),

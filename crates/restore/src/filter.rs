@@ -36,7 +36,6 @@ impl Filter {
 
 impl Matcher {
     /// Returns whether a path in the cluster is selected.
-    #[must_use]
     pub fn selects(&self, path: &RelativePath, is_directory: bool) -> bool {
         let covers = |patterns: &Excludes| {
             let path = path.absolute();
@@ -48,7 +47,6 @@ impl Matcher {
     }
 
     /// Returns whether a selected path may lie in a directory that is not selected.
-    #[must_use]
     pub const fn has_includes(&self) -> bool {
         self.include.is_some()
     }

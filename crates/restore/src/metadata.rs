@@ -42,7 +42,6 @@ impl Warnings {
     }
 
     /// Returns the sum of all counts.
-    #[must_use]
     pub const fn total(&self) -> u64 {
         self.owners + self.xattrs + self.set_id_bits
     }

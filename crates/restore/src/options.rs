@@ -35,7 +35,6 @@ pub struct RestoreOptions {
 
 impl RestoreOptions {
     /// Returns the defaults, scaled down to fit the process's `RLIMIT_NOFILE`.
-    #[must_use]
     pub fn new(spool: PathBuf) -> Self {
         Self {
             filter: Filter::default(),

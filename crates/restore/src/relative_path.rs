@@ -14,7 +14,6 @@ pub struct RelativePath(Bytes);
 
 impl RelativePath {
     /// Returns the target's root.
-    #[must_use]
     pub const fn root() -> Self {
         Self(Bytes::new())
     }
@@ -31,7 +30,6 @@ impl RelativePath {
     }
 
     /// Appends a component.
-    #[must_use]
     pub fn join(&self, name: &Name) -> Self {
         if self.0.is_empty() {
             return Self(name.to_bytes());
@@ -44,7 +42,6 @@ impl RelativePath {
     }
 
     /// Appends a path.
-    #[must_use]
     pub fn concat(&self, rest: &Self) -> Self {
         match (self.as_bytes(), rest.as_bytes()) {
             ([], _) => rest.clone(),
@@ -54,13 +51,11 @@ impl RelativePath {
     }
 
     /// Returns the bytes of the path with a leading slash.
-    #[must_use]
     pub fn absolute(&self) -> Vec<u8> {
         [b"/", self.as_bytes()].concat()
     }
 
     /// Splits the path into parent and final component. Returns `None` for the root.
-    #[must_use]
     pub fn split(&self) -> Option<(Self, &[u8])> {
         if self.0.is_empty() {
             return None;
@@ -77,7 +72,6 @@ impl RelativePath {
     }
 
     /// Returns this path relative to `from`, or `None` unless `from` is a proper ancestor.
-    #[must_use]
     pub fn below(&self, from: &Self) -> Option<Self> {
         match from.as_bytes() {
             [] => (!self.0.is_empty()).then(|| self.clone()),
@@ -89,7 +83,6 @@ impl RelativePath {
     }
 
     /// Returns the bytes of the path, without a leading slash.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

@@ -88,7 +88,6 @@ impl Failure {
 
 impl Report {
     /// Returns whether everything was restored.
-    #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.failed == 0
     }
@@ -118,13 +117,11 @@ pub struct Progress {
 
 impl Progress {
     /// Returns the number of non-directories processed, including failures.
-    #[must_use]
     pub fn files(&self) -> u64 {
         self.files.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of file data written or reused.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

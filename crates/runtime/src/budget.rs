@@ -23,7 +23,6 @@ pub struct BytePermit {
 
 impl ByteBudget {
     /// Creates a budget of `bytes`, rounded up to a multiple of 1 KiB (at least 1 KiB).
-    #[must_use]
     pub fn new(bytes: u64) -> Self {
         let permits = permits_for(bytes).clamp(1, u32::MAX / 8);
         Self { semaphore: Arc::new(Semaphore::new(permits as usize)), permits }
@@ -38,7 +37,6 @@ impl ByteBudget {
     }
 
     /// Reserves `bytes` if they are available immediately.
-    #[must_use]
     pub fn try_acquire(&self, bytes: u64) -> Option<BytePermit> {
         let wanted = permits_for(bytes).min(self.permits);
         let permit = Arc::clone(&self.semaphore).try_acquire_many_owned(wanted).ok()?;
@@ -46,13 +44,11 @@ impl ByteBudget {
     }
 
     /// Returns the number of reserved bytes.
-    #[must_use]
     pub fn used(&self) -> u64 {
         (u64::from(self.permits) * PERMIT_BYTES).saturating_sub(self.free())
     }
 
     /// Returns the number of available bytes.
-    #[must_use]
     pub fn free(&self) -> u64 {
         self.semaphore.available_permits() as u64 * PERMIT_BYTES
     }

@@ -43,13 +43,11 @@ pub struct TimedOut {
 
 impl WallTime {
     /// Returns nanoseconds since the Unix epoch.
-    #[must_use]
     pub fn as_nanoseconds(self) -> i128 {
         i128::from(self.seconds) * NANOSECONDS + i128::from(self.nanoseconds)
     }
 
     /// Converts nanoseconds since the Unix epoch, saturating on overflow.
-    #[must_use]
     pub fn from_nanoseconds(total: i128) -> Self {
         let seconds = total.div_euclid(NANOSECONDS);
         let rest = total.rem_euclid(NANOSECONDS);
@@ -66,16 +64,15 @@ impl fmt::Display for WallTime {
 
 impl Clock {
     /// Returns the system clock.
-    #[must_use]
     pub const fn real() -> Self {
         Self { wall: Wall::System }
     }
 
     /// Creates a clock whose wall time begins at `start` and advances with tokio's clock.
-    #[must_use]
     pub fn simulated(start: WallTime) -> Self {
         let clock = Self::real();
-        let (jumped_ns, suspended_ns) = (Arc::default(), Arc::default());
+        let jumped_ns = Arc::default();
+        let suspended_ns = Arc::default();
         Self { wall: Wall::Simulated { begin: clock.now(), start, jumped_ns, suspended_ns } }
     }
 
@@ -96,7 +93,6 @@ impl Clock {
     /// Returns the total time the machine has been suspended (`CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`).
     ///
     /// The two clocks are read in sequence, so the result may be slightly low.
-    #[must_use]
     pub fn suspended(&self) -> Duration {
         match &self.wall {
             Wall::System => {
@@ -109,14 +105,12 @@ impl Clock {
     }
 
     /// Returns the monotonic time, which is not comparable across machines.
-    #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn now(&self) -> Instant {
         Instant::now()
     }
 
     /// Returns the wall-clock time. It may be wrong or jump, so never use it to order events.
-    #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn wall(&self) -> WallTime {
         match &self.wall {
@@ -151,7 +145,6 @@ impl Clock {
 
     /// Creates an interval whose first tick is immediate and that does not catch up on missed ticks. A zero period is
     /// treated as 1 ns.
-    #[must_use]
     pub fn interval(&self, period: Duration) -> Interval {
         let mut interval = tokio::time::interval(period.max(Duration::from_nanos(1)));
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -192,7 +185,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn suspend_moves_wall_clock_and_is_reported() {
         let clock = Clock::simulated(START);
-        let (before, hour) = (clock.now(), Duration::from_secs(3600));
+        let before = clock.now();
+        let hour = Duration::from_secs(3600);
         assert_eq!(clock.suspended(), Duration::ZERO);
         clock.clone().suspend(hour);
         assert_eq!((clock.suspended(), clock.now()), (hour, before));
@@ -203,7 +197,8 @@ mod tests {
     fn running_machine_reports_no_suspend() {
         let clock = Clock::real();
         let sample = || (0..1000).map(|_| clock.suspended()).max().unwrap();
-        let (before, after) = (sample(), sample());
+        let before = sample();
+        let after = sample();
         assert!(before.abs_diff(after) < Duration::from_millis(50), "{before:?} and {after:?}");
     }
 

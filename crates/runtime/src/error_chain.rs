@@ -3,7 +3,6 @@
 use std::error::Error;
 
 /// Formats an error and its sources on one line, skipping any source whose message is already included.
-#[must_use]
 pub fn error_chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut next = error.source();

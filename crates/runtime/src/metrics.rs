@@ -27,37 +27,31 @@ pub struct Metrics {
 
 impl Metrics {
     /// Creates an empty registry that prefixes all names with `holdfast_`.
-    #[must_use]
     pub fn new() -> Self {
         Self { registry: Arc::new(Mutex::new(Registry::with_prefix("holdfast"))) }
     }
 
     /// Registers a counter.
-    #[must_use]
     pub fn counter(&self, name: &str, help: &str) -> Counter {
         self.add(name, help, Counter::default())
     }
 
     /// Registers a gauge.
-    #[must_use]
     pub fn gauge(&self, name: &str, help: &str) -> Gauge {
         self.add(name, help, Gauge::default())
     }
 
     /// Registers a histogram of durations in seconds, with buckets from 0.1 ms to about 100 s.
-    #[must_use]
     pub fn durations(&self, name: &str, help: &str) -> Histogram {
         self.add(name, help, Histogram::new(exponential_buckets(0.0001, 2.0, 21)))
     }
 
     /// Registers a family of labelled counters.
-    #[must_use]
     pub fn counters(&self, name: &str, help: &str) -> Family<Labels, Counter> {
         self.add(name, help, Family::default())
     }
 
     /// Registers a family of labelled gauges.
-    #[must_use]
     pub fn gauges(&self, name: &str, help: &str) -> Family<Labels, Gauge> {
         self.add(name, help, Family::default())
     }
@@ -70,7 +64,6 @@ impl Metrics {
     }
 
     /// Renders all metrics in the text format.
-    #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
         encode(&mut text, &self.registry.lock()).expect("writing to a String cannot fail");

@@ -75,9 +75,6 @@ pub struct SocketPath {
 
 impl SocketPath {
     /// Unlinks the socket, unless another process has since replaced it.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     #[expect(clippy::disallowed_methods, reason = "sockets are not data files")]
     pub fn remove(&self) -> Result<(), NetError> {
         let removed = match std::fs::symlink_metadata(&self.path) {
@@ -102,9 +99,6 @@ pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketPath),
 }
 
 /// Connects to a Unix socket.
-///
-/// # Errors
-/// Returns the OS error with the path and operation.
 pub async fn connect_unix(path: &Path) -> Result<UnixStream, NetError> {
     UnixStream::connect(path).await.map_err(|source| error(path.display(), NetOperation::Connect, source))
 }
@@ -141,7 +135,6 @@ fn error(address: impl ToString, operation: NetOperation, source: io::Error) -> 
 pub type BufferedStream = tokio::io::BufReader<TcpStream>;
 
 /// Buffers the reads of a stream that carries TLS. rustls reads 4 KiB at a time, which is 256 system calls for each MiB.
-#[must_use]
 pub fn buffered(stream: TcpStream) -> BufferedStream {
     BufferedStream::with_capacity(128 << 10, stream)
 }

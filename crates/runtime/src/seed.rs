@@ -21,13 +21,11 @@ enum Source {
 
 impl Seed {
     /// Returns the operating system's generator, which is suitable for keys.
-    #[must_use]
     pub fn from_os() -> Self {
         Self { source: Source::System(SystemRandom::new()) }
     }
 
     /// Creates a deterministic generator for tests and simulations. Never use it for keys.
-    #[must_use]
     pub fn fixed(seed: u64) -> Self {
         Self::from_key(blake3::derive_key("holdfast runtime fixed seed", &seed.to_le_bytes()))
     }
@@ -39,7 +37,6 @@ impl Seed {
 
     /// Derives a named source. With a fixed seed the result depends only on the seed and the name, so draws in one
     /// component do not affect another.
-    #[must_use]
     pub fn child(&self, name: &str) -> Self {
         match &self.source {
             Source::System(_) => self.clone(),
@@ -56,7 +53,6 @@ impl Seed {
     }
 
     /// Returns `N` random bytes.
-    #[must_use]
     pub fn bytes<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         self.fill(&mut bytes);
@@ -64,19 +60,16 @@ impl Seed {
     }
 
     /// Returns a random `u64`.
-    #[must_use]
     pub fn u64(&self) -> u64 {
         u64::from_le_bytes(self.bytes())
     }
 
     /// Returns a number in `0..bound`, or zero if `bound` is zero. The bias is less than `bound` / 2⁶⁴.
-    #[must_use]
     pub fn below(&self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
     /// Returns a random (version 4) UUID.
-    #[must_use]
     pub fn uuid(&self) -> Uuid {
         uuid::Builder::from_random_bytes(self.bytes()).into_uuid()
     }

@@ -70,7 +70,8 @@ impl FromStr for LogFormat {
     }
 }
 
-/// Installs the global logger. Nothing is redacted: callers must keep secrets out of log fields (rule P32).
+/// Installs the global logger. Nothing is redacted: callers must keep secrets out of log fields
+/// (docs/protocols.md#secrets).
 ///
 /// # Errors
 /// The filter is invalid, or logging is already initialized.

@@ -70,7 +70,6 @@ impl Calendar {
     }
 
     /// Returns the first slot strictly after `time`, or `None` at the end of the representable range.
-    #[must_use]
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Slots::Every(interval) => time.seconds.div_euclid(*interval).checked_add(1)?.checked_mul(*interval)?,
@@ -84,7 +83,6 @@ impl Calendar {
     }
 
     /// Returns the last slot strictly before the second of `time`, or `None` if there is none since 1970.
-    #[must_use]
     pub fn last_before(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Slots::Every(interval) => time.seconds.checked_sub(1)?.div_euclid(*interval).checked_mul(*interval)?,
@@ -99,7 +97,6 @@ impl Calendar {
 }
 
 /// Converts a clock reading, truncated to the second. It is displayed as RFC 3339.
-#[must_use]
 pub fn utc(time: Timestamp) -> jiff::Timestamp {
     jiff::Timestamp::from_second(time.seconds.max(0)).unwrap_or(jiff::Timestamp::MAX)
 }

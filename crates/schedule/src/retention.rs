@@ -9,7 +9,6 @@ use crate::utc;
 ///
 /// Rules count periods that contain an item rather than age, so nothing expires while nothing new is created, and the
 /// newest item is always kept.
-#[must_use]
 pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -> Vec<bool> {
     let last = if rules == Retention::default() { usize::MAX } else { rules.last as usize };
     let mut keep: Vec<bool> = (0..newest_first.len()).map(|index| index < last).collect();
@@ -28,7 +27,6 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
 }
 
 /// Splits retention into the rules that are set, each with the name of its flag.
-#[must_use]
 pub fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> Vec<(&'static str, Retention)> {
     let none = Retention::default();
     let rules = [

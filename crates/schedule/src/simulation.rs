@@ -26,9 +26,9 @@ impl Simulation {
     pub const RULE_ITEMS_MAX: usize = 400;
 
     /// Simulates all slots before `now`. The result is empty without rules, although everything is then kept.
-    #[must_use]
     pub fn of(calendar: &Calendar, retention: Retention, zone: &TimeZone, now: Timestamp) -> Self {
-        let (mut simulation, mut slots) = (Self::default(), BTreeSet::new());
+        let mut simulation = Self::default();
+        let mut slots = BTreeSet::new();
         for (_, rule) in rules(retention) {
             let Retention { last, hourly, daily, weekly, monthly, yearly } = rule;
             let count = (last + hourly + daily + weekly + monthly + yearly) as usize;

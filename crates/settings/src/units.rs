@@ -17,7 +17,6 @@ pub fn parse_duration(input: &str) -> Result<Duration, String> {
 }
 
 /// Formats a duration in the largest unit that divides it, as accepted by [`parse_duration`].
-#[must_use]
 pub fn exact_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
@@ -48,7 +47,6 @@ pub fn parse_bytes(input: &str) -> Result<u64, String> {
 }
 
 /// Formats a byte count in the largest unit that divides it, as accepted by [`parse_bytes`].
-#[must_use]
 pub fn exact_bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let divides = |&(shift, _): &(u32, &str)| bytes > 0 && bytes.trailing_zeros() >= shift;

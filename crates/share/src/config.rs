@@ -61,7 +61,6 @@ impl Config {
     }
 
     /// Returns what links begin with. `host` stands in for a wildcard address, if no URL is configured.
-    #[must_use]
     pub fn public_url(&self, host: &str) -> String {
         let scheme = if self.certificate.is_some() { "https" } else { "http" };
         self.url.as_deref().and_then(origin).unwrap_or_else(|| match self.listen.ip().is_unspecified() {

@@ -26,7 +26,6 @@ pub fn request(bytes: &[u8]) {
 }
 
 /// Returns valid inputs for [`request`].
-#[must_use]
 pub fn request_examples() -> Vec<Vec<u8>> {
     let url = Token::generate(&Seed::fixed(1)).path() + "/a%20b/%2e%2ec?after=%ff";
     vec![url.into_bytes(), b"bytes=10-999".to_vec(), b"bytes=-100".to_vec()]

@@ -92,7 +92,8 @@ impl<'a> Reader<'a> {
 
     /// Stricter than [`Need::Read`], which also admits whoever owns or may execute a file, as NFS requires.
     fn check_readable(&self, file: &Attributes) -> Result<(), Failure> {
-        let (lin, kind) = (file.lin, file.kind);
+        let lin = file.lin;
+        let kind = file.kind;
         let acl = unless_rejected(self.view.xattr(lin, &Bytes::from_static(Acl::ACCESS)))?;
         let acl = acl.and_then(|value| Acl::decode(&value));
         let may = |wanted| self.subject.credentials.may(file, acl.as_ref(), wanted);

@@ -47,7 +47,6 @@ pub enum Identity {
 
 impl Credentials {
     /// Encodes the credentials as JSON, for requests and keystores.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings serialize to JSON")
     }

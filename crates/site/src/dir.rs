@@ -46,7 +46,8 @@ impl Dir {
     /// # Errors
     /// [`SiteError::Dir`] if it does not exist or cannot be read.
     pub fn open(path: &Path) -> Result<Self, SiteError> {
-        let (site, files) = (format!("file://{}", path.display()), Files::real());
+        let site = format!("file://{}", path.display());
+        let files = Files::real();
         let handle = files.open_dir(path).map_err(|cause| dir_error(&site, cause))?;
         let store = LocalFileSystem::new_with_prefix(path).map_err(|cause| dir_error(&site, cause))?;
         Ok(Self { site, path: path.to_owned(), handle: Arc::new(handle), store: store.with_fsync(true), files })
@@ -71,7 +72,8 @@ impl Dir {
     }
 
     async fn map_error(&self, operation: Operation, name: &str, cause: StoreError) -> SiteError {
-        let (site, name) = (self.site.clone(), name.to_owned());
+        let site = self.site.clone();
+        let name = name.to_owned();
         match cause {
             StoreError::NotFound { .. } => self.check_mount().await.err().unwrap_or(SiteError::NotFound { site, name }),
             cause => SiteError::Store { site, name, operation, cause: Box::new(cause) },
@@ -132,12 +134,15 @@ impl Dir {
 
     async fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
         let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
-        let (root, start) = (self.path.clone(), self.path.join(directory.unwrap_or_default().as_ref()));
-        let (name, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let root = self.path.clone();
+        let start = self.path.join(directory.unwrap_or_default().as_ref());
+        let name = prefix.to_owned();
+        let after = after.map(str::to_owned);
         let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
         let entries = blocking(move || first_files(&root, &start, wanted, limit)).await;
         self.check_mount().await?;
-        let (site, name) = (self.site.clone(), prefix.to_owned());
+        let site = self.site.clone();
+        let name = prefix.to_owned();
         entries.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
     }
 }
@@ -199,7 +204,8 @@ impl Backend for Dir {
                 Err(cause) => return Err(self.map_error(Operation::Get, name, cause).await),
             };
             if found.meta.size > READ_LENGTH_MAX {
-                let (site, length) = (self.site.clone(), found.meta.size);
+                let site = self.site.clone();
+                let length = found.meta.size;
                 return Err(SiteError::TooLong { site, name: name.to_owned(), length });
             }
             match found.bytes().await {

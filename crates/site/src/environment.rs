@@ -36,7 +36,6 @@ impl Variables {
 
 impl Environment {
     /// The environment of this process. A credentials `file` or an AWS `profile` takes precedence over its variables.
-    #[must_use]
     pub fn new(file: Option<PathBuf>, profile: Option<String>) -> Self {
         let pairs =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));

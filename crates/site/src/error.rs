@@ -197,7 +197,6 @@ impl SiteError {
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Request { kind, .. } => *kind,

@@ -1,7 +1,7 @@
 //! Sites: the stores that hold backups, behind one narrow interface.
 //!
 //! A [`Site`] holds immutable named objects: create, read, read a range, size, list in order, delete. It offers no
-//! overwrite, append or rename, because repository objects are write-once (invariant 6).
+//! overwrite, append or rename, because repository objects are write-once.
 //!
 //! The backends are a directory (`file://`), S3 and compatible stores (`s3://`), Azure Blob Storage (`az://`) and
 //! Google Cloud Storage (`gs://`). Each implements [`Backend`] and passes the [`conformance`] suite. [`Environment`]

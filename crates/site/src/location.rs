@@ -41,7 +41,6 @@ pub enum Provider {
 
 impl Location {
     /// The storage API, or `None` for a directory.
-    #[must_use]
     pub const fn provider(&self) -> Option<Provider> {
         match self {
             Self::File(_) => None,
@@ -50,7 +49,6 @@ impl Location {
     }
 
     /// Returns the prefix of `other` within this bucket, or `None` unless both are buckets.
-    #[must_use]
     pub fn with_prefix_of(&self, other: &Self) -> Option<Self> {
         let (Self::Bucket(own), Self::Bucket(other)) = (self, other) else { return None };
         Some(Self::Bucket(Bucket { prefix: other.prefix.clone(), ..own.clone() }))
@@ -58,7 +56,6 @@ impl Location {
 
     /// Returns whether both are directories, and one is inside the other or both are on one network or FUSE mount.
     /// Follows symbolic links, and blocks.
-    #[must_use]
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the magic number has 32 bits")]
     pub fn shares_directory_storage(&self, other: &Self) -> bool {
         let (Self::File(own), Self::File(other)) = (self, other) else { return false };

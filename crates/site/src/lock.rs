@@ -68,7 +68,8 @@ impl Site {
             return Ok(());
         }
         let reason = format!("it is locked until {}", format_time(until));
-        let (site, name) = (self.url().to_owned(), name.to_owned());
+        let site = self.url().to_owned();
+        let name = name.to_owned();
         Err(SiteError::Request { site, name, operation: Operation::Delete, kind: ErrorKind::Denied, reason })
     }
 }

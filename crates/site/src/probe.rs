@@ -14,7 +14,7 @@ pub struct ProbeReport {
     pub conditional_create: bool,
     /// Whether an existing object could be replaced.
     pub can_overwrite: bool,
-    /// Whether an object could be deleted. Backup credentials should not allow it (invariant 9: writers cannot delete).
+    /// Whether an object could be deleted. Backup credentials should not allow it (writers cannot delete).
     pub can_delete: bool,
 }
 

@@ -10,7 +10,6 @@ use crate::{Backend, Listed, Operation, Put, Reply, Site, SiteError};
 
 impl Site {
     /// Returns the same site, on which every put and delete fails without a request.
-    #[must_use]
     pub fn read_only(&self) -> Self {
         Self::over(self.url(), Arc::new(ReadOnly { site: self.url().to_owned(), inner: self.backend() }))
     }
@@ -24,7 +23,8 @@ struct ReadOnly {
 
 impl ReadOnly {
     fn reject<'a, T: 'a>(&self, operation: Operation, name: &str) -> Reply<'a, T> {
-        let (site, name) = (self.site.clone(), name.to_owned());
+        let site = self.site.clone();
+        let name = name.to_owned();
         let reason = "the site is read-only, because this cluster has not adopted its repository".to_owned();
         Box::pin(async move { Err(SiteError::Request { site, name, operation, kind: ErrorKind::Conflict, reason }) })
     }

@@ -77,7 +77,6 @@ pub(crate) fn http_url(what: &str, text: &str) -> Result<Url, SiteError> {
 }
 
 /// Splits a proxy URL into the part that may be shown and its `user:password@`, which is empty if there is none.
-#[must_use]
 pub fn split_proxy(url: &str) -> (String, String) {
     let Some((scheme, rest)) = url.split_once("://") else { return (url.to_owned(), String::new()) };
     let (login, host) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
@@ -100,7 +99,6 @@ pub fn read_certificates(path: &Path) -> Result<Vec<String>, SiteError> {
 /// The URL in a recovery kit: the site's, with what a reader needs as a query, such as
 /// `s3://bucket/prefix?endpoint=https://host&region=eu`. Valid settings need no escaping. The proxy is left out,
 /// because it belongs to the cluster's network.
-#[must_use]
 pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
     let named = [("endpoint", &settings.endpoint), ("region", &settings.region), ("account", &settings.account)];
     let named = named.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));

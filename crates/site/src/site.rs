@@ -96,15 +96,14 @@ impl Site {
     }
 
     /// Creates a site from a backend, for tests and decorators.
-    #[must_use]
     pub fn over(url: &str, backend: Arc<dyn Backend>) -> Self {
         Self { url: url.into(), backend }
     }
 
     /// Adds retries to every request, and a `deadline` to each attempt unless the backend detects stalls itself.
-    #[must_use]
     pub fn with_retries(&self, deadline: Duration, retry: Retry) -> Self {
-        let (site, inner) = (Arc::clone(&self.url), self.backend());
+        let site = Arc::clone(&self.url);
+        let inner = self.backend();
         Self {
             url: Arc::clone(&self.url),
             backend: Arc::new(Retrying { site, inner, deadline, retry, contacted: false.into() }),
@@ -112,13 +111,11 @@ impl Site {
     }
 
     /// Returns the site's URL.
-    #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
     /// Returns the backend, for wrapping in a decorator.
-    #[must_use]
     pub fn backend(&self) -> Arc<dyn Backend> {
         Arc::clone(&self.backend)
     }
@@ -132,7 +129,7 @@ impl Site {
     }
 
     /// Creates an object, or verifies that the existing one is identical. This makes a put safe to retry after a lost
-    /// response, as backup commits require (rule P22).
+    /// response, as backup commits require (docs/protocols.md#commit-protocol).
     ///
     /// # Errors
     /// [`SiteError::Different`] if the object has other content, or the request failed.
@@ -175,20 +172,16 @@ impl Site {
 
     /// Lists objects after `after` in name order, up to the smaller of `limit` and [`Site::page_max`]. A shorter result
     /// is the last page.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
         self.backend.list(prefix, after, limit.min(self.page_max())).await
     }
 
     /// Returns the largest page size: [`LIST_LIMIT_MAX`] for object stores, more for a directory.
-    #[must_use]
     pub fn page_max(&self) -> usize {
         self.backend.page_max()
     }
 
-    /// Deletes an object. Backups never call this (invariant 9: writers need no delete permission).
+    /// Deletes an object. Backups never call this (writers need no delete permission).
     ///
     /// # Errors
     /// The request failed; with [`types::ErrorKind::Denied`] if the object is locked.

@@ -46,7 +46,8 @@ async fn missing_directory_is_not_created() {
 
 #[tokio::test]
 async fn replaced_directory_is_detected() {
-    let (files, parent) = (Files::real(), tempfile::tempdir().unwrap());
+    let files = Files::real();
+    let parent = tempfile::tempdir().unwrap();
     let [path, elsewhere] = ["site", "elsewhere"].map(|name| parent.path().join(name));
     files.create_dirs(&path).unwrap();
     let site = Site::open(&format!("file://{}", path.display())).unwrap();
@@ -128,7 +129,8 @@ async fn recording_counts_requests_and_bytes() {
 #[tokio::test]
 async fn put_same_recognizes_own_object_after_lost_response() {
     let plan = FaultPlan { rejected_per_mille: 300, reply_lost_per_mille: 300 };
-    let (mut failures, mut repeated) = (0, 0);
+    let mut failures = 0;
+    let mut repeated = 0;
     for number in 0..100_u64 {
         let faulty = Faulty::new(Arc::new(Memory::default()), Seed::fixed(number), plan);
         let site = Site::over("faulty", Arc::new(faulty));

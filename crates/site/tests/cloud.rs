@@ -100,7 +100,8 @@ async fn s3_requests_survive_each_transient_fault() {
     for (number, fault) in
         [Action::LoseResponse, Action::CutRequest, Action::CutResponse].into_iter().chain(replies).enumerate()
     {
-        let (name, mut attempts) = (format!("objects/{number}"), BTreeMap::new());
+        let name = format!("objects/{number}");
+        let mut attempts = BTreeMap::new();
         proxy.set(move |request| {
             let attempt = attempts.entry(request.method.clone()).and_modify(|count| *count += 1).or_insert(0);
             if *attempt % 2 == 0 { fault.clone() } else { Action::Forward }
@@ -139,7 +140,8 @@ async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
 async fn locked_objects_are_not_deleted_and_stay_readable_as_they_were() {
     let Some(store) = ObjectStore::minio() else { return };
     store.mc("mb --with-lock store/locked");
-    let (location, config) = ("s3://locked/a+b c".parse().unwrap(), config(&store, &store.endpoint));
+    let location = "s3://locked/a+b c".parse().unwrap();
+    let config = config(&store, &store.endpoint);
     let load = move || Ok(config.clone());
     let site = Site::connect(&location, load.clone()).unwrap();
     assert_eq!(site.default_lock().await.unwrap(), None);

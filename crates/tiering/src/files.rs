@@ -78,7 +78,9 @@ fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
 
 /// Returns the extents whose blocks are not pinned, and the bytes of the others.
 fn unpinned(view: &View, batch: Vec<LocatedExtent>) -> Result<(Vec<Extent>, u64), ClusterError> {
-    let (pins, mut extents, mut pinned_bytes) = (Pins::load(view)?, Vec::new(), 0);
+    let pins = Pins::load(view)?;
+    let mut extents = Vec::new();
+    let mut pinned_bytes = 0;
     for found in batch {
         if pins.covers_block(view, found.lin, found.extent.block)? {
             pinned_bytes += found.length();

@@ -1,4 +1,4 @@
-//! Decides which files live only in the cloud, and brings them back (rule P41).
+//! Decides which files live only in the cloud, and brings them back (docs/protocols.md#block-locations).
 //!
 //! [`backup::tier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
 //! replicas again. This crate applies both to files: on request through [`Tiering`], and by policy through the

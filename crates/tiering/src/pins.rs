@@ -50,7 +50,8 @@ impl Pins {
 
     /// Returns the pinned inodes that exist, and an update that deletes the pins of the others.
     pub fn existing(self, view: &View) -> Result<(Vec<Lin>, RecordUpdate), ClusterError> {
-        let (mut existing, mut update) = (Vec::new(), RecordUpdate::default());
+        let mut existing = Vec::new();
+        let mut update = RecordUpdate::default();
         for lin in self.0 {
             match unless_deleted(view.attributes(lin))? {
                 Some(_) => existing.push(lin),
@@ -67,7 +68,9 @@ impl Pins {
 /// The inode does not exist, or there are too many pins.
 pub fn set_pin(view: &View, lin: Lin, pinned: bool) -> Result<RecordUpdate, ClusterError> {
     view.attributes(lin)?;
-    let (name, resource, update) = (lin.0.to_string(), format!("inode {lin}"), RecordUpdate::default());
+    let name = lin.0.to_string();
+    let resource = format!("inode {lin}");
+    let update = RecordUpdate::default();
     if !pinned {
         return Ok(update.delete::<Pin>(&name, Condition::Any).audited(Action::UnpinFile, resource));
     }

@@ -61,10 +61,12 @@ impl Tiering {
     /// Tiers the files of a policy that were neither read nor changed for `age`.
     pub(crate) async fn tier_by_age(&self, spec: &PolicySpec, age: Duration) -> Result<u64, ClusterError> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
-        let (mut scan, progress) = (scope.scan(), Progress::new(v1::MoveProgress::default()));
+        let mut scan = scope.scan();
+        let progress = Progress::new(v1::MoveProgress::default());
         while let Some(batch) = scan.next(&self.state).await? {
             let cold = move |view: View| {
-                let (uses, now) = (last_uses(&view, &batch)?, view.state_time());
+                let uses = last_uses(&view, &batch)?;
+                let now = view.state_time();
                 let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
                 let is_old = |time: Timestamp| time.plus(age) <= now;
                 let is_cold = |found: &LocatedExtent| {
@@ -80,7 +82,8 @@ impl Tiering {
     /// Tiers about `bytes` of the files of a policy, the least recently used first.
     pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64, ClusterError> {
         let Some(scope) = self.scope(spec).await?.filter(|_| bytes > 0) else { return Ok(0) };
-        let (mut scan, mut coldest) = (scope.scan(), BTreeSet::new());
+        let mut scan = scope.scan();
+        let mut coldest = BTreeSet::new();
         while let Some(batch) = scan.next(&self.state).await? {
             for (lin, used) in self.state.read_local(move |view| last_uses(&view, &batch)).await? {
                 coldest.insert((used, lin));
@@ -154,8 +157,8 @@ fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Times
 pub fn excess(nodes: &[v1::NodeStatus], replicas: u64, percent: u8) -> u64 {
     let capacity = nodes.iter().map(|node| u128::from(node.capacity_bytes)).sum::<u128>();
     let of_node = |node: &v1::NodeStatus| {
-        let (used, limit) =
-            (node.capacity_bytes.saturating_sub(node.free_bytes), node.capacity_bytes / 100 * u64::from(percent));
+        let used = node.capacity_bytes.saturating_sub(node.free_bytes);
+        let limit = node.capacity_bytes / 100 * u64::from(percent);
         let over = if used > limit { used - limit + limit / HYSTERESIS_DIVISOR } else { 0 };
         (u128::from(over) * capacity).checked_div(u128::from(node.capacity_bytes) * u128::from(replicas))
     };

@@ -91,7 +91,6 @@ impl Stream {
 
 impl Reads {
     /// Creates an observer whose read-ahead runs in `tasks`. `cache_bytes` is the size of the cache of `cloud`.
-    #[must_use]
     pub fn new(state: ReplicatedState, cloud: Arc<CloudTier>, tasks: Tasks, cache_bytes: u64) -> Self {
         Self {
             state,
@@ -125,7 +124,8 @@ impl Reads {
             && self.cloud.cached_bytes() > 0
             && let Ok(permit) = Arc::clone(&self.windows).try_acquire_owned()
         {
-            let (reads, shutdown) = (Arc::clone(self), self.tasks.shutdown());
+            let reads = Arc::clone(self);
+            let shutdown = self.tasks.shutdown();
             self.tasks.spawn("read-ahead", OnError::Log, async move {
                 shutdown.unless_cancelled(Box::pin(reads.read_ahead(lin, snapshot, range))).await;
                 drop(permit);

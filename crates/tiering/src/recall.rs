@@ -77,11 +77,13 @@ impl Tiering {
     /// # Errors
     /// The cluster is full, or a site is unusable.
     pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
-        let (mut scan, progress, mut lost) =
-            (Scan::new(files, None), Progress::new(wire::v1::MoveProgress::default()), BTreeMap::new());
+        let mut scan = Scan::new(files, None);
+        let progress = Progress::new(wire::v1::MoveProgress::default());
+        let mut lost = BTreeMap::new();
         while let Some(mut items) = scan.next(&self.state).await? {
             items.retain(LocatedExtent::is_tiered);
-            let (wanted, mut damage) = (items.iter().map(RecallItem::of).collect(), None);
+            let wanted = items.iter().map(RecallItem::of).collect();
+            let mut damage = None;
             self.recall_blocks(wanted, &progress, &mut damage).await?;
             let Some(damage) = damage else { continue };
             let blocks = items.iter().map(|found| (found.extent.block, found.length())).collect();
@@ -125,7 +127,8 @@ impl Tiering {
     ) -> Result<(), ClusterError> {
         let batches = self.state.read_local(move |view| batches(&view, items)).await?;
         let recalls: Vec<_> = batches.into_iter().map(|batch| self.recall_batch(batch)).collect();
-        let (mut recalls, mut failure) = (stream::iter(recalls).buffer_unordered(BATCHES_MAX), None);
+        let mut recalls = stream::iter(recalls).buffer_unordered(BATCHES_MAX);
+        let mut failure = None;
         // Every batch is awaited, so that it closes its session.
         while let Some(result) = recalls.next().await {
             match result {
@@ -168,7 +171,8 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
 /// Cuts items into batches of consecutive blocks that belong in the same pool.
 fn batches(view: &View, items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
     let map = PlacementMap::new(&view.pools()?, &view.placement_groups()?);
-    let (mut batches, mut open) = (Vec::<Batch>::new(), None::<(PoolId, u64)>);
+    let mut batches = Vec::<Batch>::new();
+    let mut open = None::<(PoolId, u64)>;
     // A block that several extents use would otherwise be stored once for each batch, because batches run concurrently.
     let mut seen = BTreeSet::new();
     for RecallItem { block, length, lin, offset } in items.into_iter().filter(|item| seen.insert(item.block)) {

@@ -111,7 +111,8 @@ impl Scan {
         batch: &mut Vec<LocatedExtent>,
     ) -> Result<(), ClusterError> {
         let Some(page) = unless_deleted(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
-        let (mut next, mut bytes) = (page.next, 0);
+        let mut next = page.next;
+        let mut bytes = 0;
         for extent in page.extents {
             let FileExtent::Block(extent) = extent else { continue };
             if bytes >= BATCH_BYTES {

@@ -29,11 +29,9 @@ impl Problems {
 }
 
 /// Reports on all sites and policies. `has_key` says whether this node holds a read key. Blocks.
-///
-/// # Errors
-/// The store failed.
 pub fn status(view: &View, has_key: impl Fn(RepositoryId) -> bool) -> Result<v1::TieringStatus, ClusterError> {
-    let (usage, mut sites) = (view.tiered_usage()?, Vec::new());
+    let usage = view.tiered_usage()?;
+    let mut sites = Vec::new();
     for site in view.sites()? {
         let usage = usage.get(&site.id).copied().unwrap_or_default();
         sites.push(v1::SiteTiering {

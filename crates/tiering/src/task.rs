@@ -60,7 +60,6 @@ pub struct TieringTask {
 
 impl TieringTask {
     /// Creates the task and registers its metrics. A read key is revoked when nothing has needed it for `key_grace`.
-    #[must_use]
     pub fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration, metrics: &Metrics) -> Self {
         Self {
             tiering,
@@ -268,7 +267,9 @@ fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
 /// possible source of it.
 fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, ClusterError> {
     let is_reading = !view.tiered_usage()?.is_empty() || !view.records::<ImportLock>()?.is_empty();
-    let (sites, policies, mut unneeded) = (view.sites()?, tiering_policies(view)?, Vec::new());
+    let sites = view.sites()?;
+    let policies = tiering_policies(view)?;
+    let mut unneeded = Vec::new();
     for key in view.records::<ReadKey>()? {
         match sites.iter().find(|site| site.repository.to_string() == key.name) {
             Some(site) if is_reading || policies.iter().any(|spec| spec.sites().contains(&site.id)) => {}

@@ -60,7 +60,6 @@ macro_rules! actions {
 
         impl Action {
             /// Returns the stable name under which the action appears in the audit log.
-            #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$action => $name,)+

@@ -14,7 +14,6 @@ macro_rules! number {
 
         impl $name {
             /// Returns the raw value.
-            #[must_use]
             pub const fn get(self) -> $inner {
                 self.0
             }
@@ -166,13 +165,11 @@ pub struct BlockId {
 
 impl BlockId {
     /// Encodes the ID big-endian, so that byte order matches the order of IDs.
-    #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         ((u128::from(self.session.0) << 64) | u128::from(self.sequence)).to_be_bytes()
     }
 
     /// Decodes the output of [`BlockId::to_bytes`].
-    #[must_use]
     #[expect(clippy::cast_possible_truncation, reason = "splits the number into its two halves")]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);

@@ -14,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The leader's wall clock when it proposed the batch. State time, the state machine's monotonic clock, follows it
-    /// in bounded steps (rule P2).
+    /// in bounded steps (docs/protocols.md#cluster-time).
     pub proposed_at: Timestamp,
     /// The operations, in order.
     pub requests: Vec<Request>,
@@ -33,7 +33,6 @@ pub struct Request {
 
 impl Request {
     /// Returns whether the request can be proposed again after an unknown outcome.
-    #[must_use]
     pub const fn is_idempotent(&self) -> bool {
         self.key.is_some() || matches!(self.operation, Operation::Logged(_) | Operation::Lease(_))
     }
@@ -41,7 +40,6 @@ impl Request {
 
 impl Operation {
     /// Returns the file system mutation, if the operation is one.
-    #[must_use]
     pub fn change(&self) -> Option<&Change> {
         match self {
             Self::Change(change) | Self::ChangeAs { change, .. } => Some(change),
@@ -51,7 +49,7 @@ impl Operation {
     }
 }
 
-/// Identifies a request, so that a retry returns the original result (rule P3).
+/// Identifies a request, so that a retry returns the original result (docs/protocols.md#idempotent-retries).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     /// The client's session.
@@ -77,7 +75,7 @@ pub enum Operation {
         session: SessionId,
     },
     /// Raises the session's block mark. Every block below the mark has been published or abandoned, so the unreferenced
-    /// ones can be garbage collected (rule P10).
+    /// ones can be garbage collected (docs/protocols.md#orphans).
     RaiseBlockMark {
         /// The session.
         session: SessionId,
@@ -96,8 +94,8 @@ pub enum Operation {
         /// that ticks are always at least one period apart.
         after: u64,
     },
-    /// Accounts for elapsed monotonic time, which bounds how far state time may advance (rule P2). Returns
-    /// [`Outcome::Done`].
+    /// Accounts for elapsed monotonic time, which bounds how far state time may advance
+    /// (docs/protocols.md#cluster-time). Returns [`Outcome::Done`].
     CountTime {
         /// The state time accounted for so far. The operation is ignored if it has changed.
         after: Timestamp,
@@ -283,9 +281,9 @@ pub enum JobOperation {
         /// The coordinator's fencing token.
         fence: Fence,
     },
-    /// Records the commit's name and bytes before it is uploaded (rule P22). Rejected unless the job's base is the
-    /// policy's last backup, `parent` is the site's head, and the site has no other pending commit. Returns
-    /// [`Outcome::Job`].
+    /// Records the commit's name and bytes before it is uploaded (docs/protocols.md#commit-protocol). Rejected unless
+    /// the job's base is the policy's last backup, `parent` is the site's head, and the site has no other pending
+    /// commit. Returns [`Outcome::Job`].
     PrepareCommit {
         /// The job.
         job: JobId,
@@ -314,7 +312,7 @@ pub enum JobOperation {
         reason: String,
     },
     /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
-    /// ignore that commit (rule P21). Returns [`Outcome::Job`].
+    /// ignore that commit (docs/protocols.md#repository-owner). Returns [`Outcome::Job`].
     Abandon {
         /// The job.
         job: JobId,

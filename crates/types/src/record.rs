@@ -45,7 +45,6 @@ pub enum Condition {
 
 impl Condition {
     /// Returns the condition that a record is still as it was read.
-    #[must_use]
     pub fn as_read<R>(read: Option<&Stored<R>>) -> Self {
         read.map_or(Self::Absent, |stored| Self::Unchanged(stored.modified))
     }

@@ -26,7 +26,6 @@ impl Timestamp {
     }
 
     /// Returns the whole seconds elapsed since `earlier`, or 0 if `earlier` is later.
-    #[must_use]
     pub const fn seconds_after(self, earlier: Self) -> u64 {
         let borrowed = (self.nanoseconds < earlier.nanoseconds) as i128;
         let seconds = self.seconds as i128 - earlier.seconds as i128 - borrowed;

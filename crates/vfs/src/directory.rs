@@ -40,7 +40,6 @@ pub struct DirectoryEntry {
 
 impl DirectoryReader {
     /// Starts a listing.
-    #[must_use]
     pub fn new(node: Node) -> Self {
         Self { node, page_starts: vec![(0, None)], page: None }
     }
@@ -90,7 +89,6 @@ impl Vfs {
     }
 
     /// Returns the attributes that an entry had when it was listed.
-    #[must_use]
     pub fn listed_stat(&self, entry: &DirectoryEntry) -> Stat {
         Stat {
             node: entry.node,

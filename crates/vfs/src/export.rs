@@ -8,13 +8,11 @@ use crate::{Node, Result, Vfs};
 
 impl Vfs {
     /// Returns the root directory: that of the export, if the client is attached to one.
-    #[must_use]
     pub fn root(&self) -> Lin {
         self.client.root_directory()
     }
 
     /// Returns the name of the export that the client is attached to.
-    #[must_use]
     pub fn export(&self) -> Option<&str> {
         self.client.attachment().map(|attached| attached.name.as_str())
     }

@@ -156,7 +156,6 @@ impl Vfs {
     }
 
     /// Returns this machine's wall-clock time.
-    #[must_use]
     pub fn now(&self) -> Timestamp {
         let now = self.clock.wall();
         Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }

@@ -62,7 +62,6 @@ pub struct Renamed {
 
 impl NewFile {
     /// Describes a file without a umask, target or device number.
-    #[must_use]
     pub const fn new(kind: FileKind, mode: u32, creator: Creator) -> Self {
         Self { kind, mode, umask: 0, creator, target: Bytes::new(), device: None, atime: None, mtime: None }
     }

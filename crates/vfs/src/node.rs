@@ -30,7 +30,6 @@ pub enum View {
 
 impl Node {
     /// Returns an inode of the live file system.
-    #[must_use]
     pub const fn head(lin: Lin) -> Self {
         Self { lin, view: View::Head }
     }

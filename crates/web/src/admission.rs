@@ -20,7 +20,6 @@ pub enum Admission {
 
 impl Admission {
     /// Limits every address but loopback, from which tunnels and local proxies connect.
-    #[must_use]
     pub const fn unless_loopback(address: IpAddr) -> Self {
         if address.to_canonical().is_loopback() { Self::Unlimited } else { Self::Limited }
     }

@@ -23,7 +23,6 @@ pub fn asset<S: Clone + Send + Sync + 'static>(content_type: &'static str, conte
 }
 
 /// Returns a complete page. `head` holds further elements of its head.
-#[must_use]
 pub fn document(title: &str, head: Markup, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -42,7 +41,6 @@ pub fn document(title: &str, head: Markup, body: Markup) -> Markup {
 }
 
 /// Returns a `text/html` response.
-#[must_use]
 pub fn html(markup: Markup) -> Response {
     Html(markup.into_string()).into_response()
 }

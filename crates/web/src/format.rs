@@ -1,7 +1,6 @@
 //! Numbers and times as people read them.
 
 /// Formats a byte count with a binary unit: `1.50 GiB`.
-#[must_use]
 pub fn bytes(count: u64) -> String {
     let units = [(60, "EiB"), (50, "PiB"), (40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.into_iter().find(|&(shift, _): &(u32, &str)| count >> shift > 0) {
@@ -11,7 +10,6 @@ pub fn bytes(count: u64) -> String {
 }
 
 /// Formats a number with thousands separators: `1,234`.
-#[must_use]
 pub fn count(number: u64) -> String {
     match number / 1000 {
         0 => number.to_string(),
@@ -20,13 +18,11 @@ pub fn count(number: u64) -> String {
 }
 
 /// Formats a number with the singular or plural noun: `2 files`.
-#[must_use]
 pub fn plural(number: u64, one: &str, many: &str) -> String {
     format!("{} {}", count(number), if number == 1 { one } else { many })
 }
 
 /// Formats a number of seconds in at most two units: `3 h 5 min`.
-#[must_use]
 pub fn duration(seconds: u64) -> String {
     let (major, major_unit, minor, minor_unit) = match seconds {
         0..60 => (seconds, "s", 0, ""),
@@ -39,7 +35,6 @@ pub fn duration(seconds: u64) -> String {
 
 /// Formats seconds since the Unix epoch: `2027-01-05 10:41:07 UTC`. File times can lie outside the calendar's range, and
 /// are then shown as `@SECONDS`.
-#[must_use]
 pub fn time(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds)
         .map_or_else(|_| format!("@{seconds}"), |time| time.strftime("%F %T UTC").to_string())

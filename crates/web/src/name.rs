@@ -9,7 +9,6 @@ const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
 
 /// Returns a name as text. Invalid UTF-8, and characters that are invisible or reorder the text around them, are shown
 /// as escape sequences. The result still needs HTML escaping.
-#[must_use]
 pub fn display(name: &[u8]) -> String {
     let mut text = String::with_capacity(name.len());
     for chunk in name.utf8_chunks() {
@@ -33,26 +32,22 @@ fn is_deceptive(letter: char) -> bool {
 }
 
 /// Percent-encodes a name or path for the path or query of a URL. Slashes are kept.
-#[must_use]
 pub fn encode(name: &[u8]) -> String {
     percent_encode(name, RESERVED_IN_PATH).to_string()
 }
 
 /// Reverses [`encode`].
-#[must_use]
 pub fn decode(encoded: &str) -> Vec<u8> {
     percent_decode_str(encoded).collect()
 }
 
 /// Returns the first value of `key` in a query string or an `application/x-www-form-urlencoded` body.
-#[must_use]
 pub fn query(query: &str, key: &str) -> Option<Vec<u8>> {
     let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.find(|(name, _)| *name == key).map(|(_, value)| decode(&value.replace('+', " ")))
 }
 
 /// Returns the `Content-Disposition` that makes a browser save a response under `name` (RFC 6266).
-#[must_use]
 pub fn attachment(name: &[u8]) -> HeaderValue {
     let is_unsafe = |letter: char| is_deceptive(letter) || matches!(letter, '/' | '\\' | char::REPLACEMENT_CHARACTER);
     let name = String::from_utf8_lossy(name).replace(is_unsafe, "_");

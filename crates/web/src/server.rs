@@ -76,7 +76,8 @@ impl Server {
     ) {
         // Prepares the routes once instead of for each request.
         let router: Router = router.with_state(());
-        let (permits, shutdown) = (Arc::new(Semaphore::new(self.connections_max)), tasks.shutdown());
+        let permits = Arc::new(Semaphore::new(self.connections_max));
+        let shutdown = tasks.shutdown();
         let accept = || async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
         let mut clients = Clients::default();
         while let Some((permit, accepted)) = shutdown.unless_cancelled(accept()).await {
@@ -149,7 +150,8 @@ mod tests {
         for sent in [&b""[..], b"GET / HT", b"GET / HTTP/1.1\r\n\r\n"] {
             let (mut client, server) = tokio::io::duplex(4096);
             client.write_all(sent).await.unwrap();
-            let (router, peer) = (Router::new().route("/", get("hello")), Peer(([127, 0, 0, 1], 1).into()));
+            let router = Router::new().route("/", get("hello"));
+            let peer = Peer(([127, 0, 0, 1], 1).into());
             let closed = Clock::real().timeout(HEADER_TIMEOUT * 2, serve_requests(server, peer, router)).await;
             assert!(closed.is_ok(), "still open after {sent:?}");
             let mut response = String::new();

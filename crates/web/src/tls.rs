@@ -79,7 +79,6 @@ impl Tls {
     }
 
     /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
-    #[must_use]
     pub fn fingerprint(&self) -> &str {
         &self.fingerprint
     }

@@ -24,7 +24,6 @@ macro_rules! clients {
         impl Connection {
             $(
                 $(#[$doc])*
-                #[must_use]
                 pub fn $name(&self) -> $package::$module::$client<RequestIdChannel> {
                     $package::$module::$client::new(self.channel.clone())
                         .max_decoding_message_size(MESSAGE_LENGTH_MAX)
@@ -110,7 +109,6 @@ impl Connection {
     }
 
     /// Returns a connection that passes each request to `handler`, without a socket.
-    #[must_use]
     pub fn in_process(handler: Handler) -> Self {
         Self { channel: with_request_ids(Transport::InProcess(handler)) }
     }

@@ -76,7 +76,6 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Address { .. } | Self::Identity { .. } => ErrorKind::InvalidRequest,
@@ -93,7 +92,6 @@ impl From<ConnectError> for Failure {
 
 impl Endpoint {
     /// Returns the address or path, for use in messages.
-    #[must_use]
     pub fn name(&self) -> String {
         match self {
             Self::Unix(path) => path.display().to_string(),

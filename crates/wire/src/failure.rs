@@ -88,7 +88,6 @@ pub struct Failure {
 
 impl Failure {
     /// Creates an error without structured details.
-    #[must_use]
     pub fn new(kind: ErrorKind, code: &str, message: impl Into<String>) -> Self {
         Self { kind, code: code.to_owned(), message: message.into(), fields: BTreeMap::new(), errno: None }
     }
@@ -101,7 +100,6 @@ impl Failure {
     }
 
     /// Returns the ID of the failed request, if the node reported one.
-    #[must_use]
     pub fn request(&self) -> Option<&str> {
         self.fields.get(REQUEST).map(String::as_str)
     }
@@ -113,7 +111,6 @@ impl Failure {
     }
 
     /// Returns whether a retry, on this node or another, may succeed.
-    #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self.kind, ErrorKind::Unavailable | ErrorKind::NotLeader)
     }
@@ -151,7 +148,6 @@ macro_rules! field_value {
 }
 
 /// Returns the stable code and structured details of a state machine error.
-#[expect(clippy::too_many_lines, reason = "a table with one row for each error")]
 fn details(error: &OperationError) -> (&'static str, Fields) {
     match error {
         OperationError::NoInode { lin } => details!("no_inode", lin),
@@ -202,8 +198,11 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::TailFull { lin, from } => details!(code::TAIL_FULL, lin, from),
         OperationError::RangeChanged { lin, offset } => details!(code::RANGE_CHANGED, lin, offset),
         OperationError::Locked { lin, held } => {
-            let (session, owner, mode) = (held.session, held.lock.owner, held.lock.mode);
-            let (start, end) = (held.lock.range.start, held.lock.range.end);
+            let session = held.session;
+            let owner = held.lock.owner;
+            let mode = held.lock.mode;
+            let start = held.lock.range.start;
+            let end = held.lock.range.end;
             details!("locked", lin, session, owner, start, end, mode)
         }
         OperationError::TooManyLocks { lin, limit } => details!("too_many_locks", lin, limit),
@@ -257,7 +256,8 @@ impl From<Failure> for Status {
         let kind_name = v1::ErrorKind::try_from(kind.number()).unwrap_or_default().as_str_name();
         fields.insert(KIND.to_owned(), kind_name.to_owned());
         fields.extend(errno.map(|errno| (ERRNO.to_owned(), errno.number().to_string())));
-        let (reason, domain) = (code.to_ascii_uppercase(), DOMAIN.to_owned());
+        let reason = code.to_ascii_uppercase();
+        let domain = DOMAIN.to_owned();
         let info = ErrorInfo { reason, domain, metadata: fields.into_iter().collect() };
         Self::with_error_details_vec(grpc_code(kind), message, [info.into()])
     }

@@ -18,13 +18,11 @@ pub struct Identity {
 
 impl Identity {
     /// Creates an identity from a certificate and its private key.
-    #[must_use]
     pub fn new(certificate_pem: String, key_pem: Zeroizing<String>) -> Self {
         Self { certificate_pem, key_pem }
     }
 
     /// Returns the certificate in PEM.
-    #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }

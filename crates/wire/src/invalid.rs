@@ -68,7 +68,6 @@ pub enum InvalidMessage {
 
 impl InvalidMessage {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
     }

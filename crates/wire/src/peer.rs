@@ -3,7 +3,6 @@
     missing_docs,
     unused_qualifications,
     clippy::large_futures,
-    clippy::too_many_lines,
     clippy::wildcard_imports,
     reason = "the code is generated"
 )]

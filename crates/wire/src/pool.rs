@@ -20,7 +20,6 @@ pub struct ChannelPool {
 
 impl ChannelPool {
     /// Creates an empty pool whose channels authenticate as `identity`.
-    #[must_use]
     pub const fn new(cluster: ClusterId, authority: Authority, identity: Identity) -> Self {
         Self { cluster, authority, identity: Mutex::new(identity), channels: Mutex::new(BTreeMap::new()) }
     }

@@ -19,7 +19,6 @@ pub fn read_as<F: Future>(session: Option<SessionId>, work: F) -> impl Future<Ou
 }
 
 /// Returns the session that a received request names, if any.
-#[must_use]
 pub fn reading_session(metadata: &MetadataMap) -> Option<SessionId> {
     metadata.get(HEADER)?.to_str().ok()?.parse().ok()
 }

@@ -34,13 +34,11 @@ pub struct RequestId {
 
 impl RequestId {
     /// Creates an ID from the top 48 bits of the random value `start` and a counter.
-    #[must_use]
     pub fn new(start: u64, number: u64) -> Self {
         Self { text: format!("{:0START_DIGITS$x}-{number}", start >> 16).into() }
     }
 
     /// Parses an untrusted ID; returns `None` if it is malformed.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if let Ok(uuid) = uuid::Uuid::try_parse(text) {
             return Some(Self { text: uuid.to_string().into() });
@@ -53,7 +51,6 @@ impl RequestId {
     }
 
     /// Returns the ID of the request that the current task is serving, if any.
-    #[must_use]
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Clone::clone).ok()
     }
@@ -65,13 +62,11 @@ impl RequestId {
 
     /// Returns the ID under which this request proposes an operation again after a conflict. Under the same ID, the
     /// state machine would only repeat the rejection.
-    #[must_use]
     pub fn retry(&self, number: u32) -> Self {
         Self { text: format!("{self}.{number}").into() }
     }
 
     /// Returns the ID as a string.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }

@@ -26,7 +26,6 @@ pub struct Requester {
 
 impl Requester {
     /// Returns the requester that the current task works for, if any.
-    #[must_use]
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Clone::clone).ok().flatten()
     }

@@ -8,7 +8,6 @@ use crate::v1::principal::Principal;
 impl v1::ScheduleStatus {
     /// Returns all that apply of the health, `running` and `paused`. If none does, returns `ok`, or `new` before the
     /// first success.
-    #[must_use]
     pub fn states(&self) -> Vec<&str> {
         let states = [
             self.problem.is_some().then_some(self.health.as_str()),
@@ -23,7 +22,6 @@ impl v1::ScheduleStatus {
 
 impl v1::SiteVerification {
     /// Returns `new`, `ok`, `failed` or `damaged`.
-    #[must_use]
     pub fn health(&self) -> &'static str {
         match (self.problems.is_empty(), self.lost_objects, self.verified) {
             (true, _, None) if self.drill.is_none() => "new",
@@ -36,7 +34,6 @@ impl v1::SiteVerification {
 
 impl v1::ClusterStatus {
     /// Returns `healthy`, `degraded` or `unavailable`.
-    #[must_use]
     pub fn health_name(&self) -> &'static str {
         match self.health() {
             v1::ClusterHealth::Healthy => "healthy",

@@ -29,7 +29,6 @@ pub struct Alert {
 
 impl SystemStatus {
     /// Returns everything that needs attention. The system is healthy if there is nothing.
-    #[must_use]
     pub fn alerts(&self) -> Vec<Alert> {
         let mut alerts = Vec::new();
         let mut raise = |subject: String, reasons: &[String]| alerts.push(Alert { subject, reasons: reasons.to_vec() });

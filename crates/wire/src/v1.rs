@@ -4,7 +4,6 @@
     unused_qualifications,
     clippy::large_enum_variant,
     clippy::large_futures,
-    clippy::too_many_lines,
     clippy::wildcard_imports,
     reason = "the code is generated"
 )]

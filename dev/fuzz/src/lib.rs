@@ -1,4 +1,4 @@
-//! Fuzz targets for every parser of untrusted input (invariant 11: bad input yields a typed error, never a panic).
+//! Fuzz targets for every parser of untrusted input (bad input yields a typed error, never a panic).
 //!
 //! A [`Target`] accepts arbitrary bytes. It must not panic or use time or memory out of proportion to its input, and
 //! anything it accepts must round-trip. Its examples are real encodings produced by the code under test.

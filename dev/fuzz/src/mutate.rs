@@ -6,7 +6,6 @@ use runtime::Seed;
 const BOUNDARY_VALUES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
 /// Returns a random example with one to four mutations applied.
-#[must_use]
 pub fn mutated(examples: &[Vec<u8>], seed: &Seed) -> Vec<u8> {
     let mut bytes = one_of(examples, seed).to_vec();
     for _ in 0..=seed.below(4) {

@@ -60,15 +60,18 @@ pub(crate) fn state_file(bytes: &[u8]) {
 
 /// Returns one example of each kind.
 pub(crate) fn state_file_examples() -> Vec<Vec<u8>> {
-    let (files, dir) = (Files::real(), dir());
-    let (path, now) = (dir.path(), types::Timestamp::default());
+    let files = Files::real();
+    let dir = dir();
+    let path = dir.path();
+    let now = types::Timestamp::default();
     let authority = auth::Authority::create(samples::cluster(), now).expect("an authority");
     let volumes = vec![types::VolumeId(uuid::Uuid::from_u128(21))];
     let identity = auth::Identity::joining(samples::cluster(), types::NodeId(3), 3, volumes).into_member();
     IdentityFile::new(files.clone(), path.to_owned()).write(&identity).expect("the scratch directory is writable");
     let mut tokens = TokenStore::open(files.clone(), path.join("tokens")).expect("a new token store");
     let expiry = auth::Expiry { now, lifetime: std::time::Duration::from_secs(600) };
-    let (address, seed) = ("node-1:7400".to_owned(), runtime::Seed::fixed(5));
+    let address = "node-1:7400".to_owned();
+    let seed = runtime::Seed::fixed(5);
     tokens.issue(samples::cluster(), address, authority.certificate(), expiry, &seed).expect("a first token");
     let keystore = Keystore::open(files.clone(), path.to_owned()).expect("the scratch directory is writable");
     keystore.put_gear_seed(&auth::Secret::new([7; 8])).expect("the scratch directory is writable");

@@ -29,7 +29,6 @@ const AFTER: SnapshotId = SnapshotId(33);
 const TEMPORARY: Lin = Lin(36);
 
 /// Returns a batch with operations of every kind.
-#[must_use]
 pub fn batch() -> Batch {
     let mut operations = bootstrap();
     // Later operations belong to the session.
@@ -103,7 +102,6 @@ fn subject() -> types::Subject {
 }
 
 /// Returns [`batch`] followed by rejected operations, whose errors the state records.
-#[must_use]
 pub fn batch_with_rejections() -> Batch {
     let mut batch = batch();
     let next = batch.requests.len() as u64 + 1;
@@ -128,7 +126,8 @@ fn relocation() -> types::Relocation {
 }
 
 fn record_write() -> RecordWrite {
-    let (kind, name) = ("export".to_owned(), "home".to_owned());
+    let kind = "export".to_owned();
+    let name = "home".to_owned();
     RecordWrite { kind, name, condition: Condition::Absent, value: Some(Bytes::from_static(b"{}")) }
 }
 
@@ -159,7 +158,8 @@ fn last(operations: &[Operation]) -> u64 {
 /// Adds a policy and a job with one reported object.
 fn backup(operations: &mut Vec<Operation>) {
     let policy = create_policy(operations, "all");
-    let (job, fence) = (start_job(operations, policy), Fence(1));
+    let job = start_job(operations, policy);
+    let fence = Fence(1);
     operations.push(Operation::Job(JobOperation::Report { job, fence, object: object_report() }));
 }
 
@@ -168,7 +168,8 @@ fn backup(operations: &mut Vec<Operation>) {
 fn jobs(operations: &mut Vec<Operation>) {
     let [_, other, _] = NODES;
     let policy = create_policy(operations, "daily");
-    let (job, fence) = (start_job(operations, policy), Fence(3));
+    let job = start_job(operations, policy);
+    let fence = Fence(3);
     let totals = JobTotals { lins_in_set: 7, bytes_by_node: vec![(other, 5000)], ..JobTotals::default() };
     let commit = CommitReference { number: 1, name: "commits/some".to_owned() };
     let ticket = CommitTicket { commit, bytes: Bytes::from_static(b"sealed bytes") };
@@ -220,7 +221,8 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::Register(Registration::UpdatePolicy(PolicySpec::new("once", SITE, &["/other"]))));
     let hourly = SnapshotSchedule { name: "hourly".to_owned(), ..SnapshotSchedule::default() };
     operations.push(Operation::Schedule(ScheduleOperation::Create(hourly)));
-    let (schedule, run) = (ScheduleId(last(operations)), ScheduledRun::Rejected { reason: "no space".to_owned() });
+    let schedule = ScheduleId(last(operations));
+    let run = ScheduledRun::Rejected { reason: "no space".to_owned() };
     operations.push(Operation::Schedule(ScheduleOperation::Run { schedule, version: 1, at: TIME, run }));
     operations.push(Operation::Register(Registration::DeletePolicy { policy }));
     operations.push(Operation::Register(Registration::StartNode {
@@ -258,7 +260,6 @@ fn author(request: u64) -> Author {
 }
 
 /// Returns one change of each kind.
-#[must_use]
 pub fn changes() -> Vec<Change> {
     [tree_changes(), content_changes(), session_changes(), snapshot_changes()].concat()
 }
@@ -287,7 +288,10 @@ fn tree_changes() -> Vec<Change> {
 }
 
 fn content_changes() -> Vec<Change> {
-    let (from, to, length, mtime) = (FILE, CLONE, 4096, Some(TIME));
+    let from = FILE;
+    let to = CLONE;
+    let length = 4096;
+    let mtime = Some(TIME);
     let line = Content::Inline(Bytes::from_static(b"a line\n"));
     vec![
         Change::ClearRange { lin: FILE, offset: 10, length: 20, clearing: Clearing::KeepLength, mtime: None },
@@ -306,7 +310,9 @@ fn content_changes() -> Vec<Change> {
 }
 
 fn session_changes() -> Vec<Change> {
-    let (kind, owner, mode) = (LockKind::Range, 1, LockMode::Exclusive);
+    let kind = LockKind::Range;
+    let owner = 1;
+    let mode = LockMode::Exclusive;
     let lock = Lock { kind, owner, range: LockRange { start: 10, end: 20 }, mode };
     vec![
         Change::OpenHandle { lin: CLONE },
@@ -339,13 +345,11 @@ fn name(text: &str) -> Name {
 }
 
 /// Returns a fixed cluster ID.
-#[must_use]
 pub const fn cluster() -> ClusterId {
     ClusterId(Uuid::from_u128(11))
 }
 
 /// Returns a fixed repository ID.
-#[must_use]
 pub const fn repository() -> RepositoryId {
     RepositoryId(Uuid::from_u128(13))
 }
@@ -364,7 +368,6 @@ fn create(text: &str, kind: FileKind, content: Content) -> Change {
 }
 
 /// Returns an extent for a full block at offset 0, acknowledged by both replicas.
-#[must_use]
 pub fn new_extent(sequence: u64, length: u32) -> NewExtent {
     let extent = Extent {
         offset: 0,
@@ -382,10 +385,10 @@ const fn block(sequence: u64) -> BlockId {
     BlockId { session: SESSION, sequence }
 }
 
-#[must_use]
 fn object_report() -> ObjectReport {
     let [node, ..] = NODES;
-    let (name, units) = ("objects/some".to_owned(), vec!["unit".to_owned()]);
+    let name = "objects/some".to_owned();
+    let units = vec!["unit".to_owned()];
     ObjectReport { name, size: 1 << 26, hash: [1; 32], node, bytes_plain: 1 << 27, unreadable: Vec::new(), units }
 }
 

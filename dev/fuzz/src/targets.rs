@@ -224,7 +224,8 @@ fn record(kind: u8, message: &impl Message) -> Vec<u8> {
 /// Parses a stored block, preceded by the offset and length of a range to decode.
 fn stored_block(bytes: &[u8]) {
     let Some(([a, b, c, d, e, f, g, h], stored)) = bytes.split_first_chunk::<8>() else { return };
-    let (offset, length) = (u32::from_be_bytes([*a, *b, *c, *d]), u32::from_be_bytes([*e, *f, *g, *h]));
+    let offset = u32::from_be_bytes([*a, *b, *c, *d]);
+    let length = u32::from_be_bytes([*e, *f, *g, *h]);
     let _ = block::check(stored);
     if let Ok(plain_length) = block::plain_length(stored) {
         assert!(plain_length <= types::BLOCK_LENGTH_MAX);
@@ -352,7 +353,8 @@ fn text_examples() -> Vec<Vec<u8>> {
 fn paths(bytes: &[u8]) {
     if let Ok(path) = client::FilePath::new(bytes.to_vec()) {
         assert_eq!(path.as_bytes(), bytes);
-        let (absolute, prefixes) = (path.absolute(), path.prefixes());
+        let absolute = path.absolute();
+        let prefixes = path.prefixes();
         assert_eq!(absolute.absolute().as_bytes(), absolute.as_bytes());
         assert!(prefixes.iter().all(|prefix| client::FilePath::new(prefix.as_bytes().to_vec()).is_ok()));
         let _ = (path.has_parent_component(), path.last(), path.to_string(), client::printable(bytes));

@@ -49,7 +49,8 @@ pub async fn churning_writers(
     tasks: &Tasks,
 ) -> Result<Vec<ChurningWriter>> {
     let writer = |(session, directory)| {
-        let (value, files) = (value.clone(), files.max(1));
+        let value = value.clone();
+        let files = files.max(1);
         ChurningWriter { session, directory, value, files, current: Lin::ROOT }
     };
     Ok(open(sockets, clients, seed, tasks).await?.into_iter().map(writer).collect())

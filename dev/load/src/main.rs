@@ -116,7 +116,9 @@ fn main() -> Result<()> {
 
 async fn run(command: Command) -> Result<()> {
     // Use fresh data in every run, so that earlier runs cannot affect it.
-    let (clock, seed, tasks) = (Clock::real(), Seed::from_os(), Tasks::new("load"));
+    let clock = Clock::real();
+    let seed = Seed::from_os();
+    let tasks = Tasks::new("load");
     let report = match command {
         Command::Holdfast { arguments, nodes } => {
             let value = value(&arguments, &seed);

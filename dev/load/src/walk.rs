@@ -40,14 +40,17 @@ async fn walk_all(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> R
     let first = walks.pop();
     let Some((first_socket, first)) = first else { anyhow::bail!("no nodes given") };
     for (socket, walked) in walks {
-        let (one, other) = (socket.display(), first_socket.display());
+        let one = socket.display();
+        let other = first_socket.display();
         ensure!(walked == first, "the states differ at snapshot {snapshot}: {one} {walked:?}, {other} {first:?}");
     }
     Ok(first)
 }
 
 async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Summary> {
-    let (mut hasher, mut inodes, mut directories) = (Hasher::new(), 1, vec![Lin::ROOT]);
+    let mut hasher = Hasher::new();
+    let mut inodes = 1;
+    let mut directories = vec![Lin::ROOT];
     while let Some(directory) = directories.pop() {
         let mut after = None;
         loop {

@@ -35,7 +35,6 @@ pub struct MountError {
 
 impl MountError {
     /// Returns whether FUSE is missing or mounting is not permitted, in which case a test should skip.
-    #[must_use]
     pub fn is_unavailable(&self) -> bool {
         matches!(self.source.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
     }
@@ -65,7 +64,6 @@ impl Mount {
     }
 
     /// Returns a point-in-time clone of the disk.
-    #[must_use]
     pub fn disk(&self) -> Disk {
         self.disk.lock().clone()
     }
@@ -203,7 +201,8 @@ impl Filesystem for Lossy {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let (mut disk, number) = (self.disk(), number(inode));
+        let mut disk = self.disk();
+        let number = number(inode);
         let moded = mode.map_or(Ok(()), |mode| disk.set_mode(number, permissions(mode)));
         let resized = moded.and_then(|()| length.map_or(Ok(()), |length| disk.resize(number, length)));
         match resized.and_then(|()| attributes(&disk, number)) {
@@ -264,7 +263,8 @@ impl Filesystem for Lossy {
             RenameFlags::RENAME_NOREPLACE => OnConflict::Fail,
             _ => return reply.error(Errno::EINVAL),
         };
-        let (from, to) = ((number(parent), name), (number(new_parent), new_name));
+        let from = (number(parent), name);
+        let to = (number(new_parent), new_name);
         reply_empty(reply, self.disk().rename(from, to, on_conflict));
     }
 
@@ -351,7 +351,8 @@ impl Filesystem for Lossy {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (mut disk, number) = (self.disk(), number(inode));
+        let mut disk = self.disk();
+        let number = number(inode);
         reply_empty(
             reply,
             match mode {

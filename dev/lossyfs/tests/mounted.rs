@@ -70,7 +70,8 @@ fn listed(dir: &Path) -> BTreeSet<String> {
 fn listing_after_power_loss_matches_surviving_names() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
-    let (directory, names) = (dir.path().join("d"), ["kept", "removed", "old name", "new name", "made"]);
+    let directory = dir.path().join("d");
+    let names = ["kept", "removed", "old name", "new name", "made"];
     fs::create_dir(&directory).unwrap();
     names[..3].iter().for_each(|name| drop(File::create(directory.join(name)).unwrap()));
     File::open(&directory).unwrap().sync_all().unwrap();

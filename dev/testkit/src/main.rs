@@ -100,7 +100,8 @@ fn serve_s3(latency: Duration) -> ExitCode {
     let proxy = FaultProxy::start(&store.endpoint);
     proxy.set(move |_| Action::Delay(latency));
     let variables = BTreeMap::from_iter(store.variables.clone());
-    let (endpoint, url) = (proxy.endpoint(), store.url("repository"));
+    let endpoint = proxy.endpoint();
+    let url = store.url("repository");
     println!("{}", json!({ "server": store.server, "endpoint": endpoint, "url": url, "variables": variables }));
     let mut uploaded = 0;
     for _ in std::io::stdin().lines().map_while(Result::ok) {

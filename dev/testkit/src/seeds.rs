@@ -12,7 +12,6 @@ const LONG_HISTORY_FACTOR: u64 = 10;
 ///
 /// # Panics
 /// The variable is not a number.
-#[must_use]
 pub fn seed() -> Seed {
     print_seed(from_env(VARIABLE).unwrap_or_else(|| Seed::from_os().u64()))
 }
@@ -39,7 +38,6 @@ pub fn seeds(fixed: u64) -> impl ExactSizeIterator<Item = Seed> {
 ///
 /// # Panics
 /// The variable is not a number.
-#[must_use]
 pub fn steps(default: u64) -> u64 {
     if from_env(HISTORIES).is_some() { LONG_HISTORY_FACTOR * default } else { default }
 }
@@ -48,7 +46,6 @@ pub fn steps(default: u64) -> u64 {
 ///
 /// # Panics
 /// The variable is not a number.
-#[must_use]
 pub fn rounds(default: u64) -> u64 {
     number(ROUNDS, default)
 }
@@ -57,7 +54,6 @@ pub fn rounds(default: u64) -> u64 {
 ///
 /// # Panics
 /// The variable is not a number.
-#[must_use]
 pub fn number(variable: &str, default: u64) -> u64 {
     from_env(variable).unwrap_or(default)
 }

@@ -19,7 +19,6 @@ impl SmallDisk {
     ///
     /// # Panics
     /// The directory cannot be created.
-    #[must_use]
     pub fn mount(dir: &Path, mebibytes: u32) -> Option<Self> {
         std::fs::create_dir_all(dir).expect("cannot create the mount point");
         // `cat` keeps the namespace alive until its input closes, which happens however the test exits.
@@ -38,13 +37,11 @@ impl SmallDisk {
     }
 
     /// Returns the ID of the process whose mount namespace contains the disk.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
     /// Returns a path on the disk that is usable from outside the namespace.
-    #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.process.id()));
         root.join(self.dir.strip_prefix("/").unwrap_or(&self.dir)).join(name)
@@ -54,7 +51,6 @@ impl SmallDisk {
     ///
     /// # Panics
     /// The query fails.
-    #[must_use]
     pub fn free(&self) -> u64 {
         runtime::Files::real().free_space(&self.path("")).expect("cannot query free space").free
     }

@@ -25,7 +25,6 @@ thread_local! {
 /// Creates a task group that the calling thread waits for when it exits.
 ///
 /// A dropped block store closes its index on its own thread, and RocksDB aborts if the process exits meanwhile.
-#[must_use]
 pub fn tasks() -> Tasks {
     let tasks = Tasks::new("test");
     GROUPS.with_borrow_mut(|groups| groups.0.push(tasks.clone()));

@@ -42,7 +42,8 @@ fn file() -> NewInode {
 }
 
 fn rename(from: (Lin, &'static str), to: (Lin, &'static str)) -> Change {
-    let (from_name, to_name) = (name(from.1), name(to.1));
+    let from_name = name(from.1);
+    let to_name = name(to.1);
     Change::Rename(Rename { from_parent: from.0, from_name, to_parent: to.0, to_name, mode: RenameMode::Replace })
 }
 
@@ -136,8 +137,10 @@ impl Attack {
     }
 
     async fn read_outside(&self) {
-        let (secret, moved) = (self.lin("/secret/data").await, self.lin("/secret/moved").await);
-        let (home, data) = (self.lin("/home").await, self.lin("/home/data").await);
+        let moved = self.lin("/secret/moved").await;
+        let secret = self.lin("/secret/data").await;
+        let data = self.lin("/home/data").await;
+        let home = self.lin("/home").await;
         let monday = Some(self.admin.snapshots().await.unwrap()[0].id.0);
         for (lin, snapshot, expected) in [
             (data, None, "ok"),
@@ -179,9 +182,12 @@ impl Attack {
     }
 
     async fn change_outside(&mut self) {
-        let (home, outside) = (self.lin("/home").await, self.lin("/secret").await);
-        let (secret, data) = (self.lin("/secret/data").await, self.lin("/home/data").await);
-        let (own, snapshot) = (self.create_own("own").await, self.admin.snapshots().await.unwrap()[0].id);
+        let home = self.lin("/home").await;
+        let outside = self.lin("/secret").await;
+        let secret = self.lin("/secret/data").await;
+        let data = self.lin("/home/data").await;
+        let own = self.create_own("own").await;
+        let snapshot = self.admin.snapshots().await.unwrap()[0].id;
         let clone = |from, snapshot: Option<SnapshotId>| {
             Change::Clone(CloneRange {
                 from,
@@ -241,7 +247,8 @@ impl Attack {
 
     async fn steal_sessions_and_blocks(&mut self) {
         let victim = self.admin.open_session("victim").await.unwrap();
-        let (mut to, session) = (self.to.namespace(), victim.id().0);
+        let mut to = self.to.namespace();
+        let session = victim.id().0;
         let codes = [
             code(to.close_session(v1::CloseSessionRequest { session }).await),
             code(to.raise_block_mark(v1::RaiseBlockMarkRequest { session, mark: u64::MAX }).await),
@@ -253,8 +260,10 @@ impl Attack {
         ];
         assert_eq!(codes, ["denied"; 7]);
 
-        let (secret, data) = (self.lin("/secret/data").await, self.lin("/home/data").await);
-        let (stolen, readable) = (self.first_extent(secret).await, self.first_extent(data).await);
+        let secret = self.lin("/secret/data").await;
+        let data = self.lin("/home/data").await;
+        let stolen = self.first_extent(secret).await;
+        let readable = self.first_extent(data).await;
         let fetch = async |extent: &Extent, through: Option<Lin>| {
             let used_by = through.map(|lin| v1::BlockUse { lin: lin.0, snapshot: None, offsets: vec![0] });
             let request =
@@ -282,7 +291,8 @@ impl Attack {
 
     async fn replicate(&self, block: BlockId) -> Result<NewExtent, Failure> {
         let groups = self.to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await?.into_inner().groups;
-        let (pg, pg_version) = (groups[0].id, groups[0].version);
+        let pg = groups[0].id;
+        let pg_version = groups[0].version;
         let block::Encoded { stored, digest, plain_length: length } = block::encode(b"block").unwrap();
         let blocks = vec![v1::StoredBlock { id: Some(block.into()), digest: digest.0.to_vec().into(), stored }];
         let response = self.to.blocks().replicate(v1::ReplicateRequest { pg, pg_version, blocks }).await?.into_inner();
@@ -299,7 +309,8 @@ impl Attack {
         let brief = brief.connect_lazily().unwrap();
         let list = async |to: &Connection| to.snapshots().list(v1::ListSnapshotsRequest {}).await.is_ok();
         list(&brief).await;
-        let (clients, viewers) = (connect_all(&self.certificate), connect_all(&viewer));
+        let clients = connect_all(&self.certificate);
+        let viewers = connect_all(&viewer);
         let attach = async |to: &Connection| to.exports().attach(v1::AttachRequest {}).await.is_ok();
 
         run(&self.cluster, "export update home --clients 192.0.2.0/24");

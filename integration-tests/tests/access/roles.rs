@@ -45,8 +45,8 @@ async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
     let mut callable = BTreeSet::new();
     for method in methods(|_| true) {
         grpc.ready().await.unwrap();
-        let (path, codec) =
-            (http::uri::PathAndQuery::from_static(method), tonic_prost::ProstCodec::<(), ()>::default());
+        let path = http::uri::PathAndQuery::from_static(method);
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
         let response = grpc.server_streaming(tonic::Request::new(()), path, codec).await;
         if !response
             .is_err_and(|status| status.code() == Code::PermissionDenied && status.message().contains("may not call"))
@@ -76,7 +76,8 @@ async fn every_method_is_tried_with_every_role() {
 #[test]
 fn certificates_are_issued_renewed_and_revoked() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, socket) = (cluster.cli_without_cluster(), &cluster.cli(1));
+    let cli = cluster.cli_without_cluster();
+    let socket = &cluster.cli(1);
     let exit = |line: &str| cli.run(&words(line)).unwrap().code;
     let admin = json(cli, "user list")["name"].as_str().unwrap().to_owned();
     run(&cluster, "user create backup-bot --role operator");
@@ -110,7 +111,8 @@ fn certificates_are_issued_renewed_and_revoked() {
     assert_eq!(exit("--context backup-bot user renew ada"), DENIED);
 
     let config = std::path::PathBuf::from(json(cli, "user renew backup-bot")["config"].as_str().unwrap());
-    let (pem, key) = (config.with_file_name("backup-bot/user.pem"), config.with_file_name("backup-bot/user.key"));
+    let pem = config.with_file_name("backup-bot/user.pem");
+    let key = config.with_file_name("backup-bot/user.key");
     let before = fs::read(&pem).unwrap();
     run(&cluster, "--context backup-bot user renew");
     let stolen = [&pem, &key].map(|file| (file, fs::read(file).unwrap()));

@@ -101,7 +101,8 @@ fn check_sessions(cluster: &Cluster, admin: &Session) {
 
 fn check_forgery(cluster: &Cluster) {
     let [session, other] = [(); 2].map(|()| Session::open(&run(&cluster.cli(1), "console")));
-    let (csrf, own_origin) = (session.csrf.as_str(), format!("Origin: {}", session.origin));
+    let csrf = session.csrf.as_str();
+    let own_origin = format!("Origin: {}", session.origin);
     let forgeries: [&[&str]; 5] = [
         &["-d", ""],
         &["-d", &other.csrf],
@@ -126,12 +127,14 @@ fn check_roles(cluster: &Cluster) {
         run(cli, &format!("user create {name} {options} --output {}", dir.display()));
         format!("--config {}/config.toml console", dir.display())
     };
-    let (client, viewer) = (as_user("laptop", "--role client --export all"), as_user("vera", "--role viewer"));
+    let client = as_user("laptop", "--role client --export all");
+    let viewer = as_user("vera", "--role viewer");
     for line in [client, format!("{viewer} --role operator"), format!("{viewer} --role admin")] {
         assert_eq!(cli.run(&line.split(' ').collect::<Vec<_>>()).unwrap().code, Some(5), "{line}");
     }
 
-    let (session, unused_link) = (Session::open(&run(cli, &viewer)), run(cli, &viewer));
+    let session = Session::open(&run(cli, &viewer));
+    let unused_link = run(cli, &viewer);
     let restricted = [cli.clone(), cluster.cli(1)].map(|cli| Session::open(&run(&cli, "console --role viewer")));
     for session in restricted.iter().chain([&session]) {
         assert_eq!(session.request("/audit", &[]).status, 200);
@@ -153,7 +156,8 @@ fn check_roles(cluster: &Cluster) {
 
 /// The overview is green only while `holdfast status` succeeds, and it works without a quorum.
 fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
-    let (cli, dir) = (cluster.cli(1), cluster.dir().display().to_string());
+    let cli = cluster.cli(1);
+    let dir = cluster.dir().display().to_string();
     fs::write(cluster.path("passphrase"), "correct horse battery staple").unwrap();
     fs::write(cluster.path("file"), vec![7; 100_000]).unwrap();
     fs::create_dir(cluster.path("vault")).unwrap();
@@ -201,7 +205,8 @@ fn console_uses_https_off_loopback() {
     if !Command::new("unshare").args(["-rn", "true"]).status().is_ok_and(|status| status.success()) {
         return testkit::skip("network namespaces are not available");
     }
-    let (dir, programs) = (tempfile::tempdir().unwrap(), Programs::find().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let programs = Programs::find().unwrap();
     let config = "data_dir = 'data'\nvolumes = ['volume']\nadmin.socket = 'admin.sock'\n\
                   network = { listen = '0.0.0.0:7400', advertise = 'localhost:7400' }\nconsole.listen = '0.0.0.0:7480'\n";
     fs::write(dir.path().join("holdfastd.toml"), config).unwrap();

@@ -73,11 +73,13 @@ fn no_operation_fails_and_no_write_is_lost() {
         holdfast policy create all --site cloud /
         head -c 1M /dev/urandom | tee large > a/large",
     );
-    let (dir, acknowledged) = (fixture.cluster.dir().to_owned(), AtomicU64::new(0));
+    let dir = fixture.cluster.dir().to_owned();
+    let acknowledged = AtomicU64::new(0);
     let count = || acknowledged.load(Ordering::Relaxed);
     std::thread::scope(|scope| {
         let (_running, stop) = mpsc::channel();
-        let (dir, acknowledged) = (&dir, &acknowledged);
+        let dir = &dir;
+        let acknowledged = &acknowledged;
         let writer = scope.spawn(move || load(dir, acknowledged, &stop));
         restart_all(&mut fixture.cluster, || {
             let wanted = count() + 3;

@@ -15,7 +15,8 @@ fn application_saves_by_write_rename_and_delete() {
         return testkit::skip("needs the packages samba and smbclient");
     }
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
-    let (port, state) = (free_ports(1).unwrap()[0], fixture.cluster.path("samba").display().to_string());
+    let port = free_ports(1).unwrap()[0];
+    let state = fixture.cluster.path("samba").display().to_string();
     let directories =
         ["private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"];
     let directories = directories.map(|key| format!("{key} = {state}\n")).concat();

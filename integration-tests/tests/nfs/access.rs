@@ -14,7 +14,8 @@ use super::client::mode;
 fn clients_are_confined_to_their_exports_and_permissions() {
     let fixture = Fixture::new(1);
     assert_eq!(fixture.client(1, 0).mount("/").unwrap_err(), "MNT3ERR_ACCES", "closed until an export exists");
-    let (home, other) = (fixture.export("home"), fixture.export("other"));
+    let home = fixture.export("home");
+    let other = fixture.export("other");
     handles_stay_inside(&fixture, &home, &other);
     let secret = modes_are_enforced(&fixture, &home);
     unprivileged_writes_clear_set_id(&fixture, &home);
@@ -64,7 +65,8 @@ fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
 
 /// Returns a file that only user 1000 may read.
 fn modes_are_enforced(fixture: &Fixture, home: &nfs_fh3) -> nfs_fh3 {
-    let (alice, bob) = (fixture.client(1, 1000), fixture.client(1, 1001));
+    let alice = fixture.client(1, 1000);
+    let bob = fixture.client(1, 1001);
     let secret = alice.create(home, "secret", 0o400).unwrap();
     // The owner may have opened the file before it became read-only.
     alice.write(&secret, 0, b"monday", FILE_SYNC).unwrap();
@@ -108,7 +110,8 @@ fn snapshots_are_read_only(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) 
 }
 
 fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {
-    let (root, alice) = (fixture.client(1, 0), fixture.client(1, 1000));
+    let root = fixture.client(1, 0);
+    let alice = fixture.client(1, 1000);
     fixture.holdfast("export update home --root-squash");
     assert_eq!(root.read(secret), Err(NFS3ERR_ACCES));
     assert_eq!(root.stat(&root.create(home, "squashed", 0o644).unwrap()).unwrap().uid, 65_534);

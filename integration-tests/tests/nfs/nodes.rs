@@ -44,11 +44,13 @@ fn listing_moves_between_nodes_while_entries_are_removed(fixture: &Fixture, home
     let directory = clients[0].mkdir(home, "many").unwrap();
     let mut expected: Vec<_> = (0..40).map(|number| format!("file-{number:04}")).collect();
     expected.iter().for_each(|name| drop(clients[0].create(&directory, name, 0o644).unwrap()));
-    let (mut listed, mut cookie) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut cookie = 0;
     for client in clients.iter().cycle() {
         let (page, is_last) = client.read_directory(&directory, cookie);
         listed.extend(page.iter().map(|(name, _)| name.clone()).filter(|name| !name.starts_with('.')));
-        let (last, next) = (page.last().unwrap(), listed.len());
+        let last = page.last().unwrap();
+        let next = listed.len();
         cookie = last.1;
         if is_last {
             break;

@@ -11,13 +11,16 @@ use super::Fixture;
 #[test]
 fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     let Some(store) = ObjectStore::s3() else { return };
-    let (proxy, old, new) = (FaultProxy::start(&store.endpoint), Fixture::new(1), Fixture::new(1));
+    let proxy = FaultProxy::start(&store.endpoint);
+    let old = Fixture::new(1);
+    let new = Fixture::new(1);
     let dir = old.cluster.dir().display().to_string();
     let run = |fixture: &Fixture, line: &str| {
         let words: Vec<_> = line.split(' ').map(|word| word.replace("DIR", &dir)).collect();
         fixture.cluster.cli(1).with_variables(&store.variables).json(&words).unwrap()
     };
-    let (home, client) = (old.export("home"), old.client(1, 0));
+    let home = old.export("home");
+    let client = old.client(1, 0);
     for name in ["a", "b"] {
         client.write(&client.create(&home, name, 0o644).unwrap(), 0, name.as_bytes(), FILE_SYNC).unwrap();
     }

@@ -11,7 +11,8 @@ use super::Fixture;
 #[test]
 fn tiered_file_is_read_from_any_site_that_has_it() {
     let fixture = Fixture::new(1);
-    let (home, dir) = (fixture.export("home"), fixture.cluster.dir().display().to_string());
+    let home = fixture.export("home");
+    let dir = fixture.cluster.dir().display().to_string();
     let mut data = vec![0; 300_000];
     testkit::seed().fill(&mut data);
     fs::write(fixture.cluster.path("file"), &data).unwrap();

@@ -189,7 +189,8 @@ impl Mounted {
         let path = fixture.cluster.path("mnt");
         fs::create_dir_all(&path).unwrap();
         let process = fixture.command("", "repo mount --kit kit mnt").stdout(Stdio::piped()).spawn().unwrap();
-        let (mut mounted, mut line) = (Self { path, process }, String::new());
+        let mut mounted = Self { path, process };
+        let mut line = String::new();
         BufReader::new(mounted.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert_eq!(line, "mounted mnt\n");
         mounted
@@ -235,7 +236,8 @@ fn mount_and_damage(fixture: &Fixture) {
     let cat = fixture.run(7, "", "repo cat --kit kit --backup 1 /tree/large");
     assert!(large.starts_with(&cat.stdout) && cat.stderr.contains("/tree/large"), "{}", cat.stderr);
     let mounted = Mounted::new(fixture);
-    let (file, mut failed) = (File::open(mounted.path.join("p/1/tree/large")).unwrap(), 0);
+    let file = File::open(mounted.path.join("p/1/tree/large")).unwrap();
+    let mut failed = 0;
     for offset in (0..large.len() - 4).step_by(500_000) {
         let mut bytes = [0; 4];
         match file.read_exact_at(&mut bytes, offset as u64) {

@@ -84,7 +84,8 @@ fn backup_that_builds_on_lost_objects_is_not_a_plain_success() {
 #[test]
 fn objects_that_do_not_authenticate_are_skipped_whatever_version_they_claim() {
     let fixture = Fixture::with_backups(2);
-    let (zeros, older) = ("0".repeat(16), fixture.objects("commits/").remove(1));
+    let zeros = "0".repeat(16);
+    let older = fixture.objects("commits/").remove(1);
     let key = format!("keys/{zeros}-{zeros}{zeros}-{zeros}");
     let newer = format!("commits/{zeros}-{zeros}-{}{}", "f".repeat(16), format!("-{zeros}").repeat(5));
     for name in [&key, &newer, &format!("owner/{zeros}-{zeros}{zeros}"), "holdfast.json"] {

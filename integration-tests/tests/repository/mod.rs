@@ -77,7 +77,8 @@ impl Fixture {
     #[track_caller]
     fn run(&self, code: i32, wrapper: &str, arguments: &str) -> Output {
         let output = self.command(wrapper, arguments).output().unwrap();
-        let (stdout, stderr) = (output.stdout, text(&output.stderr));
+        let stdout = output.stdout;
+        let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{arguments}: {}{stderr}", text(&stdout));
         Output { code: Some(code), stdout, stderr }
     }

@@ -60,7 +60,8 @@ fn prune_reclaims_what_retention_and_deletion_release() {
     let planned = fixture.json_lines("repo prune cloud --dry-run");
     let reasons: Vec<_> =
         planned.iter().filter_map(|row| Some((row["backup"].as_u64()?, row["reason"].as_str()?))).collect();
-    let (newest, expired) = ("keep-last, keep-monthly, last complete backup", "no retention rule selects it");
+    let newest = "keep-last, keep-monthly, last complete backup";
+    let expired = "no retention rule selects it";
     assert_eq!(reasons, [(6, newest), (4, "keep-last"), (3, expired), (2, "held"), (1, expired)]);
     assert!(planned.last().unwrap()["bytes_freed"].as_u64().unwrap() > 2_000_000, "{planned:?}");
     assert_eq!(fixture.objects(""), before, "a dry run changes nothing");

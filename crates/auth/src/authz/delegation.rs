@@ -1,4 +1,5 @@
-//! A user's authority, lent to a part of the node that calls the API on that user's behalf (rule P43).
+//! A user's authority, lent to a part of the node that calls the API on that user's behalf
+//! (docs/protocols.md#console-rights).
 
 use runtime::Clock;
 use tonic::Status;
@@ -22,13 +23,11 @@ pub struct Delegation {
 
 impl Delegation {
     /// Returns the identity under which requests are made.
-    #[must_use]
     pub const fn caller(&self) -> &Caller {
         &self.caller
     }
 
     /// Returns the role in which requests are made.
-    #[must_use]
     pub const fn role(&self) -> UserRole {
         match &self.caller {
             Caller::User { role, .. } => *role,

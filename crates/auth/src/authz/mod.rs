@@ -40,7 +40,6 @@ use crate::{KeyFingerprint, PeerCertificate, Role};
 const REMOVED_HEADER: &str = "holdfast-node-removed";
 
 /// Returns whether a peer rejected a request because the calling node has been removed from the cluster.
-#[must_use]
 pub fn is_removal(status: &Status) -> bool {
     status.metadata().contains_key(REMOVED_HEADER)
 }
@@ -130,7 +129,6 @@ pub struct AuthorizerLayer {
 
 impl AuthorizerLayer {
     /// Creates the layer for one listener.
-    #[must_use]
     pub fn new(policy: RolePolicy, listener: Listener, clock: Clock) -> Self {
         Self { policy: Arc::new(policy), listener, rejections: Arc::new(RejectionLog::new(clock.clone())), clock }
     }
@@ -238,7 +236,8 @@ where
         match self.layer.authorize(request.uri().path(), request.extensions()) {
             Ok(caller) => {
                 if request.uri().path() == DELEGATING_METHOD && request.extensions().get::<Delegation>().is_none() {
-                    let (listener, certificate) = (self.layer.listener.clone(), request.extensions().get().cloned());
+                    let listener = self.layer.listener.clone();
+                    let certificate = request.extensions().get().cloned();
                     request.extensions_mut().insert(Delegation { caller: caller.clone(), listener, certificate });
                 }
                 request.extensions_mut().insert(caller);

@@ -204,7 +204,6 @@ pub struct RolePolicy {
 
 impl RolePolicy {
     /// Returns the policy for the Holdfast API.
-    #[must_use]
     pub fn of_protocol() -> Self {
         Self { rules: RULES.iter().map(|rule| (rule.method, rule.access)).collect() }
     }
@@ -215,7 +214,6 @@ impl RolePolicy {
     }
 
     /// Returns whether `caller` may call `method`. Unknown methods are denied.
-    #[must_use]
     pub fn allows(&self, method: &str, caller: &Caller) -> bool {
         self.rules.get(method).is_some_and(|access| access.admits(caller))
     }
@@ -223,7 +221,6 @@ impl RolePolicy {
 
 impl Access {
     /// Returns whether this access level includes `caller`.
-    #[must_use]
     pub const fn admits(self, caller: &Caller) -> bool {
         let role = match caller {
             Caller::User { role, .. } => Some(*role),

@@ -48,7 +48,6 @@ pub enum TokenError {
 
 impl TokenError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Malformed { .. } => ErrorKind::InvalidRequest,
@@ -59,7 +58,6 @@ impl TokenError {
 
 impl Token {
     /// Encodes the token as text. This is deliberately not `Display`, because the result contains the secret.
-    #[must_use]
     pub fn encode(&self) -> String {
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(self.cluster.0.as_bytes());
@@ -102,7 +100,6 @@ impl FromStr for Token {
 }
 
 /// Returns a loggable identifier for a token: the first 32 bits of its secret's SHA-256, in hex.
-#[must_use]
 pub fn token_fingerprint(secret: &[u8]) -> String {
     let [a, b, c, d, ..] = sha256(secret);
     hex::encode([a, b, c, d])

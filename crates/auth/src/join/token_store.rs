@@ -54,7 +54,6 @@ pub enum TokenStoreError {
 
 impl TokenStoreError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Unknown | Self::Expired | Self::Used => ErrorKind::Denied,
@@ -248,7 +247,8 @@ mod tests {
     fn token_is_bound_to_first_key() {
         let fixture = Fixture::new();
         let token = fixture.issue(&mut fixture.store());
-        let (key, other) = (NodeKey::generate().unwrap().fingerprint(), NodeKey::generate().unwrap().fingerprint());
+        let key = NodeKey::generate().unwrap().fingerprint();
+        let other = NodeKey::generate().unwrap().fingerprint();
         fixture.store().redeem(token.secret.expose(), &key, NOW).unwrap();
         let mut reopened = fixture.store();
         reopened.redeem(token.secret.expose(), &key, later(7200)).unwrap();
@@ -270,7 +270,8 @@ mod tests {
     fn check_does_not_redeem() {
         let fixture = Fixture::new();
         let mut store = fixture.store();
-        let (token, _other) = (fixture.issue(&mut store), fixture.issue(&mut store));
+        let token = fixture.issue(&mut store);
+        let _other = fixture.issue(&mut store);
         store.check(token.secret.expose(), NOW).unwrap();
         store.check(token.secret.expose(), later(3599)).unwrap();
         assert!(matches!(store.check(token.secret.expose(), later(3600)), Err(TokenStoreError::Expired)));

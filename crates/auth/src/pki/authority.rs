@@ -40,19 +40,16 @@ impl AuthorityCertificate {
     }
 
     /// Returns the DER encoding.
-    #[must_use]
     pub const fn der(&self) -> &CertificateDer<'static> {
         &self.der
     }
 
     /// Returns the PEM encoding.
-    #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
     /// Returns the SHA-256 of the DER encoding, which join tokens pin.
-    #[must_use]
     pub fn pin(&self) -> [u8; 32] {
         sha256(&self.der)
     }
@@ -98,13 +95,11 @@ impl Authority {
     }
 
     /// Returns the CA certificate.
-    #[must_use]
     pub const fn certificate(&self) -> &AuthorityCertificate {
         &self.certificate
     }
 
     /// Returns the private key, for distribution to voters.
-    #[must_use]
     pub fn key_pem(&self) -> SecretText {
         SecretText::new(self.issuer.key().serialize_pem())
     }

@@ -47,7 +47,6 @@ pub enum PkiError {
 
 impl PkiError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Generate { .. } => ErrorKind::Internal,

@@ -1,5 +1,5 @@
-//! The cluster's public key infrastructure: one CA, and one certificate per node and per user (rule P33: all network
-//! traffic uses mutual TLS).
+//! The cluster's public key infrastructure: one CA, and one certificate per node and per user (all network
+//! traffic uses mutual TLS; see docs/protocols.md#authorization).
 //!
 //! Keys are ECDSA P-256 with SHA-256. `ring` always uses system randomness for key generation and signing; everything
 //! else here is deterministic.
@@ -24,13 +24,11 @@ use rustls::pki_types::pem::PemObject;
 use types::{ClusterId, NodeId};
 
 /// Returns the DNS name in every node's certificate, for clients that accept any node.
-#[must_use]
 pub fn cluster_name(cluster: ClusterId) -> String {
     format!("{cluster}.holdfast")
 }
 
 /// Returns the DNS name specific to one node.
-#[must_use]
 pub fn node_name(cluster: ClusterId, node: NodeId) -> String {
     format!("node-{node}.{cluster}.holdfast")
 }

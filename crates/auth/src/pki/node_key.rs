@@ -13,13 +13,11 @@ pub struct KeyFingerprint(String);
 
 impl KeyFingerprint {
     /// Computes the fingerprint of a DER `SubjectPublicKeyInfo`.
-    #[must_use]
     pub fn of_public_key(subject_public_key_info: &[u8]) -> Self {
         Self(hex::encode(sha256(subject_public_key_info)))
     }
 
     /// Returns the hex string, as stored in the node record.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -54,13 +52,11 @@ impl NodeKey {
     }
 
     /// Returns the private key in PKCS#8 PEM.
-    #[must_use]
     pub fn to_pem(&self) -> SecretText {
         SecretText::new(self.0.serialize_pem())
     }
 
     /// Returns the fingerprint of the public key.
-    #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of_public_key(&self.0.subject_public_key_info())
     }

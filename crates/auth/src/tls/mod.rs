@@ -81,7 +81,8 @@ impl Acceptor {
     ) -> Result<Self, PkiError> {
         let tls = RwLock::new(TlsAcceptor::from(Arc::new(server_config(credentials, authority)?)));
         let semaphore = |count| Arc::new(Semaphore::new(count));
-        let (handshakes, unauthenticated) = (semaphore(limits.handshakes_max), semaphore(limits.unauthenticated_max));
+        let handshakes = semaphore(limits.handshakes_max);
+        let unauthenticated = semaphore(limits.unauthenticated_max);
         Ok(Self { tls, limits, clock, handshakes, unauthenticated })
     }
 
@@ -100,7 +101,9 @@ impl Acceptor {
         while let Some(accepted) = shutdown.unless_cancelled(listener.accept()).await {
             match (accepted, Arc::clone(&self.handshakes).try_acquire_owned()) {
                 (Ok((stream, _)), Ok(permit)) => {
-                    let (this, queues, shutdown) = (Arc::clone(&self), queues.clone(), shutdown.clone());
+                    let this = Arc::clone(&self);
+                    let queues = queues.clone();
+                    let shutdown = shutdown.clone();
                     tasks.spawn("handshake", OnError::Log, async move {
                         shutdown.unless_cancelled(this.establish(stream, permit, &queues)).await;
                     });
@@ -141,7 +144,8 @@ impl Acceptor {
     /// Reserves an unauthenticated connection slot, if one is free.
     fn lease(&self) -> Option<Lease> {
         let permit = Arc::clone(&self.unauthenticated).try_acquire_owned().ok()?;
-        let (clock, unauthenticated_timeout) = (self.clock.clone(), self.limits.unauthenticated_timeout);
+        let clock = self.clock.clone();
+        let unauthenticated_timeout = self.limits.unauthenticated_timeout;
         Some(Lease { expiry: Some(async move { clock.sleep(unauthenticated_timeout).await }.boxed()), _permit: permit })
     }
 }

@@ -24,7 +24,6 @@ struct Certificate {
 
 impl PeerCertificate {
     /// Takes the leaf of the chain that the client presented.
-    #[must_use]
     pub fn new(chain: Option<&[CertificateDer<'_>]>) -> Self {
         let leaf = chain.and_then(<[_]>::first).map(|der| der.clone().into_owned());
         Self { certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })), address: None }
@@ -54,7 +53,8 @@ mod tests {
         let admin = authority.issue_admin("ada", [2; 16], Timestamp::default()).unwrap();
         let connection = PeerCertificate::new(Some(&[admin.certificate().unwrap()]));
         let read = |call: &PeerCertificate| std::ptr::from_ref(call.principal(CLUSTER).unwrap().unwrap());
-        let (one, other) = (connection.clone(), connection.clone());
+        let one = connection.clone();
+        let other = connection.clone();
         assert!(matches!(&one.principal(CLUSTER).unwrap().unwrap().role, Role::User { name, .. } if name == "ada"));
         assert_eq!(read(&one), read(&other));
     }

@@ -1,9 +1,9 @@
 //! Commits a backup to the repository.
 //!
-//! The commit is two-phase (P22). [`Coordinator::prepare_commit`] records its name and exact bytes in Raft.
-//! [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and confirms in Raft. The backup
-//! exists once the commit object does. A prepared commit is never abandoned or rebuilt, because it may already be at
-//! the site: every successor repeats the same upload.
+//! The commit is two-phase (docs/protocols.md#commit-protocol). [`Coordinator::prepare_commit`] records its name and
+//! exact bytes in Raft. [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and
+//! confirms in Raft. The backup exists once the commit object does. A prepared commit is never abandoned or rebuilt,
+//! because it may already be at the site: every successor repeats the same upload.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -28,8 +28,8 @@ use crate::site_access::OpenError;
 const RUNS_MAX: u64 = 1 << 20;
 
 impl Coordinator {
-    /// Verifies that the site's newest commit is the one recorded in Raft (P21), or this job's prepared commit, which
-    /// an earlier coordinator may have uploaded.
+    /// Verifies that the site's newest commit is the one recorded in Raft (docs/protocols.md#repository-owner), or this
+    /// job's prepared commit, which an earlier coordinator may have uploaded.
     pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
@@ -75,7 +75,9 @@ impl Coordinator {
     }
 
     fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
-        let (site, repository, keys) = (&self.site, self.record.repository, &self.keys);
+        let site = &self.site;
+        let repository = self.record.repository;
+        let keys = &self.keys;
         CoalesceContext { site, repository, keys, seed: &self.context.seed, files: &self.context.files, dir }
     }
 
@@ -127,7 +129,8 @@ impl Coordinator {
 
     /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.
     async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
-        let (name, site) = (ticket.commit.name.as_str(), self.context.with_deadline(&self.bare, &self.options));
+        let name = ticket.commit.name.as_str();
+        let site = self.context.with_deadline(&self.bare, &self.options);
         let (identity, owner, head) = futures::join!(
             self.context.check_site(&self.record, &site, &self.options),
             Box::pin(repo::check_owner(&site, self.record.repository, self.record.generation)),
@@ -143,14 +146,16 @@ impl Coordinator {
         Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
     }
 
-    /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs (P25).
+    /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs
+    /// (docs/protocols.md#read-cost).
     async fn build_commit(
         &self,
         job: &Job,
         coalesced: &Coalesced,
         head: Option<&CommitReference>,
     ) -> Result<CommitTicket, CoordinatorError> {
-        let (repository, dir) = (self.record.repository, self.scratch_dir(job));
+        let repository = self.record.repository;
+        let dir = self.scratch_dir(job);
         let read_head = async {
             let Some(head) = head else { return Ok(None) };
             Ok(Some(Head::read(&self.site, &head.name, repository, &self.keys).await?))
@@ -190,7 +195,8 @@ impl Coordinator {
 
     /// Resolves the set's root paths in the job's snapshot.
     async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, CoordinatorError> {
-        let (view, job) = (self.context.state.latest().await?, job.clone());
+        let view = self.context.state.latest().await?;
+        let job = job.clone();
         let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
         Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
     }
@@ -200,7 +206,8 @@ impl Coordinator {
         let committing = job.clone();
         let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
-        let (seed, repository) = (&self.context.seed, self.record.repository);
+        let seed = &self.context.seed;
+        let repository = self.record.repository;
         let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;
         repo::mirror::put(&self.site, &sealed.name, sealed.bytes).await?;
         Ok(sealed.reference)
@@ -208,7 +215,8 @@ impl Coordinator {
 
     /// Reads the site's record from the replicated state.
     pub(super) async fn site_record(&self) -> Result<types::Site, CoordinatorError> {
-        let (view, id) = (self.context.state.latest().await?, self.record.id);
+        let view = self.context.state.latest().await?;
+        let id = self.record.id;
         runtime::blocking(move || Ok(view.site(id)?)).await
     }
 

@@ -57,7 +57,7 @@ pub enum CoordinatorError {
         /// The suggested remedy.
         advice: &'static str,
     },
-    /// The site would not be an independent copy (P39).
+    /// The site would not be an independent copy (docs/protocols.md#independent-copies).
     #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
     SameStorage {
         /// The site name.
@@ -90,7 +90,8 @@ pub enum CoordinatorError {
         /// Their unreadable extents.
         extents: usize,
     },
-    /// The set lost most of its inodes since the last backup, which requires confirmation (P17).
+    /// The set lost most of its inodes since the last backup, which requires confirmation
+    /// (docs/protocols.md#set-membership).
     #[error(
         "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last \
          backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
@@ -138,7 +139,7 @@ pub enum CoordinatorError {
         /// The policy name.
         policy: String,
     },
-    /// The newest commit at the site differs from the one recorded in Raft (P21).
+    /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
          site, this cluster was rolled back, or the commit was deleted; restore the site, or back up to a new site"
@@ -170,7 +171,6 @@ impl CoordinatorError {
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Plan(error) => error.kind(),
@@ -190,7 +190,6 @@ impl CoordinatorError {
     }
 
     /// Returns whether this node cannot use the site, in which case another node might.
-    #[must_use]
     pub fn is_site_problem(&self) -> bool {
         match self {
             Self::Open(_) => true,
@@ -208,7 +207,6 @@ impl CoordinatorError {
     }
 
     /// Returns whether the cluster state was unavailable. The job is unaffected, and the coordinator is restarted.
-    #[must_use]
     pub const fn is_cluster_unavailable(&self) -> bool {
         matches!(self, Self::State(StateError::Unavailable { .. } | StateError::Read(_)))
     }

@@ -82,10 +82,13 @@ impl Coordinator {
         job: &Job,
         sequence: Arc<AtomicU64>,
     ) -> Result<Self, CoordinatorError> {
-        let (shared, policy_id, site_id) = (context.clone(), job.policy, job.site);
+        let shared = context.clone();
+        let policy_id = job.policy;
+        let site_id = job.site;
         let read = runtime::blocking(move || {
             let view = shared.state.view()?;
-            let (policy, record) = (view.policy(policy_id)?, view.site(site_id)?);
+            let policy = view.policy(policy_id)?;
+            let record = view.site(site_id)?;
             let repository = record.repository;
             let keys = shared.writer_keys(&record).ok_or(CoordinatorError::NoKeys { repository })?;
             Ok::<_, CoordinatorError>((policy, record, keys))
@@ -151,7 +154,8 @@ impl Coordinator {
         let warnings = unlocked.into_iter().chain(warnings?);
         let checked = self.context.clock.now();
         let reported = self.reported(job).await?;
-        let (files, dir) = (self.context.files.clone(), self.context.dir.clone());
+        let files = self.context.files.clone();
+        let dir = self.context.dir.clone();
         let name = format!("job-{}.units", job.id);
         let spool = runtime::blocking(move || {
             files.create_dirs(&dir)?;
@@ -182,7 +186,9 @@ impl Coordinator {
         let stop = StopOnDrop(Shutdown::new());
         let stopped = stop.0.clone();
         let view = self.context.state.latest().await?;
-        let (job, policy, options) = (job.clone(), self.policy.clone(), self.options);
+        let job = job.clone();
+        let policy = self.policy.clone();
+        let options = self.options;
         let planned = runtime::blocking(move || {
             let totals = plan(&view, &job, &policy, options.units, &dispatcher, &mut spool, &stopped)?;
             info!(job = %job.id, lins = totals.lins, units = totals.units, bytes = totals.bytes, "planned");
@@ -202,7 +208,8 @@ impl Coordinator {
     /// failure, because a job whose workers cannot open it would otherwise wait forever.
     async fn supervise(&self, job: &Job, dispatcher: &Dispatcher) -> Result<(), CoordinatorError> {
         let mut tick = self.context.clock.interval(TICK);
-        let (mut recorded, mut failures) = ((self.context.clock.now(), dispatcher.totals()), 0);
+        let mut recorded = (self.context.clock.now(), dispatcher.totals());
+        let mut failures = 0;
         let queue = self.context.metrics.queue(&self.policy.spec.name);
         while !dispatcher.is_finished() {
             tokio::select! {
@@ -244,7 +251,8 @@ impl Coordinator {
 
     /// Reads all object reports recorded for the job.
     async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
-        let (view, id) = (self.context.state.latest().await?, job.id);
+        let view = self.context.state.latest().await?;
+        let id = job.id;
         let read = runtime::blocking(move || {
             let mut objects: Vec<ObjectReport> = Vec::new();
             loop {
@@ -316,7 +324,8 @@ fn plan(
     Planner::new(view, job, policy, options, &mut emit)?.run()
 }
 
-/// Fails the job if the set unexpectedly lost most of its inodes since the last backup (P17).
+/// Fails the job if the set unexpectedly lost most of its inodes since the last backup
+/// (docs/protocols.md#set-membership).
 fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result<(), CoordinatorError> {
     let before = policy.base_lins;
     let lost = u128::from(before.saturating_sub(now)) * 100;

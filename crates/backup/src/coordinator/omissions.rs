@@ -21,7 +21,8 @@ impl Coordinator {
         if totals.unreadable.len() > UNREADABLE_MAX {
             return Err(CoordinatorError::TooMuchUnreadable { files: files.len(), extents: totals.unreadable.len() });
         }
-        let (view, job) = (self.context.state.latest().await?, job.clone());
+        let view = self.context.state.latest().await?;
+        let job = job.clone();
         runtime::blocking(move || {
             let view = view.at(job.snapshot)?;
             for root in resolve_roots(&view, &job.definition.paths)? {

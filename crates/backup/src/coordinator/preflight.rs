@@ -12,9 +12,12 @@ use crate::verify::{self, Verification};
 const BACKUPS_WARNING: usize = 100_000;
 
 impl Coordinator {
-    /// Refuses a site whose storage system holds the original, or the copy of an earlier job of this run (P39).
+    /// Refuses a site whose storage system holds the original, or the copy of an earlier job of this run
+    /// (docs/protocols.md#independent-copies).
     pub(super) async fn check_independence(&self, job: &Job) -> Result<(), CoordinatorError> {
-        let (view, own, record) = (self.context.state.latest().await?, job.clone(), self.record.clone());
+        let view = self.context.state.latest().await?;
+        let own = job.clone();
+        let record = self.record.clone();
         let read = runtime::blocking(move || {
             let mut holders = Vec::new();
             for to in view.destinations(own.policy)?.all.into_iter().filter(|to| to.site.id != own.site) {
@@ -45,7 +48,8 @@ impl Coordinator {
         // First, because the verification rewrites missing copies.
         repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
         let head = self.site_record().await?.state.head.map(|head| head.name);
-        let (repository, policy) = (self.record.repository, &self.policy.spec.name);
+        let repository = self.record.repository;
+        let policy = &self.policy.spec.name;
         let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);
         let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
         checked?;
@@ -64,17 +68,20 @@ impl Coordinator {
         Ok(lost.into_iter().chain(size).chain(found.damage.iter().map(warning)).collect())
     }
 
-    /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled (P26). Other losses
-    /// are a warning, because failing would only keep new data from being backed up.
+    /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled
+    /// (docs/protocols.md#deduplication). Other losses are a warning, because failing would only keep new data from
+    /// being backed up.
     async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
-        let (view, site) = (self.context.state.latest().await?, self.record.clone());
+        let view = self.context.state.latest().await?;
+        let site = self.record.clone();
         let record =
             runtime::blocking(move || Verification::of(&view, &site)).await.map_err(control::StateError::from)?;
         let lost = match record.suspected {
             Some(_) => &found.lost_objects | &record.lost,
             None => &found.lost_objects - &record.lost,
         };
-        let (site, policy) = (self.record.name.clone(), self.policy.spec.name.clone());
+        let site = self.record.name.clone();
+        let policy = self.policy.spec.name.clone();
         if lost.is_empty() {
             let is_damaged = record.damaged_inodes.iter().any(|(set, _)| *set == job.set);
             let warning =

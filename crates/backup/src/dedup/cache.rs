@@ -29,7 +29,6 @@ pub struct IndexCache {
 
 impl IndexCache {
     /// Creates a cache in `dir`, whose contents may be lost at any restart.
-    #[must_use]
     pub fn new(files: Files, dir: PathBuf) -> Self {
         Self { files, dir, updating: Arc::default() }
     }
@@ -41,7 +40,8 @@ impl IndexCache {
         let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).copied().collect();
         runs.sort_by_key(|run| (run.level, Reverse(run.writer)));
         let paths: Vec<_> = runs.iter().map(|run| dir.join(blake3::Hash::from(run.hash).to_string())).collect();
-        let (files, keep) = (self.files.clone(), paths.clone());
+        let files = self.files.clone();
+        let keep = paths.clone();
         blocking(move || remove_others(&files, &dir, &keep)).await?;
         let mut opened = Vec::new();
         for (run, path) in runs.into_iter().zip(paths) {
@@ -56,15 +56,19 @@ impl IndexCache {
     }
 
     async fn open(&self, path: &Path) -> Result<Option<IndexFile>, FileError> {
-        let (files, path) = (self.files.clone(), path.to_owned());
+        let files = self.files.clone();
+        let path = path.to_owned();
         blocking(move || IndexFile::open(&files, &path)).await
     }
 
     async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), IndexError> {
-        let (files, temporary) = (self.files.clone(), path.with_extension("new"));
+        let files = self.files.clone();
+        let temporary = path.with_extension("new");
         let file = Arc::new(blocking(move || files.create(&temporary)).await?);
         let mut rows = inventory.scan_runs::<BlockRow>(vec![*run]).await?;
-        let (mut buffer, mut offset, mut next) = (Vec::new(), 0, rows.next().await?);
+        let mut buffer = Vec::new();
+        let mut offset = 0;
+        let mut next = rows.next().await?;
         while let Some(row) = next {
             next = rows.next().await?;
             // Of several copies of a block, the last is the newest.
@@ -72,12 +76,15 @@ impl IndexCache {
                 buffer.extend(encode(&row));
             }
             if buffer.len() >= BUFFER_LENGTH || next.is_none() {
-                let (file, bytes, start) = (Arc::clone(&file), std::mem::take(&mut buffer), offset);
+                let file = Arc::clone(&file);
+                let bytes = std::mem::take(&mut buffer);
+                let start = offset;
                 offset += bytes.len() as u64;
                 blocking(move || file.write_all_at(start, &bytes)).await?;
             }
         }
-        let (files, path) = (self.files.clone(), path.to_owned());
+        let files = self.files.clone();
+        let path = path.to_owned();
         Ok(blocking(move || files.rename(file.path(), &path)).await?)
     }
 }

@@ -64,8 +64,11 @@ impl IndexFile {
 
     /// Looks up a digest.
     pub fn find(&self, digest: &KeyedDigest) -> Result<Option<BlockRow>, FileError> {
-        let (key, wanted) = (prefix(&digest.0), digest.0.as_slice());
-        let (mut start, mut end, (mut low, mut high)) = (0, self.records, self.bounds);
+        let key = prefix(&digest.0);
+        let wanted = digest.0.as_slice();
+        let mut start = 0;
+        let mut end = self.records;
+        let (mut low, mut high) = self.bounds;
         while start < end && (low..=high).contains(&key) {
             let offset = u128::from(key - low) * u128::from(end - start) / (u128::from(high - low) + 1);
             let first = (start + u64::try_from(offset).unwrap_or(0)).saturating_sub(WINDOW / 2).max(start);
@@ -111,7 +114,8 @@ mod tests {
 
     #[test]
     fn finds_exactly_the_intact_records() {
-        let (dir, files) = (tempfile::tempdir().unwrap(), Files::real());
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::real();
         for count in [3, 49, 5000] {
             let mut rows: Vec<_> = (0..count).map(row).collect();
             rows.sort_by_key(|row| row.digest);

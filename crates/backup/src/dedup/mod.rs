@@ -1,4 +1,4 @@
-//! Deduplication against the blocks of a site's earlier backups, of all policies (P26).
+//! Deduplication against the blocks of a site's earlier backups, of all policies (docs/protocols.md#deduplication).
 //!
 //! The index is the repository's `blocks` table, of which each node keeps a copy on disk ([`cache`]). A worker looks a
 //! digest up before it reads the block. A match is safe to reference because:
@@ -96,7 +96,8 @@ impl Deduplicator {
             }
         }
         let IndexState::Open(index) = &mut self.index else { return Ok(None) };
-        let (files, keys) = (Arc::clone(&index.files), self.keys.clone());
+        let files = Arc::clone(&index.files);
+        let keys = self.keys.clone();
         let find = move |piece: Option<Piece>| piece.map_or(Ok(None), |piece| look_up(&files, &keys, &piece));
         let mut rows = runtime::blocking(move || pieces.into_iter().map(find).collect::<Result<Vec<_>, _>>()).await?;
         for row in &mut rows {
@@ -110,7 +111,8 @@ impl Deduplicator {
     }
 
     async fn open(&self) -> Result<IndexState, IndexError> {
-        let (view, id) = (self.context.state.latest().await?, self.site_id);
+        let view = self.context.state.latest().await?;
+        let id = self.site_id;
         let read = runtime::blocking(move || {
             let record = view.site(id)?;
             Ok::<_, StateError>((Verification::of(&view, &record)?.lost, record))

@@ -1,4 +1,5 @@
-//! Continuous protection: between backups, the leader sends the changes of each set to its site (rule P40).
+//! Continuous protection: between backups, the leader sends the changes of each set to its site
+//! (docs/protocols.md#continuous-backup).
 //!
 //! A [`writer`] for each policy and site repeats these durable steps:
 //!
@@ -32,7 +33,8 @@ use crate::{BackupContext, Options};
 
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
 pub(crate) async fn supervise(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, tasks: Tasks) {
-    let (shutdown, mut writers) = (tasks.shutdown(), BTreeMap::<PolicyId, Shutdown>::new());
+    let shutdown = tasks.shutdown();
+    let mut writers = BTreeMap::<PolicyId, Shutdown>::new();
     while shutdown.unless_cancelled(context.clock.sleep(options.poll)).await.is_some() {
         let wanted = match shutdown.unless_cancelled(Box::pin(wanted_writers(&context))).await {
             Some(Ok(wanted)) => wanted,
@@ -45,8 +47,8 @@ pub(crate) async fn supervise(context: BackupContext, options: Options, sequence
         writers.extract_if(.., |id, _| !wanted.contains(id)).for_each(|(_, stop)| stop.cancel());
         for id in wanted {
             writers.entry(id).or_insert_with(|| {
-                let (writer, stop) =
-                    (Writer::new(context.clone(), options, Arc::clone(&sequence), id), shutdown.child());
+                let writer = Writer::new(context.clone(), options, Arc::clone(&sequence), id);
+                let stop = shutdown.child();
                 let stopped = stop.clone();
                 tasks.spawn(&format!("journal-{id}"), OnError::Exit, async move {
                     stopped.unless_cancelled(Box::pin(writer.run())).await;
@@ -104,7 +106,8 @@ async fn delete_snapshots(
     policy: PolicyId,
     kept: Option<SnapshotId>,
 ) -> Result<(), StateError> {
-    let (view, prefix) = (context.state.latest().await?, snapshot_prefix(policy));
+    let view = context.state.latest().await?;
+    let prefix = snapshot_prefix(policy);
     for snapshot in runtime::blocking(move || view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
             match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {

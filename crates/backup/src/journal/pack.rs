@@ -67,14 +67,18 @@ impl Packing<'_> {
 
     /// Uploads what has changed between `from` and the snapshot `to`. After an error, the packer must be discarded.
     pub async fn run(&self, packer: &SharedPacker, from: &Point, to: SnapshotId) -> Result<Uploaded, JournalError> {
-        let ((found_sender, found), (packed_sender, packed)) = (mpsc::channel(1), mpsc::channel(1));
-        let (view, before) = (self.context.state.latest().await?, from.clone());
-        let (definition, units) = (self.policy.spec.definition.clone(), self.options.units);
+        let (found_sender, found) = mpsc::channel(1);
+        let (packed_sender, packed) = mpsc::channel(1);
+        let view = self.context.state.latest().await?;
+        let before = from.clone();
+        let definition = self.policy.spec.definition.clone();
+        let units = self.options.units;
         let find = runtime::blocking(move || compare(&view, &before, to, definition, units, &found_sender));
         // A stage stops when the next one fails, so report the error of the last failed stage.
         let (found, sealed, uploaded) =
             futures::join!(find, Box::pin(self.seal(packer, found, packed_sender)), Box::pin(self.upload(packed)));
-        let (objects, unreadable) = (uploaded?, sealed?);
+        let objects = uploaded?;
+        let unreadable = sealed?;
         let (point, roots) = found?;
         if !unreadable.is_empty() {
             // The blocks are lost only if this node is still in touch, and the snapshot still holds them.
@@ -94,7 +98,8 @@ impl Packing<'_> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let length_max = object_length(self.bandwidth_limit()).min(OBJECT_LENGTH_MAX);
         let shared_blocks = SharedBlocks::new();
-        let (mut unreadable, mut is_last) = (Vec::new(), false);
+        let mut unreadable = Vec::new();
+        let mut is_last = false;
         while !is_last {
             let batch = found.recv().await;
             is_last = batch.is_none();
@@ -131,7 +136,8 @@ impl Packing<'_> {
     }
 
     async fn upload(&self, packed: mpsc::Receiver<Packed>) -> Result<Vec<JournalObject>, WorkerError> {
-        let (Connection { record, site, .. }, pacer) = (self.connection, &Mutex::new(Pacer::default()));
+        let Connection { record, site, .. } = self.connection;
+        let pacer = &Mutex::new(Pacer::default());
         let put = |packed: Packed| async move {
             let Some(object) = packed.object else { return Ok::<_, WorkerError>(None) };
             let size = object.bytes.len() as u64;
@@ -163,7 +169,8 @@ fn compare(
     units: UnitOptions,
     sender: &mpsc::Sender<Vec<Difference>>,
 ) -> Result<(Point, Vec<RootRecord>), WorkerError> {
-    let (now, before) = (view.at(to)?, view.at(from.snapshot)?);
+    let now = view.at(to)?;
+    let before = view.at(from.snapshot)?;
     let set = || Membership::new(now.clone(), &definition);
     let base = || Membership::new(before.clone(), &from.definition);
     let mut differ = Differ::new(set()?, Some(base()?), &from.unreadable);

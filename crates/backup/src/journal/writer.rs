@@ -124,7 +124,8 @@ impl Writer {
             let remaining = period.saturating_sub(self.context.clock.now() - started);
             let pause = if period.is_zero() { self.options.poll } else { remaining.min(self.options.poll * 5) };
             self.context.clock.sleep(pause).await;
-            let (state, id) = (Arc::clone(&self.context.state), self.policy);
+            let state = Arc::clone(&self.context.state);
+            let id = self.policy;
             let current = move || state.view().ok()?.policy(id).ok()?.spec.continuous;
             if pause >= remaining || runtime::blocking(current).await != Some(period) {
                 return;
@@ -147,7 +148,8 @@ impl Writer {
 
     /// Deletes the snapshots that the record does not need.
     async fn clean_up(&self) -> Result<(), StateError> {
-        let (view, id) = (self.context.state.latest().await?, self.policy);
+        let view = self.context.state.latest().await?;
+        let id = self.policy;
         let record = runtime::blocking(move || Journal::of(&view, id)).await?;
         if record.prepared.is_some() {
             return Ok(());
@@ -157,7 +159,8 @@ impl Writer {
 
     /// Writes an interval, if there is one. Returns how long after its start the next may begin, or `None` if idle.
     async fn step(&mut self) -> Result<Option<Duration>, JournalError> {
-        let (view, id) = (self.context.state.view()?, self.policy);
+        let view = self.context.state.view()?;
+        let id = self.policy;
         let seen = runtime::blocking(move || observe(&view, id)).await.map_err(StateError::from)?;
         if let Some(prepared) = &seen.record.prepared
             && Some(prepared.position.anchor) == seen.policy.base_snapshot
@@ -200,7 +203,8 @@ impl Writer {
     ) -> Result<(Position, Option<(String, Bytes)>), JournalError> {
         let connection = Box::pin(self.connect(&seen.site)).await?;
         let snapshot = self.take_snapshot().await?;
-        let (generation, anchor) = (seen.site.generation, seen.policy.base.unwrap_or_default());
+        let generation = seen.site.generation;
+        let anchor = seen.policy.base.unwrap_or_default();
         let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
         let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
         let packing = Packing {
@@ -281,7 +285,8 @@ impl Writer {
         if let Some(open) = self.connection.clone().filter(is_same) {
             return Ok(open);
         }
-        let (context, owned) = (self.context.clone(), record.clone());
+        let context = self.context.clone();
+        let owned = record.clone();
         let keys = runtime::blocking(move || context.writer_keys(&owned)).await.ok_or(JournalError::NoKeys)?;
         let retry = Retry::new(&self.context.clock, RETRIES, self.options.retry_first);
         let site =
@@ -290,7 +295,8 @@ impl Writer {
         Ok(self.connection.insert(Connection { record: record.clone(), site, keys }).clone())
     }
 
-    /// Verifies that the site still holds the repository, and that no other cluster has adopted it (P21).
+    /// Verifies that the site still holds the repository, and that no other cluster has adopted it
+    /// (docs/protocols.md#repository-owner).
     async fn check(&self, Connection { record, site, .. }: &Connection) -> Result<(), JournalError> {
         let (identity, owner) = futures::join!(
             Box::pin(self.context.check_site(record, site, &self.options)),
@@ -303,14 +309,17 @@ impl Writer {
 
 /// Reads the state of a policy's journal. Blocks.
 fn observe(view: &View, id: PolicyId) -> Result<Observed, Failure> {
-    let (policy, record) = (view.policy(id)?, Journal::of(view, id)?);
-    let (ahead, position) = (record.ahead_of_base(view, &policy).cloned(), record.resumable(view, &policy).cloned());
+    let policy = view.policy(id)?;
+    let record = Journal::of(view, id)?;
+    let ahead = record.ahead_of_base(view, &policy).cloned();
+    let position = record.resumable(view, &policy).cloned();
     let from = position.as_ref().map(|position| position.point.clone()).or_else(|| Point::of_base(&policy));
     let has_changes = match &from {
         Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
         None => false,
     };
-    let (site, time) = (view.site(policy.spec.site)?, view.state_time());
+    let site = view.site(policy.spec.site)?;
+    let time = view.state_time();
     Ok(Observed { policy, site, record, ahead, position, from, has_changes, time })
 }
 

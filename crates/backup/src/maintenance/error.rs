@@ -44,7 +44,7 @@ pub enum MaintenanceError {
         /// The site name.
         site: String,
     },
-    /// The newest commit at the site differs from the one recorded in Raft (P21).
+    /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
     #[error(
         "the newest commit at site {site:?} is not the one that this cluster wrote last: another cluster wrote to the \
          site, or the commit is damaged; run `holdfast repo check`"
@@ -128,7 +128,6 @@ impl MaintenanceError {
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::State(error) => error.kind(),

@@ -23,7 +23,9 @@ impl ClusterBlocks {
 
 impl LocalBlocks for ClusterBlocks {
     fn read(&self, lin: Lin, offset: u64, digest: KeyedDigest) -> BoxFuture<'_, Option<LocalBlock>> {
-        let (state, keys, bases) = (self.context.state.clone(), self.keys.clone(), self.bases.clone());
+        let state = self.context.state.clone();
+        let keys = self.keys.clone();
+        let bases = self.bases.clone();
         let find = move || {
             let live = state.view().ok()?;
             let views = bases.iter().filter_map(|base| live.at(*base).ok()).chain([live.clone()]);

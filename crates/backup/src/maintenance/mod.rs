@@ -1,4 +1,5 @@
-//! Maintenance of a repository: retention, holds, deletion of backups, prune and healing (rule P27).
+//! Maintenance of a repository: retention, holds, deletion of backups, prune and healing
+//! (docs/protocols.md#mark-and-sweep).
 //!
 //! Each operation runs on one node under the site's [lock](session), and ends in one commit. Jobs that start meanwhile
 //! wait; restores are not affected. After an interruption, the [supervisor] completes a commit that was already
@@ -127,7 +128,8 @@ impl Maintainer {
     /// # Errors
     /// The site is unusable, or the cluster is unavailable.
     pub async fn preview_retention(&self, spec: PolicySpec) -> Result<Vec<Decision>, MaintenanceError> {
-        let (context, id) = (self.context.clone(), spec.site);
+        let context = self.context.clone();
+        let id = spec.site;
         let read = move |view: &View| {
             let record = view.site(id)?;
             let no_keys = || MaintenanceError::NoKeys { site: record.name.clone(), node: context.node };
@@ -139,7 +141,8 @@ impl Maintainer {
         let site = self.context.with_deadline(&self.context.open_site(&record, &self.options).await?, &self.options);
         let head = Box::pin(Head::read(&site, &head.name, record.repository, &keys)).await?;
         let stored = policies.iter().find(|policy| policy.spec.name == spec.name && policy.spec.site == id);
-        let (base, mut backups) = (stored.and_then(|policy| policy.base), head.manifest.backups);
+        let base = stored.and_then(|policy| policy.base);
+        let mut backups = head.manifest.backups;
         backups.retain(|backup| backup.policy == spec.name);
         let policy = Policy { base, ..Policy::new(PolicyId::default(), SetId::default(), spec) };
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
@@ -178,7 +181,8 @@ impl Maintainer {
         result
     }
 
-    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation (P21).
+    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation
+    /// (docs/protocols.md#repository-owner).
     ///
     /// # Errors
     /// Same as [`Maintainer::prune`].

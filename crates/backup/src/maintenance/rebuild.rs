@@ -1,4 +1,4 @@
-//! Rebuilds a site from the others, history included (rule P39).
+//! Rebuilds a site from the others, history included (docs/protocols.md#independent-copies).
 //!
 //! The durable steps, in order:
 //!
@@ -78,7 +78,8 @@ impl Maintainer {
         events: &mpsc::Sender<RebuildEvent>,
     ) -> Result<(), MaintenanceError> {
         let (record, sites) = self.read(move |view: &View| Ok((view.site(site)?, view.sites()?))).await?;
-        let (mut sources, mut problems) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut problems = Vec::new();
         for kit in kits {
             let Some(other) = sites.iter().find(|other| other.repository == kit.repository) else { continue };
             match Box::pin(self.open_source(&record, other, kit)).await {
@@ -132,8 +133,11 @@ impl Maintainer {
 
     /// Creates the repository again if it is lost. `record` must have been read before this lists the site.
     async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<(), MaintenanceError> {
-        let (context, owned) = (self.context.clone(), record.clone());
-        let (sites, id, cluster) = (Arc::clone(&context.sites), record.repository, context.cluster);
+        let context = self.context.clone();
+        let owned = record.clone();
+        let sites = Arc::clone(&context.sites);
+        let id = record.repository;
+        let cluster = context.cluster;
         let (site, keys) = runtime::blocking(move || (sites.open(&owned), context.writer_keys(&owned))).await;
         let keys =
             keys.ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node: self.context.node })?;
@@ -185,8 +189,8 @@ impl Rebuild<'_> {
             let event = Box::pin(self.copy_any(candidates)).await?;
             let _gone = events.send(event).await;
         }
-        let (blocks, (inventory, _)) =
-            (Box::pin(self.count_lost_tiered_blocks()).await?, Box::pin(self.inventory()).await?);
+        let blocks = Box::pin(self.count_lost_tiered_blocks()).await?;
+        let (inventory, _) = Box::pin(self.inventory()).await?;
         let copied: BTreeSet<String> = inventory.backups().iter().map(|backup| backup.policy.clone()).collect();
         let note = |known: &mut Verification| {
             known.missing_tiered_blocks = blocks;
@@ -224,8 +228,10 @@ impl Rebuild<'_> {
     /// Counts the blocks that are tiered to the site, but that it does not have. Only those of backups were copied.
     async fn count_lost_tiered_blocks(&self) -> Result<usize, MaintenanceError> {
         let Session { record, keys, .. } = self.lock.session;
-        let ((inventory, _), view) = (Box::pin(self.inventory()).await?, self.lock.session.view().await?);
-        let (mut after, mut lost) = (None, 0);
+        let (inventory, _) = Box::pin(self.inventory()).await?;
+        let view = self.lock.session.view().await?;
+        let mut after = None;
+        let mut lost = 0;
         loop {
             let view = view.clone();
             let page = runtime::blocking(move || view.tiered_blocks(after, TIERED_PAGE)).await?;
@@ -266,9 +272,11 @@ impl Rebuild<'_> {
     async fn copy(&mut self, source: &Backup) -> Result<BackupInfo, MaintenanceError> {
         let epoch = self.lock.next_epoch().await?;
         let (existing, _) = Box::pin(self.inventory()).await?;
-        let (context, previous) = (self.lock.session.resources(), self.previous.get(&source.info().policy));
+        let context = self.lock.session.resources();
+        let previous = self.previous.get(&source.info().policy);
         let set = previous.map_or(SetId(FIRST_SET + epoch.0), |previous| previous.set);
-        let (base, before) = (previous.map(|previous| previous.epoch), previous.map(|previous| &previous.source));
+        let base = previous.map(|previous| previous.epoch);
+        let before = previous.map(|previous| &previous.source);
         let fallbacks: Vec<_> = self.sources.iter().filter_map(|other| Fallback::new(&other.repository)).collect();
         let objects = self.maintainer.options.objects;
         let copier = BackupCopier { context, existing: &existing, lost: &self.lost, fallbacks: &fallbacks, objects };

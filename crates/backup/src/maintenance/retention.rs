@@ -46,7 +46,6 @@ pub struct Decision {
 
 impl Decision {
     /// Returns whether the backup is kept.
-    #[must_use]
     pub const fn is_kept(&self) -> bool {
         !self.reasons.is_empty()
     }
@@ -109,7 +108,9 @@ pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decisio
         let mut reasons = reasons.remove(&backup.epoch).unwrap_or_default();
         reasons.extend(backup.held.then_some(Reason::Held));
         reasons.extend(policies.iter().all(|policy| policy.spec.name != backup.policy).then_some(Reason::NoPolicy));
-        let (epoch, time, bytes_uploaded) = (backup.epoch, backup.snapshot_time, backup.totals.bytes_uploaded);
+        let epoch = backup.epoch;
+        let time = backup.snapshot_time;
+        let bytes_uploaded = backup.totals.bytes_uploaded;
         Decision { epoch, policy: backup.policy.clone(), time, bytes_uploaded, reasons }
     };
     backups.iter().map(decision).collect()
@@ -120,7 +121,7 @@ fn newest_first<'a>(backups: &'a [BackupInfo], policy: &Policy) -> Vec<&'a Backu
 }
 
 /// Returns the backups whose journals reach into the retention window, newest first. The window ends at the newest
-/// backup rather than now, so that nothing expires while backups fail (P2).
+/// backup rather than now, so that nothing expires while backups fail (docs/protocols.md#cluster-time).
 fn anchors(policy: &Policy, all: &[&BackupInfo]) -> Vec<Epoch> {
     let Some(newest) = all.first() else { return Vec::new() };
     let window = policy.spec.keep_journal.unwrap_or(KEEP_JOURNAL_DEFAULT);

@@ -1,6 +1,7 @@
 //! Access to one site, its maintenance lock, and commits under that lock.
 //!
-//! Commits are two-phase like those of backups (P22): recorded in Raft, uploaded, then confirmed.
+//! Commits are two-phase like those of backups (docs/protocols.md#commit-protocol): recorded in Raft, uploaded, then
+//! confirmed.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -106,7 +107,9 @@ impl Session {
     /// Waits for this node's other operations on the site, and opens it.
     pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
         let Maintainer { context, options, .. } = maintainer;
-        let (node, shared, started) = (context.node, context.clone(), context.clock.now());
+        let node = context.node;
+        let shared = context.clone();
+        let started = context.clock.now();
         let read = move |view: &View| {
             let record = view.site(id)?;
             let keys = shared
@@ -136,19 +139,23 @@ impl Session {
 
     pub fn resources(&self) -> CoalesceContext<'_> {
         let context = &self.maintainer().context;
-        let (site, repository, keys) = (&self.site, self.record.repository, &self.keys);
+        let site = &self.site;
+        let repository = self.record.repository;
+        let keys = &self.keys;
         CoalesceContext { site, repository, keys, seed: &context.seed, files: &context.files, dir: &self.dir }
     }
 
-    /// Fails if another cluster has adopted the repository, or this one has not (P21).
+    /// Fails if another cluster has adopted the repository, or this one has not (docs/protocols.md#repository-owner).
     pub async fn check_owner(&self) -> Result<(), MaintenanceError> {
         Ok(Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)).await?)
     }
 
-    /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head (P21).
+    /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head
+    /// (docs/protocols.md#repository-owner).
     pub async fn head(&self) -> Result<(Option<Head>, Vec<Policy>), MaintenanceError> {
         self.check_owner().await?;
-        let (id, repository) = (self.record.id, self.record.repository);
+        let id = self.record.id;
+        let repository = self.record.repository;
         let read = move |view: &View| Ok((view.site(id)?.state, view.policies()?));
         let (state, mut policies) = self.maintainer().read(read).await?;
         policies.retain(|policy| policy.spec.site == id);
@@ -166,7 +173,8 @@ impl Session {
     /// Takes the site's lock. Jobs that start from now on wait until it is released.
     pub async fn lock(&self) -> Result<Lock<'_>, MaintenanceError> {
         let maintainer = self.maintainer();
-        let (node, started) = (maintainer.context.node, maintainer.context.clock.now());
+        let node = maintainer.context.node;
+        let started = maintainer.context.clock.now();
         loop {
             match maintainer.step(self.record.id, MaintenanceStep::Lock { node }).await? {
                 Some(lock) if lock.node == node && lock.ticket.is_none() => {
@@ -198,7 +206,9 @@ impl Lock<'_> {
 
     /// Waits until the jobs that started before the lock was taken have finished.
     pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
-        let (maintainer, site, epoch) = (self.session.maintainer(), self.session.record.id, self.epoch);
+        let maintainer = self.session.maintainer();
+        let site = self.session.record.id;
+        let epoch = self.epoch;
         let is_running =
             move |view: &View| Ok(view.open_jobs()?.iter().any(|job| job.site == site && job.epoch <= epoch));
         while maintainer.read(is_running).await? {
@@ -209,7 +219,8 @@ impl Lock<'_> {
 
     /// Takes an epoch for a new backup. Later names have it.
     pub async fn next_epoch(&mut self) -> Result<Epoch, MaintenanceError> {
-        let (maintainer, id) = (self.session.maintainer(), self.session.record.id);
+        let maintainer = self.session.maintainer();
+        let id = self.session.record.id;
         let step = JobOperation::Maintain { site: id, step: MaintenanceStep::NextEpoch { fence: self.fence } };
         let propose = || maintainer.context.state.propose(step.clone());
         let retry = maintainer.options.retry(&maintainer.context.clock);
@@ -238,7 +249,8 @@ impl Lock<'_> {
         kind: CommitKind,
         change: impl Fn(&mut NewCommit<'_>, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
     ) -> Result<(), MaintenanceError> {
-        let (Session { record, site, keys, .. }, maintainer) = (self.session, self.session.maintainer());
+        let Session { record, site, keys, .. } = self.session;
+        let maintainer = self.session.maintainer();
         loop {
             let (head, policies) = self.session.head().await?;
             let time = self.session.view().await?.state_time();

@@ -32,9 +32,12 @@ impl Maintainer {
     }
 
     async fn pass(&self, offline: &mut Offline, tasks: &Tasks) -> Result<(), MaintenanceError> {
-        let (state, interval) = (self.context.state.clone(), self.options.prune_interval);
+        let state = self.context.state.clone();
+        let interval = self.options.prune_interval;
         let (sites, due) = runtime::blocking(move || sites(&state.view()?, interval)).await?;
-        let (node, now, is_leader) = (self.context.node, self.context.clock.now(), self.context.state.is_leader());
+        let node = self.context.node;
+        let now = self.context.clock.now();
+        let is_leader = self.context.state.is_leader();
         let was_offline = std::mem::take(offline);
         for site in sites {
             match site.state.maintenance.as_deref() {
@@ -78,7 +81,8 @@ impl Maintainer {
 
     /// Returns the next live node in ring order, or this one.
     async fn next_node(&self) -> Result<NodeId, MaintenanceError> {
-        let (state, here) = (self.context.state.clone(), self.context.node);
+        let state = self.context.state.clone();
+        let here = self.context.node;
         let nodes = runtime::blocking(move || Ok::<_, MaintenanceError>(state.view()?.nodes()?)).await?;
         let live = nodes.into_iter().map(|node| node.id).filter(|node| self.context.peers.is_alive(*node));
         Ok(live.min_by_key(|node| (*node <= here, *node)).unwrap_or(here))
@@ -91,7 +95,8 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), Ma
     let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
     let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();
     if !due.is_empty() {
-        let (policies, jobs) = (view.policies()?, view.open_jobs()?);
+        let policies = view.policies()?;
+        let jobs = view.open_jobs()?;
         let expires =
             |policy: &Policy| policy.spec.retention != Retention::default() || policy.spec.continuous.is_some();
         due.retain(|site| {
@@ -103,6 +108,7 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), Ma
 }
 
 fn spawn(tasks: &Tasks, name: &str, task: impl Future<Output = Result<(), MaintenanceError>> + Send + 'static) {
-    let (shutdown, task) = (tasks.shutdown(), Box::pin(task));
+    let shutdown = tasks.shutdown();
+    let task = Box::pin(task);
     tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(Ok(())) });
 }

@@ -1,4 +1,4 @@
-//! Keeps tiered blocks across prunes, and updates their addresses afterwards (rule P41).
+//! Keeps tiered blocks across prunes, and updates their addresses afterwards (docs/protocols.md#block-locations).
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,9 @@ pub(crate) async fn tiered_in(
     site: SiteId,
     lost: &BTreeSet<ObjectNumber>,
 ) -> Result<(BTreeSet<ObjectNumber>, u64), StateError> {
-    let (mut blocks, mut objects, mut bytes) = (TieredBlocks::of(view, Some(site)).await?, BTreeSet::new(), 0);
+    let mut blocks = TieredBlocks::of(view, Some(site)).await?;
+    let mut objects = BTreeSet::new();
+    let mut bytes = 0;
     while !lost.is_empty()
         && let Some(page) = blocks.next().await?
     {
@@ -53,7 +55,8 @@ pub(crate) async fn tiered_in(
 }
 
 async fn lost_objects(session: &Session) -> Result<BTreeSet<ObjectNumber>, StateError> {
-    let (view, site) = (session.view().await?, session.record.clone());
+    let view = session.view().await?;
+    let site = session.record.clone();
     Ok(runtime::blocking(move || Verification::of(&view, &site)).await?.lost)
 }
 
@@ -71,7 +74,8 @@ async fn try_update_addresses(session: &Session, state: &dyn State) -> Result<()
         return Ok(());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(()) };
-    let (lost, mut moved) = (lost_objects(session).await?, Vec::new());
+    let lost = lost_objects(session).await?;
+    let mut moved = Vec::new();
     while let Some(page) = blocks.next().await? {
         for (block, copy) in page {
             let known = BlockAddress::decode(&copy.address);
@@ -98,7 +102,8 @@ async fn look_up(
     let Some((inventory, commit)) = head(session).await? else { return Ok(()) };
     let digests: BTreeSet<_> = moved.iter().map(|(_, copy)| session.keys.keyed(&copy.digest)).collect();
     let found = inventory.find_blocks(&digests).await?;
-    let (lost, mut relocations) = (lost_objects(session).await?, Vec::new());
+    let lost = lost_objects(session).await?;
+    let mut relocations = Vec::new();
     for (block, old) in moved {
         let copies = found.get(&session.keys.keyed(&old.digest)).map_or(&[][..], Vec::as_slice);
         let Some(row) = copies.iter().max_by_key(|row| !lost.contains(&row.location.object)) else { continue };
@@ -114,7 +119,8 @@ async fn look_up(
 
 /// Opens the site's newest commit, and returns its number too.
 async fn head(session: &Session) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
-    let (view, id) = (session.view().await?, session.record.id);
+    let view = session.view().await?;
+    let id = session.record.id;
     let Some(head) = runtime::blocking(move || view.site(id)).await?.state.head else { return Ok(None) };
     let open = Inventory::open(&session.site, session.record.repository, &session.keys, Some(&head.name));
     Ok(Some((Box::pin(open).await?, head.number)))
@@ -146,7 +152,8 @@ impl TieredBlocks {
         if self.is_done {
             return Ok(None);
         }
-        let (view, after) = (self.view.clone(), self.after);
+        let view = self.view.clone();
+        let after = self.after;
         let mut page = runtime::blocking(move || view.tiered_blocks(after, PAGE)).await?;
         (self.after, self.is_done) = (page.next, page.next.is_none());
         page.blocks.retain(|(_, copy)| self.site.is_none_or(|site| site == copy.site));

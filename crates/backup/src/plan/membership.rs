@@ -1,4 +1,4 @@
-//! Decides which inodes belong to a backup set (P17).
+//! Decides which inodes belong to a backup set (docs/protocols.md#set-membership).
 //!
 //! A set is the file system tree pruned to the roots, their ancestors, and their descendants that are not excluded. The
 //! decision is made per name, and an inode is in the set if any of its names is. It depends only on the definition and
@@ -93,7 +93,6 @@ impl Membership {
     }
 
     /// Returns the snapshot view.
-    #[must_use]
     pub const fn view(&self) -> &View {
         &self.view
     }
@@ -137,7 +136,8 @@ impl Membership {
 
     /// Climbs to the nearest directory whose scope is cached, then derives the scopes on the way back down.
     pub(crate) fn scope(&mut self, directory: Lin) -> Result<Scope, Failure> {
-        let (mut at, mut below) = (directory, Vec::new());
+        let mut at = directory;
+        let mut below = Vec::new();
         let mut scope = loop {
             if let Some(scope) = self.cache.get(&at) {
                 break scope.clone();

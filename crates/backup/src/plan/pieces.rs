@@ -27,7 +27,6 @@ pub enum Piece {
 
 impl Piece {
     /// Returns the file offset in bytes.
-    #[must_use]
     pub const fn offset(&self) -> u64 {
         match self {
             Self::Inline { offset, .. } => *offset,
@@ -50,7 +49,8 @@ impl Pieces {
     /// # Errors
     /// The inode does not exist, or the store failed.
     pub fn new(view: &View, item: Item) -> Result<Self, Failure> {
-        let (mut page, mut next) = (VecDeque::new(), None);
+        let mut page = VecDeque::new();
+        let mut next = None;
         match view.content(item.lin)? {
             StoredContent::Inline(bytes) if item.covers(0) && !bytes.is_empty() => {
                 page.push_back(Piece::Inline { offset: 0, bytes });
@@ -66,15 +66,11 @@ impl Pieces {
     }
 
     /// Returns an empty sequence, for an inode that is absent or outside the set.
-    #[must_use]
     pub fn none(view: &View, lin: Lin) -> Self {
         Self { view: view.clone(), item: Item::whole(lin), page: VecDeque::new(), next: None }
     }
 
     /// Returns the next piece without consuming it.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn peek(&mut self) -> Result<Option<&Piece>, Failure> {
         while self.page.is_empty() && self.next.is_some() {
             self.read_page()?;
@@ -83,9 +79,6 @@ impl Pieces {
     }
 
     /// Consumes the next piece.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn take(&mut self) -> Result<Option<Piece>, Failure> {
         self.peek()?;
         Ok(self.page.pop_front())

@@ -15,9 +15,6 @@ pub struct ReplicaMap {
 
 impl ReplicaMap {
     /// Reads the table of placement groups.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn load(view: &View) -> Result<Self, Failure> {
         let groups = view.placement_groups()?.into_iter().map(|group| {
             let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active);
@@ -35,9 +32,6 @@ impl ReplicaMap {
     }
 
     /// Returns the replica nodes of a file's first block, or none if it has no blocks.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn of(&self, view: &View, lin: Lin) -> Result<Vec<NodeId>, Failure> {
         if let Some(nodes) = &self.uniform {
             return Ok(nodes.clone());

@@ -36,7 +36,8 @@ fn resolve(view: &View, path: &str) -> Result<Root, PlanError> {
 
 /// Returns a file's first path, for messages.
 pub(crate) fn path_of(view: &View, lin: Lin) -> Result<String, Failure> {
-    let (mut path, mut at) = (String::new(), lin);
+    let mut path = String::new();
+    let mut at = lin;
     while let Some((parent, name)) = view.links(at)?.into_iter().next() {
         path = format!("/{name}{path}");
         at = parent;

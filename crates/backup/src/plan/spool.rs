@@ -47,7 +47,6 @@ impl UnitSpool {
     }
 
     /// Returns a reader that can be used while units are appended.
-    #[must_use]
     pub fn reader(&self) -> SpoolReader {
         SpoolReader { file: self.file.clone() }
     }

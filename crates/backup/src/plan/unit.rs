@@ -18,19 +18,16 @@ pub struct Item {
 
 impl Item {
     /// Returns an item that covers the entire inode.
-    #[must_use]
     pub const fn whole(lin: Lin) -> Self {
         Self { lin, from: 0, until: None }
     }
 
     /// Returns whether the item covers the inode's attributes and names.
-    #[must_use]
     pub const fn has_metadata(&self) -> bool {
         self.from == 0
     }
 
     /// Returns whether the item covers an extent that starts at `offset`.
-    #[must_use]
     pub fn covers(&self, offset: u64) -> bool {
         offset >= self.from && self.until.is_none_or(|until| offset < until)
     }
@@ -58,13 +55,11 @@ impl UnitName {
     }
 
     /// Wraps a name from a report.
-    #[must_use]
     pub fn from_report(text: &str) -> Self {
         Self(text.to_owned())
     }
 
     /// Returns the name as a string.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -91,7 +86,6 @@ pub struct Unit {
 
 impl Unit {
     /// Creates a unit and derives its name.
-    #[must_use]
     pub fn new(items: Vec<Item>, bytes: u64, preferred: Option<NodeId>) -> Self {
         Self { name: UnitName::of(&items), items, bytes, preferred }
     }

@@ -50,7 +50,6 @@ pub struct UnitBuilder {
 
 impl UnitBuilder {
     /// Creates a builder that balances units across `nodes` where locality does not decide.
-    #[must_use]
     pub fn new(options: UnitOptions, nodes: &[NodeId]) -> Self {
         let assigned = nodes.iter().map(|&node| (node, 0)).collect();
         Self { options, items: Vec::new(), bytes: 0, bytes_by_node: BTreeMap::new(), assigned }
@@ -76,7 +75,6 @@ impl UnitBuilder {
     }
 
     /// Returns the final, partial unit.
-    #[must_use]
     pub fn finish(mut self) -> Option<Unit> {
         self.flush()
     }

@@ -84,7 +84,8 @@ fn decode_unit(unit: proto::WorkUnit) -> Result<Unit, InvalidMessage> {
 
 impl From<Report> for proto::ReportRequest {
     fn from(Report { job, fence, worker, object, units, lins, failure, rejected }: Report) -> Self {
-        let (worker, object) = (Some(worker.into()), object.map(encode_object));
+        let worker = Some(worker.into());
+        let object = object.map(encode_object);
         let units = units.iter().map(ToString::to_string).collect();
         Self { job: job.0, fence: fence.0, worker, object, units, lins, failure, rejected }
     }

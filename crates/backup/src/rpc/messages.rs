@@ -19,7 +19,6 @@ pub struct WorkerId {
 
 impl WorkerId {
     /// Returns whether this worker supersedes `other`. A node runs one worker per job at a time.
-    #[must_use]
     pub fn supersedes(&self, other: Self) -> bool {
         self.node == other.node && (other.incarnation, other.start) < (self.incarnation, self.start)
     }

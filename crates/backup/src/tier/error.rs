@@ -49,7 +49,6 @@ pub enum TierError {
 
 impl TierError {
     /// Returns whether the site answered, but without an intact copy.
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Lost { .. }) || matches!(self, Self::Repository(error) if error.is_damage())
     }

@@ -1,4 +1,4 @@
-//! The cloud tier: blocks whose only copy is in a repository (rule P41).
+//! The cloud tier: blocks whose only copy is in a repository (docs/protocols.md#block-locations).
 //!
 //! Tiering uploads nothing. [`CloudTier::tier`] finds a block that a backup has stored, downloads and verifies that
 //! copy, and only then frees the replicas. [`CloudTier::read`] gets it back in one request, through a cache.
@@ -61,7 +61,6 @@ pub struct CloudTier {
 
 impl CloudTier {
     /// Creates the tier, which does no I/O until it is used.
-    #[must_use]
     pub fn new(context: TierContext) -> Self {
         let index = IndexCache::new(context.files.clone(), context.dir.clone());
         let reporting = futures::lock::Mutex::new(());
@@ -69,7 +68,6 @@ impl CloudTier {
     }
 
     /// Returns the bytes in the cache.
-    #[must_use]
     pub fn cached_bytes(&self) -> u64 {
         self.slots.weight()
     }
@@ -80,7 +78,8 @@ impl CloudTier {
 /// # Errors
 /// A pattern is invalid, or the store failed.
 pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>, PlanError> {
-    let (mut set, mut members) = (Membership::new(view.clone(), definition)?, Vec::new());
+    let mut set = Membership::new(view.clone(), definition)?;
+    let mut members = Vec::new();
     for lin in files {
         members.extend((!set.links(lin)?.is_empty()).then_some(lin));
     }

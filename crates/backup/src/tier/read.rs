@@ -104,7 +104,8 @@ impl CloudTier {
     /// Looks for other copies: first at the block's own site if `at_own_site`, then at the others.
     async fn search(&self, copy: &CloudCopy, at_own_site: bool) -> Result<Bytes, TierError> {
         let view = self.context.state.latest().await?;
-        let (listed, own) = (view.clone(), copy.site);
+        let listed = view.clone();
+        let own = copy.site;
         let (name, mut sites) = blocking(move || Ok::<_, TierError>((listed.site(own)?.name, listed.sites()?))).await?;
         sites.retain(|site| at_own_site || site.id != own);
         sites.sort_by_key(|site| site.id != own);

@@ -43,7 +43,8 @@ pub(super) struct BlockIndex {
 impl CloudTier {
     /// Opens a site without making a request.
     pub(super) async fn open(&self, view: View, id: SiteId) -> Result<Source, TierError> {
-        let (context, known) = (self.context.clone(), self.connections.lock().get(&id).cloned());
+        let context = self.context.clone();
+        let known = self.connections.lock().get(&id).cloned();
         let open = move || {
             let record = view.site(id)?;
             let missing = || TierError::NoReadKey { site: record.name.clone() };
@@ -76,7 +77,8 @@ impl CloudTier {
         let Some(head) = &source.record.state.head else { return Ok(None) };
         let mut index = source.connection.index.lock().await;
         if index.as_ref().is_none_or(|index| index.commit != head.number) {
-            let (id, keys) = (source.record.repository, &source.keys.writer);
+            let id = source.record.repository;
+            let keys = &source.keys.writer;
             let inventory = Box::pin(Inventory::open(source.site(), id, keys, Some(&head.name))).await?;
             let files = Box::pin(self.index.update(id, &inventory)).await?.into();
             *index = Some(Arc::new(BlockIndex { commit: head.number, inventory, files }));
@@ -98,7 +100,8 @@ impl Source {
 impl BlockIndex {
     /// Returns the addresses of a block's copies, newest first.
     pub(super) async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>, TierError> {
-        let (files, digest) = (Arc::clone(&self.files), self.inventory.keys().keyed(&digest));
+        let files = Arc::clone(&self.files);
+        let digest = self.inventory.keys().keyed(&digest);
         let find = move || -> Result<Vec<BlockRow>, FileError> {
             files.iter().filter_map(|file| file.find(&digest).transpose()).collect()
         };

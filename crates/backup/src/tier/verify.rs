@@ -45,7 +45,8 @@ impl CloudTier {
     /// # Errors
     /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its private key.
     pub async fn tier(&self, site: SiteId, extents: &[Extent]) -> Result<TierOutcome, TierError> {
-        let (mut bytes, mut name) = (0, String::new());
+        let mut bytes = 0;
+        let mut name = String::new();
         for _ in 0..ROUNDS_MAX {
             let view = self.context.state.latest().await?;
             let source = self.open(view.clone(), site).await?;
@@ -104,7 +105,8 @@ impl CloudTier {
             Box::pin(repo::check_owner(source.site(), source.record.repository, source.record.generation)).await?;
         }
         let checks: Vec<_> = slots.into_values().map(|candidates| self.verify_slot(source, candidates)).collect();
-        let (mut checks, mut relocations) = (stream::iter(checks).buffer_unordered(DOWNLOADS_MAX), Vec::new());
+        let mut checks = stream::iter(checks).buffer_unordered(DOWNLOADS_MAX);
+        let mut relocations = Vec::new();
         while let Some(checked) = checks.next().await {
             let (candidates, damage) = checked?;
             outcome.damage = damage.or(outcome.damage.take());
@@ -114,7 +116,9 @@ impl CloudTier {
                     continue;
                 }
                 outcome.bytes += u64::from(extent.block_length);
-                let (site, length, address) = (source.record.id, extent.block_length, address.encode());
+                let site = source.record.id;
+                let length = extent.block_length;
+                let address = address.encode();
                 let copy = CloudCopy { site, digest: extent.digest, length, address };
                 let to = NewLocation::Cloud { copy, commit: index.commit };
                 relocations.push(Relocation { block: extent.block, from, to });
@@ -137,11 +141,14 @@ impl CloudTier {
             }
             Err(error) => return Err(error),
         };
-        let (mut checked, mut damage) = (Vec::new(), None);
+        let mut checked = Vec::new();
+        let mut damage = None;
         for candidate in candidates {
             let replica = self.context.blocks.read(&candidate.extent).await;
-            let (slot, keys) = (slot.clone(), source.keys.writer.clone());
-            let (address, digest) = (candidate.address.clone(), candidate.extent.digest);
+            let slot = slot.clone();
+            let keys = source.keys.writer.clone();
+            let address = candidate.address.clone();
+            let digest = candidate.extent.digest;
             let verify = move || {
                 let copy = address.extract(&slot, &digest, &keys)?;
                 Ok::<_, TierError>(

@@ -25,7 +25,8 @@ pub async fn find_lost_blocks(
     quick: bool,
     lost: &mpsc::Sender<Result<v1::LostBlock, tonic::Status>>,
 ) -> Result<(), PlanError> {
-    let ((sender, mut extents), walked) = (mpsc::channel(READS_MAX), view.clone());
+    let (sender, mut extents) = mpsc::channel(READS_MAX);
+    let walked = view.clone();
     let list = runtime::blocking(move || walk(&walked, root, |file| send_extents(&walked, file, quick, &sender)));
     let read = async move {
         let mut batch = Vec::new();
@@ -84,7 +85,6 @@ fn send_extents(
 }
 
 /// Returns the stored form of an extent's block, or `None` if `plain` is not that block. Blocks.
-#[must_use]
 pub fn encode_block(extent: &Extent, plain: &[u8]) -> Option<Bytes> {
     block::encode(plain).ok().filter(|encoded| encoded.digest == extent.digest).map(|encoded| encoded.stored)
 }

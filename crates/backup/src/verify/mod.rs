@@ -63,7 +63,6 @@ pub enum VerifyError {
 
 impl VerifyError {
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::State(error) => error.kind(),
@@ -98,7 +97,6 @@ impl Verifier {
     }
 
     /// Returns the node's services.
-    #[must_use]
     pub const fn context(&self) -> &BackupContext {
         &self.context
     }
@@ -134,7 +132,8 @@ impl Verifier {
         self.restart_journals(&target, &mut found).await?;
         let DamagedFiles { files, total, current, objects: mut lost } = Box::pin(self.heal(&target, &found)).await?;
         // No backup need use a tiered block, so its object may be missing from `lost`.
-        let (view, suspects) = (self.context.state.latest().await?, found.lost.keys().copied().collect());
+        let view = self.context.state.latest().await?;
+        let suspects = found.lost.keys().copied().collect();
         let (objects, lost_tiered_bytes) =
             crate::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
@@ -188,8 +187,8 @@ impl Verifier {
             let is_listed =
                 found.journals.tails.iter().any(|tail| tail.journal == last.journal && tail.number >= last.number);
             if !is_listed {
-                let (name, reason) =
-                    (repo::names::Name::Journal(last).to_string(), "missing; started a new journal".to_owned());
+                let name = repo::names::Name::Journal(last).to_string();
+                let reason = "missing; started a new journal".to_owned();
                 found.metadata.push(Damage { name, reason, has_intact_copy: false, is_repaired: false });
             }
             if !is_listed || found.journals.broken.contains(&last.journal) {
@@ -210,7 +209,8 @@ impl Verifier {
         if lost.is_empty() {
             return Ok(DamagedFiles::default());
         }
-        let (site, record) = (&target.site, &target.record);
+        let site = &target.site;
+        let record = &target.record;
         if record.suspected.is_none() && lost.is_subset(&record.lost) {
             // Healing rewrites all tables, and has already failed to find this data. Only current files can have returned.
             let damaged = Box::pin(self.damaged_files(site.id, &lost)).await?;
@@ -235,10 +235,12 @@ impl Verifier {
     }
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {
-        let (time, view) = (self.now(), self.context.state.latest().await?);
+        let time = self.now();
+        let view = self.context.state.latest().await?;
         runtime::blocking(move || {
             let site = view.site(id)?;
-            let (mut policies, mut tails) = (view.policies()?, Vec::new());
+            let mut policies = view.policies()?;
+            let mut tails = Vec::new();
             policies.retain(|policy| policy.spec.site == id);
             for policy in &policies {
                 let last = Journal::of(&view, policy.id)?.resumable(&view, policy).and_then(|position| position.last);
@@ -256,7 +258,8 @@ impl Verifier {
     }
 
     async fn inventory(&self, record: &types::Site) -> Result<Inventory, VerifyError> {
-        let (context, owned) = (self.context.clone(), record.clone());
+        let context = self.context.clone();
+        let owned = record.clone();
         let keys = runtime::blocking(move || context.writer_keys(&owned)).await;
         let keys = keys.ok_or_else(|| VerifyError::NoKeys(record.name.clone()))?;
         let site = self.context.open_site_with_retries(record, &self.options).await?;
@@ -271,7 +274,7 @@ impl Verifier {
     }
 }
 
-/// Returns the wall clock time, which schedules use (P2).
+/// Returns the wall clock time, which schedules use (docs/protocols.md#cluster-time).
 pub(crate) fn now(context: &BackupContext) -> Timestamp {
     let now = context.clock.wall();
     Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }

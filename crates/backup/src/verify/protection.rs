@@ -19,9 +19,6 @@ use crate::plan::{Membership, is_within, optional};
 const PAGE: usize = 1024;
 
 /// Describes the protection of a path, given as its components, at the wall clock `time`. Blocks.
-///
-/// # Errors
-/// The store failed.
 pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::DescribePathResponse, PlanError> {
     let mut policies = Vec::new();
     for policy in view.policies()? {
@@ -31,9 +28,6 @@ pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::
 }
 
 /// Resolves a path without following symbolic links.
-///
-/// # Errors
-/// The store failed.
 pub fn resolve(view: &View, path: &[Name]) -> Result<Option<Lin>, Failure> {
     resolve_if(view, path, |_, _, _| Ok(true))
 }
@@ -43,7 +37,8 @@ fn resolve_if(
     path: &[Name],
     mut accept: impl FnMut(Lin, &Name, Lin) -> Result<bool, Failure>,
 ) -> Result<Option<Lin>, Failure> {
-    let (mut lin, mut kind) = (Lin::ROOT, FileKind::Directory);
+    let mut lin = Lin::ROOT;
+    let mut kind = FileKind::Directory;
     for name in path {
         let entry = if kind == FileKind::Directory { optional(view.lookup(lin, name))? } else { None };
         match entry {
@@ -66,7 +61,8 @@ fn protection(
     time: Timestamp,
 ) -> Result<Option<v1::PathProtection>, PlanError> {
     let mut now = Membership::new(view.clone(), &policy.spec.definition)?;
-    let (selected, saved) = (member(&mut now, path)?, saved(view, policy, path)?);
+    let selected = member(&mut now, path)?;
+    let saved = saved(view, policy, path)?;
     let site = view.site(policy.spec.site)?;
     let record = Verification::of(view, &site)?;
     let state = match (selected, saved) {
@@ -94,7 +90,8 @@ fn protection(
             time: Some(checkpoint.time.into()),
         })
     };
-    let (joined, mut roots) = (join(path), policy.spec.definition.paths.iter());
+    let joined = join(path);
+    let mut roots = policy.spec.definition.paths.iter();
     Ok(Some(v1::PathProtection {
         policy: policy.spec.name.clone(),
         site: site.name,

@@ -155,9 +155,6 @@ impl Default for Verification {
 
 impl Verification {
     /// Reads a site's record, or returns the defaults.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn of(view: &View, site: &types::Site) -> Result<Self, StoreError> {
         Ok(view.record(&site.repository.to_string())?.map(|stored| stored.value).unwrap_or_default())
     }
@@ -237,7 +234,6 @@ impl Verification {
     }
 
     /// Returns the record as the API presents it.
-    #[must_use]
     pub fn status(&self, site: &types::Site) -> v1::SiteVerification {
         let time = |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map(|checkpoint| checkpoint.time.into());
         let file = |file: &DamagedFile| v1::DamagedFile {

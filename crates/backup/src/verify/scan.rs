@@ -113,7 +113,9 @@ impl Scan<'_> {
         mut budget: u64,
         found: &mut Findings,
     ) -> Result<Option<ObjectNumber>, RepoError> {
-        let (mut rows, mut reads, mut next) = (self.inventory.scan::<ObjectRow>().await?, Vec::new(), None);
+        let mut rows = self.inventory.scan::<ObjectRow>().await?;
+        let mut reads = Vec::new();
+        let mut next = None;
         while let Some(row) = rows.next().await? {
             let is_due = (pass.next..=pass.last).contains(&row.number);
             if is_due && budget == 0 {

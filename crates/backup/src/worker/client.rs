@@ -28,7 +28,6 @@ pub struct CoordinatorClient {
 
 impl CoordinatorClient {
     /// Creates a client. Requests go directly to `dispatchers` while this node is the coordinator.
-    #[must_use]
     pub const fn new(
         context: BackupContext,
         options: Options,
@@ -45,7 +44,8 @@ impl CoordinatorClient {
     /// # Errors
     /// The state cannot be read, or the coordinator returned a permanent error.
     pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
-        let (job, worker) = (self.job, self.worker);
+        let job = self.job;
+        let worker = self.worker;
         self.call(
             |work, fence| async move { Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?)) },
         )
@@ -82,7 +82,8 @@ impl CoordinatorClient {
 
     /// Returns the policy's current limit, in bytes per second.
     pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
-        let (state, id) = (self.context.state.clone(), self.job);
+        let state = self.context.state.clone();
+        let id = self.job;
         runtime::blocking(move || {
             let view = state.view()?;
             Ok(view.policy(view.job(id)?.policy)?.spec.bandwidth_limit.and_then(NonZeroU64::new))
@@ -137,9 +138,9 @@ impl CoordinatorClient {
     }
 
     /// Returns an empty report. The fencing token is filled in when it is sent.
-    #[must_use]
     pub const fn empty_report(&self) -> Report {
-        let (job, worker) = (self.job, self.worker);
+        let job = self.job;
+        let worker = self.worker;
         Report {
             job,
             fence: Fence(0),
@@ -153,7 +154,8 @@ impl CoordinatorClient {
     }
 
     async fn coordinator(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
-        let (state, id) = (self.context.state.clone(), self.job);
+        let state = self.context.state.clone();
+        let id = self.job;
         runtime::blocking(move || {
             // A deleted job is finished, but a read error must propagate, or a report would be dropped.
             let job = optional(state.view()?.job(id)).map_err(StateError::from)?;

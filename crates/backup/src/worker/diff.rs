@@ -65,7 +65,6 @@ struct Member {
 impl Differ {
     /// Creates a differ. Without a base, everything is new. The extents in `retries` (file and offset), which the base
     /// could not read, always count as new.
-    #[must_use]
     pub fn new(now: Membership, base: Option<Membership>, retries: &[(Lin, u64)]) -> Self {
         Self { now, base, retries: retries.iter().copied().collect() }
     }
@@ -83,9 +82,6 @@ impl Differ {
     }
 
     /// Passes an item's differences to `emit`, with pieces in offset order.
-    ///
-    /// # Errors
-    /// `emit` or the store failed.
     pub fn diff<E: From<Failure>>(
         &mut self,
         item: Item,
@@ -125,7 +121,8 @@ impl Differ {
         if record_before != record_now {
             emit(Difference::Inode { lin, record: record_now.cloned() })?;
         }
-        let (links_before, links_now) = (links(before), links(now));
+        let links_before = links(before);
+        let links_now = links(now);
         for (parent, name) in links_before.iter().filter(|link| !links_now.contains(link)) {
             if !self.is_reused(*parent, name)? {
                 emit(Difference::Entry { parent: *parent, name: name.clone(), record: None })?;

@@ -129,7 +129,9 @@ impl Worker {
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
     pub async fn run(mut self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let (site, client, metrics) = (self.site.clone(), self.client.clone(), self.context.metrics.clone());
+        let site = self.site.clone();
+        let client = self.client.clone();
+        let metrics = self.context.metrics.clone();
         let uploader = Uploader { node: self.id.node, site, client, metrics };
         let client = self.client.clone();
         let uploads = self.uploads;

@@ -15,7 +15,7 @@ use types::{Epoch, Extent, Lin, RepositoryId, SetId};
 use super::diff::Difference;
 use crate::plan::{Piece, UnitName};
 
-/// Files up to this length are bundled with their neighbours in directory order (P31).
+/// Files up to this length are bundled with their neighbours in directory order (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: u64 = 128 << 10;
 /// Maximum entries in the cache of already packed blocks: about 50 MiB.
 const BLOCK_CACHE_MAX: usize = 1 << 18;
@@ -87,7 +87,6 @@ pub struct Packer {
 
 impl Packer {
     /// Creates a packer. `sequence` is shared by the process, which keeps object names unique.
-    #[must_use]
     pub fn new(options: PackerOptions, seed: Seed, sequence: Arc<AtomicU64>) -> Self {
         Self {
             options,
@@ -108,7 +107,9 @@ impl Packer {
     /// # Errors
     /// The block is too large for an object.
     pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
-        let (set, from, seq) = (self.options.set, self.options.epoch, ObjectNumber::OWN);
+        let set = self.options.set;
+        let from = self.options.epoch;
+        let seq = ObjectNumber::OWN;
         match loaded.difference {
             Difference::Inode { lin, record } => {
                 self.lins += 1;
@@ -172,7 +173,8 @@ impl Packer {
         if let Some(object) = &object {
             self.cache_blocks(object);
         }
-        let (units, lins) = (std::mem::take(&mut self.units), std::mem::take(&mut self.lins));
+        let units = std::mem::take(&mut self.units);
+        let lins = std::mem::take(&mut self.lins);
         let has_output = object.is_some() || !units.is_empty();
         Ok(has_output.then_some(Packed { object, units, lins, unreadable: std::mem::take(&mut self.unreadable) }))
     }

@@ -37,7 +37,9 @@ impl Worker {
     ) -> Result<(), WorkerError> {
         let (found_sender, found) = mpsc::channel(BATCHES_WAITING);
         let (loaded_sender, loaded) = mpsc::channel(BATCHES_WAITING);
-        let (differ, context, job) = (Arc::clone(&self.differ), self.context.clone(), self.job.clone());
+        let differ = Arc::clone(&self.differ);
+        let context = self.context.clone();
+        let job = self.job.clone();
         let find = async {
             let found = runtime::blocking(move || {
                 let mut differ = differ.lock();
@@ -77,7 +79,8 @@ impl Worker {
         });
         let mut pieces: Vec<_> = pieces.collect();
         if self.is_full {
-            let (state, site) = (Arc::clone(&self.context.state), self.job.site);
+            let state = Arc::clone(&self.context.state);
+            let site = self.job.site;
             pieces = runtime::blocking(move || crate::tier::only_tiered(&*state, site, pieces)).await;
         }
         Box::pin(deduplicator.lock().await.find(pieces)).await
@@ -133,7 +136,7 @@ impl Worker {
 }
 
 /// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
-/// it, so a false claim would replace their content (P26).
+/// it, so a false claim would replace their content (docs/protocols.md#deduplication).
 pub(super) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
     let reason = match block::decode_shared(&stored, &extent.digest) {
         Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
@@ -150,7 +153,8 @@ pub(crate) fn find(
     unit: &Unit,
     sender: &mpsc::Sender<Vec<Difference>>,
 ) -> Result<(), WorkerError> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for item in &unit.items {
         differ.diff(*item, &mut |difference| {
             bytes += match &difference {

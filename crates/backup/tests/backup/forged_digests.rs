@@ -12,7 +12,8 @@ use crate::tree::small;
 async fn failures(length: usize, object_capacity: usize) -> Vec<String> {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
-    let (forged, genuine) = (bytes(&cluster, length), bytes(&cluster, length));
+    let forged = bytes(&cluster, length);
+    let genuine = bytes(&cluster, length);
     let claimed = cluster.content_with_digest(&forged, block::digest(&genuine)).await;
     cluster.create(data, "forged", FileKind::File, claimed, length as u64, "");
     cluster.file(data, "genuine", &genuine).await;

@@ -94,11 +94,13 @@ async fn corrupt_head_fails_job_before_packing() {
     cluster.stop().await;
 }
 
-/// Rule P21: a cluster that was lost while committing must not keep retrying once it is back.
+/// A cluster that was lost while committing must not keep retrying once it is back
+/// (docs/protocols.md#repository-owner).
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_cluster_abandons_its_prepared_commit() {
     let (cluster, policy) = backed_up_once().await;
-    let (repository, gate) = (cluster.repository().await, Arc::new(Gate::closed("commits/")));
+    let repository = cluster.repository().await;
+    let gate = Arc::new(Gate::closed("commits/"));
     cluster.decorate_site(|site| gate.wrap(site));
     let job = cluster.start_job(&policy, NodeId(1));
     cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;

@@ -51,7 +51,8 @@ async fn random_history_restores_match_model() {
             definition = history.definition(&tree);
             history.cluster.update_policy(&policy, |spec| spec.definition = definition.clone());
         }
-        let (coordinator, full) = (history.cluster.nodes[0], history.seed.below(12) == 0);
+        let coordinator = history.cluster.nodes[0];
+        let full = history.seed.below(12) == 0;
         let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Reject, full };
         let Outcome::Job(job) = history.cluster.apply(Operation::Job(start)) else { panic!("no job was started") };
         backups.push((history.cluster.succeed(&job).await, select(tree, &definition)));

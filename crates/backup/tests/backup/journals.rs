@@ -19,7 +19,8 @@ pub async fn verify_newest(cluster: &Cluster, policy: &Policy) {
         rounds.next().unwrap_or_else(|| panic!("the journals did not catch up: {:?}", exposures()));
         Clock::real().sleep(Duration::from_millis(10)).await;
     }
-    let (repository, view) = (cluster.repository().await, cluster.view());
+    let repository = cluster.repository().await;
+    let view = cluster.view();
     let journals = repository.journals().await.unwrap();
     let backup = repository.backups().iter().find(|backup| backup.policy == policy.spec.name).unwrap();
     let source = match journals.newest(backup, None).unwrap() {

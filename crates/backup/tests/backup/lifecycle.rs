@@ -118,7 +118,8 @@ impl Model {
             cluster.update_policy(&self.policies[1], |spec| spec.definition = definition);
         }
         let start = |policy: &usize| {
-            let (policy, full) = (self.policies[*policy].id, self.seed.below(15) == 0);
+            let policy = self.policies[*policy].id;
+            let full = self.seed.below(15) == 0;
             let start = JobOperation::Start { policy, coordinator, shrinkage: Shrinkage::Reject, full };
             let Outcome::Job(job) = cluster.apply(Operation::Job(start)) else { panic!("no job was started") };
             Retained { tree: select(tree.clone(), &job.definition), job, held: false }
@@ -152,8 +153,10 @@ impl Model {
 
     /// Prunes, sometimes while a backup is running or has to wait.
     async fn prune(&mut self, crash: Option<u64>) {
-        let (node, site) = (self.node(), self.history.cluster.site_record.id);
-        let (maintainer, grace) = (self.history.cluster.maintainer(node), Duration::ZERO);
+        let node = self.node();
+        let site = self.history.cluster.site_record.id;
+        let maintainer = self.history.cluster.maintainer(node);
+        let grace = Duration::ZERO;
         let is_concurrent = crash.is_none() && self.seed.below(2) == 0;
         println!("prune on node {node}, crash at {crash:?}, concurrent: {is_concurrent}");
         self.site.arm(true, crash);

@@ -50,7 +50,8 @@ fn name(text: &str) -> Name {
 }
 
 fn rename(cluster: &Cluster, from: (Lin, &str), to: (Lin, &str)) {
-    let (from_name, to_name) = (name(from.1), name(to.1));
+    let from_name = name(from.1);
+    let to_name = name(to.1);
     let mode = RenameMode::Replace;
     cluster.change(Change::Rename(Rename { from_parent: from.0, from_name, to_parent: to.0, to_name, mode }));
 }
@@ -119,7 +120,8 @@ async fn backup_restores_and_incremental_uploads_only_changes() {
     // Create, modify, replace and delete a file, and rename a directory.
     let view = cluster.view();
     let at = |parent, text: &str| view.lookup(parent, &name(text)).unwrap().lin;
-    let (d1, d2) = (at(data, "d1"), at(data, "d2"));
+    let d1 = at(data, "d1");
+    let d2 = at(data, "d2");
     cluster.file(d1, "new", &bytes(&cluster, 5000)).await;
     let content = cluster.content(400_000, &bytes(&cluster, 4000)).await;
     cluster.change(Change::Write { lin: at(d1, "f7"), content, mtime: None });
@@ -156,7 +158,8 @@ async fn clone_is_restored_as_independent_file() {
     cluster.start_all(small());
     let view = cluster.view();
     let at = |parent, text: &str| view.lookup(parent, &name(text)).unwrap().lin;
-    let (d1, outside) = (at(data, "d1"), at(Lin::ROOT, "outside"));
+    let d1 = at(data, "d1");
+    let outside = at(Lin::ROOT, "outside");
     let large = at(d1, "f7");
     let unseen = cluster.file(outside, "unseen", &bytes(&cluster, 400_000)).await;
     cluster.back_up(&policy).await;

@@ -31,7 +31,8 @@ fn is_selected(tree: &Tree, definition: &SetDefinition, path: &str) -> bool {
     if rest.is_empty() {
         return true;
     }
-    let ((parent, name), found) = (path.rsplit_once('/').unwrap(), &tree[path.as_bytes()]);
+    let (parent, name) = path.rsplit_once('/').unwrap();
+    let found = &tree[path.as_bytes()];
     let tag = tree.get(format!("{parent}/{TAG}").as_bytes());
     let is_cached =
         definition.exclude_caches && name != TAG && tag.is_some_and(|tag| tag.content.starts_with(SIGNATURE));

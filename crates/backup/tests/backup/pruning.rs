@@ -34,11 +34,13 @@ async fn churn(cluster: &mut Cluster, files: &[(Lin, usize)], policy: &Policy, d
 #[tokio::test(flavor = "multi_thread")]
 async fn repository_shrinks_to_the_retained_data_after_churn() {
     let mut cluster = Cluster::new().await;
-    let (data, mut files) = (cluster.mkdir(Lin::ROOT, "data"), Vec::new());
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let mut files = Vec::new();
     for (number, length) in [900, 8000, 30_000, 200_000].into_iter().cycle().take(100).enumerate() {
         files.push((cluster.file(data, &format!("f{number}"), &bytes(&cluster, length)).await, length));
     }
-    let (policy, site) = (cluster.policy("nightly", &[(data, "/data")]), cluster.site_record.id);
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    let site = cluster.site_record.id;
     cluster.update_policy(&policy, |spec| spec.retention.last = 3);
     cluster.start_all(backup::Options { units: backup::UnitOptions::default(), ..small() });
     let maintainer = cluster.maintainer(cluster.nodes[1]);
@@ -53,8 +55,8 @@ async fn repository_shrinks_to_the_retained_data_after_churn() {
         let pruned = maintainer.prune(site, Duration::ZERO).await.unwrap();
         let contents: BTreeSet<_> =
             backups.iter().flat_map(|(_, tree)| tree.values()).map(|file| &file.content).collect();
-        let (retained, stored) =
-            (contents.iter().map(|content| content.len() as u64).sum::<u64>(), stored_bytes(&cluster).await);
+        let retained = contents.iter().map(|content| content.len() as u64).sum::<u64>();
+        let stored = stored_bytes(&cluster).await;
         assert!(stored <= retained + retained / 4, "{stored} bytes for {retained}: {pruned:?}");
         assert!(keep > 1 || pruned.objects.bytes_downloaded == 0, "the cluster has every block: {pruned:?}");
         for (job, tree) in &backups {
@@ -71,7 +73,8 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
     cluster.start_all(small());
     let first = cluster.back_up(&policy).await;
     cluster.change(Change::Remove { parent: data, name: crate::name("gone"), expect: types::Removal::NotDirectory });
-    let (second, tree) = (cluster.back_up(&policy).await, of_cluster(&cluster, &cluster.view(), data).await);
+    let second = cluster.back_up(&policy).await;
+    let tree = of_cluster(&cluster, &cluster.view(), data).await;
     #[expect(clippy::disallowed_methods, reason = "the test damages the site from outside")]
     std::fs::remove_dir_all(cluster.dir.path().join("site/objects")).unwrap();
 
@@ -82,7 +85,8 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
     assert_restores(&cluster, &second, &tree).await;
 
     let head = || cluster.view().site(first.site).unwrap().state.head;
-    let (before, lost) = (head(), [report.unrecovered[0].object].into());
+    let before = head();
+    let lost = [report.unrecovered[0].object].into();
     assert_eq!(cluster.maintainer(cluster.nodes[0]).evacuate(first.site, lost).await.unwrap().unrecovered_total, 1);
     assert_eq!(head(), before, "an attempt that heals nothing commits nothing");
     assert_eq!(restore_into(&cluster, &first).await.1.failures.len(), 1);

@@ -1,4 +1,4 @@
-//! A job fails if its set lost most of its inodes, unless an administrator confirms (P17).
+//! A job fails if its set lost most of its inodes, unless an administrator confirms (docs/protocols.md#set-membership).
 
 use types::{Change, Job, Lin, Removal, Shrinkage};
 

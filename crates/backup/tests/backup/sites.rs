@@ -18,7 +18,9 @@ use crate::{check, with_policy};
 
 /// Uploads an authentic commit newer than any of this cluster's, as another cluster would. Returns its name.
 async fn put_foreign_commit(cluster: &Cluster, site: &Site) -> String {
-    let (generation, epoch, fence) = (Generation(1), Epoch(9), Fence(9));
+    let generation = Generation(1);
+    let epoch = Epoch(9);
+    let fence = Fence(9);
     let writer = Writer { generation, epoch, fence, node: NodeId(9), incarnation: Incarnation(9), sequence: 9 };
     let commit = Commit {
         repository: REPOSITORY,
@@ -152,7 +154,8 @@ async fn unmount_during(prefix: &'static str) {
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| job.is_finished() || gate.rejected() > 0).await;
-    let (files, site) = (Files::real(), cluster.dir.path().join("site"));
+    let files = Files::real();
+    let site = cluster.dir.path().join("site");
     files.rename(&site, &cluster.dir.path().join("elsewhere")).unwrap();
     files.create_dirs(&site).unwrap();
     gate.open();

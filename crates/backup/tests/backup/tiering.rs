@@ -68,7 +68,8 @@ fn extents_below(view: &View, lin: Lin) -> Vec<Extent> {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_verified_copies_replace_replicas() {
     let mut cluster = Cluster::new().await;
-    let (policy, site) = (cluster.policy("nightly", &[(Lin::ROOT, "/")]), cluster.site_record.id);
+    let policy = cluster.policy("nightly", &[(Lin::ROOT, "/")]);
+    let site = cluster.site_record.id;
     cluster.start_all(small());
     let secret = cluster.file(Lin::ROOT, "secret", &[1; 5000]).await;
     cluster.back_up(&policy).await;
@@ -102,8 +103,9 @@ async fn only_verified_copies_replace_replicas() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_that_a_prune_may_have_missed_is_not_used() {
     let mut cluster = Cluster::new().await;
-    let (policy, site, node) =
-        (cluster.policy("nightly", &[(Lin::ROOT, "/")]), cluster.site_record.id, cluster.nodes[0]);
+    let policy = cluster.policy("nightly", &[(Lin::ROOT, "/")]);
+    let site = cluster.site_record.id;
+    let node = cluster.nodes[0];
     cluster.start_all(small());
     let file = cluster.file(Lin::ROOT, "file", &[1; 5000]).await;
     cluster.back_up(&policy).await;

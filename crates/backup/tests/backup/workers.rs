@@ -26,7 +26,8 @@ async fn unit_is_redelivered_after_lost_response() {
 /// Starts a job in which the last node's worker stalls on a unit.
 async fn with_a_stalled_worker(options: Options) -> (Cluster, Job, Lin, NodeId) {
     let (mut cluster, data, policy) = with_policy().await;
-    let (coordinator, stalled) = (cluster.nodes[0], cluster.nodes[2]);
+    let coordinator = cluster.nodes[0];
+    let stalled = cluster.nodes[2];
     cluster.shared.faults.stall(stalled);
     cluster.start_all(options);
     let job = cluster.start_job(&policy, coordinator);

@@ -20,7 +20,8 @@ impl Statement<'_> {
         });
         let invoices: Vec<_> = selected.map(|(uid, account)| self.invoice(*uid, account)).collect();
         if invoices.is_empty() && !owner.is_empty() {
-            let (owner, month) = (excerpt(owner, 64), self.month);
+            let owner = excerpt(owner, 64);
+            let month = self.month;
             return Err(not_found(format!("owner {owner:?} has no invoice for {month}: omit the owner to list all")));
         }
         Ok(v1::InvoiceList { period: Some(self.period()), invoices, history: self.history() })

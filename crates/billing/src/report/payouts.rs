@@ -24,7 +24,8 @@ impl Statement<'_> {
         let lenders = self.ledger.lendings.iter().map(|lending| lending.terms.lender.as_str());
         let lenders: BTreeSet<&str> = lenders.filter(|name| lender.is_empty() || *name == lender).collect();
         if lenders.is_empty() && !lender.is_empty() {
-            let (lender, month) = (excerpt(lender, 64), self.month);
+            let lender = excerpt(lender, 64);
+            let month = self.month;
             return Err(not_found(format!("lender {lender:?} has no payout for {month}: omit the lender to list all")));
         }
         let payouts = lenders.into_iter().map(|lender| self.payout(lender)).collect();
@@ -44,7 +45,8 @@ impl Statement<'_> {
     }
 
     fn payout_line(&self, lending: &Lending) -> v1::PayoutLine {
-        let (terms, seconds) = (&lending.terms, self.month.seconds());
+        let terms = &lending.terms;
+        let seconds = self.month.seconds();
         v1::PayoutLine {
             node: terms.node.clone(),
             rank: terms.rank.number(),

@@ -50,13 +50,11 @@ fn notice(notice: &Notice) -> v1::PriceNotice {
 }
 
 /// Returns what the lender of a node with this rank and capacity would be paid, or `None` while billing is disabled.
-///
-/// # Errors
-/// The state store failed.
 pub fn quote(view: &View, rank: Rank, capacity_bytes: u64) -> Result<Option<v1::LendingQuote>, StoreError> {
     let Some(settings) = Settings::if_enabled(view)? else { return Ok(None) };
     let pricing = view.record::<Pricing>(SINGLETON)?.map(|stored| stored.value).unwrap_or_default();
-    let (terms, lent) = (Terms::new(&settings, &LentNode { rank, ..LentNode::default() }), gb(capacity_bytes));
+    let terms = Terms::new(&settings, &LentNode { rank, ..LentNode::default() });
+    let lent = gb(capacity_bytes);
     Ok(Some(v1::LendingQuote {
         factor: terms.factor.to_string(),
         lent_rate: amount(terms.lent_rate, terms.factor).to_string(),

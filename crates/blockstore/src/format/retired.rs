@@ -68,7 +68,8 @@ impl RetiredSegments {
         let mut fields = FILE_TYPE.decode_for(bytes, volume)?.body;
         let mut retired = Self::default();
         while !fields.0.is_empty() {
-            let (first, last) = (SegmentNumber(fields.u64()?), SegmentNumber(fields.u64()?));
+            let first = SegmentNumber(fields.u64()?);
+            let last = SegmentNumber(fields.u64()?);
             let is_ordered = retired.last().is_none_or(|before| before < first);
             if first > last || last.0 == u64::MAX || !is_ordered {
                 return None;

@@ -43,7 +43,8 @@ pub(crate) struct SegmentUse {
     pub(crate) length: u64,
 }
 
-/// Whether the volume has been checked for missing replicas (rule P14: reconcile after any possible loss).
+/// Whether the volume has been checked for missing replicas (reconcile after any possible loss; see
+/// docs/protocols.md#reconciliation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reconciled {
     /// The index is new, or blocks may have been lost since the last reconciliation.
@@ -265,7 +266,8 @@ mod tests {
     #[test]
     fn values_round_trip_and_reject_wrong_lengths() {
         let state = RowState::Quarantined;
-        let (segment, pg) = (SegmentNumber(2), PgId(6));
+        let segment = SegmentNumber(2);
+        let pg = PgId(6);
         let row = Row { state, segment, offset: 3, payload_length: 4, plain_length: 5, pg, digest: Digest([7; 32]) };
         let bytes = row.to_bytes();
         assert_eq!(Row::parse(&bytes), Some(row));

@@ -153,7 +153,8 @@ pub(crate) fn resume(
 
 /// Checks that the disk has space and accepts writes. Uses the lock file, whose content is irrelevant.
 fn check_disk(files: &Files, dir: &Path, segments: &SegmentFiles) -> Result<(), BlockStoreError> {
-    let (free, needed) = (files.free_space(dir)?.free, INDEX_OPEN_BYTES);
+    let free = files.free_space(dir)?.free;
+    let needed = INDEX_OPEN_BYTES;
     if free < needed {
         return Err(BlockStoreError::NoSpace { volume: segments.volume(), free, needed, reserve: 0 });
     }

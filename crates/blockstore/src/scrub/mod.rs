@@ -36,9 +36,6 @@ pub struct BadBlock {
 impl BlockStore {
     /// Verifies up to `limit` blocks after `after`. Damaged blocks are quarantined and unreadable ones become suspect;
     /// both are reported. Quarantined blocks that turn out to be intact are released.
-    ///
-    /// # Errors
-    /// The index cannot be read.
     pub async fn scrub(
         &self,
         after: Option<BlockId>,

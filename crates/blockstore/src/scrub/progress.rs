@@ -31,9 +31,6 @@ pub struct ScrubProgress {
 
 impl BlockStore {
     /// Loads the saved scrub progress. Returns `None` if it is missing or corrupt.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub async fn scrub_progress(&self) -> Result<Option<ScrubProgress>, BlockStoreError> {
         let (files, path, volume) = self.progress_file();
         let read = self.read(move |_| match files.read(&path) {
@@ -53,9 +50,6 @@ impl BlockStore {
     }
 
     /// Durably saves the scrub progress.
-    ///
-    /// # Errors
-    /// The file cannot be written.
     pub async fn save_scrub_progress(&self, progress: ScrubProgress) -> Result<(), BlockStoreError> {
         let (files, path, volume) = self.progress_file();
         self.read(move |_| Ok(files.write_atomic(&path, &progress.to_bytes(volume), FILE_MODE)?)).await?;

@@ -178,7 +178,8 @@ impl SegmentFiles {
     ) -> Result<(Vec<BlockId>, Option<u64>), BlockStoreError> {
         let segment = self.get(number)?;
         let length = segment.file.len()?;
-        let (mut ids, mut end) = (Vec::new(), from);
+        let mut ids = Vec::new();
+        let mut end = from;
         for found in segment.scan(from)?.take(STEP_RECORDS) {
             let found = found?;
             end = found.end();

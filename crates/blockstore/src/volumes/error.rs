@@ -73,7 +73,6 @@ pub enum VolumeError {
 
 impl VolumeError {
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Store(error) => error.kind(),

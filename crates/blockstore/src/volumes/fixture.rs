@@ -95,7 +95,8 @@ impl Fixture {
             Opener { clock: Clock::real(), segment_bytes: 256 << 20, reserve_bytes: 0, capacity_bytes: None, context };
         configure(&mut opener);
         let volumes = opener.create(&dirs).await.unwrap();
-        let (first, second) = (volumes.ids()[0], volumes.ids()[1]);
+        let first = volumes.ids()[0];
+        let second = volumes.ids()[1];
         Self { disks, dirs, volumes, first, second, opener, _dir: dir }
     }
 

@@ -128,13 +128,11 @@ impl Volumes {
     }
 
     /// Returns the volume IDs in the order in which they were added.
-    #[must_use]
     pub fn ids(&self) -> Vec<VolumeId> {
         self.volumes.read().iter().map(|volume| volume.id).collect()
     }
 
     /// Returns the ID and directory of each volume.
-    #[must_use]
     pub fn dirs(&self) -> Vec<(VolumeId, PathBuf)> {
         self.volumes.read().iter().map(|volume| (volume.id, volume.dir.clone())).collect()
     }
@@ -247,7 +245,6 @@ impl Volumes {
     }
 
     /// Returns whether the volume is open and accepts writes.
-    #[must_use]
     pub fn is_writable(&self, volume: VolumeId) -> bool {
         self.volume(volume).and_then(|found| found.check_writable()).is_ok()
     }
@@ -281,7 +278,6 @@ impl Volumes {
     }
 
     /// Returns whether the first attempt to open the volume is still running; [`Volumes::reopen`] waits for it.
-    #[must_use]
     pub fn is_opening(&self, volume: VolumeId) -> bool {
         self.volume(volume).is_ok_and(|found| found.is_opening())
     }

@@ -5,7 +5,7 @@
 //! - A volume that hangs or is rebuilding its index, which can take hours, continues to open in the background.
 //! - The node starts even if no volume opens, because its Raft vote is still needed.
 //! - A directory that holds the wrong volume or is locked by another process is an operator error and fails startup
-//!   (rule P6: a node never runs on storage that does not match its identity).
+//!   (a node never runs on storage that does not match its identity; see docs/protocols.md#node-identity).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -63,13 +63,15 @@ impl Opener {
     /// # Errors
     /// The number of directories is wrong, or a directory holds another volume or is in use.
     pub async fn open(&self, dirs: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes, VolumeError> {
-        let (configured, joined) = (dirs.len(), expected.len());
+        let configured = dirs.len();
+        let joined = expected.len();
         if configured != joined {
             return Err(VolumeError::CountMismatch { configured, joined });
         }
         let pairs = dirs.iter().zip(expected.iter().copied());
         let opened = join_all(pairs.clone().map(|(dir, id)| self.open_with_timeout(dir, id))).await;
-        let (volumes, mut mismatch) = (Volumes::empty(self.clone()), None);
+        let volumes = Volumes::empty(self.clone());
+        let mut mismatch = None;
         for ((dir, id), opened) in pairs.zip(opened) {
             let path = dir.display();
             volumes.add(match opened {

@@ -25,7 +25,8 @@ pub struct Removal {
 impl Volumes {
     /// Removes blocks from all volumes. Absent blocks count as removed; a read-only volume keeps its blocks.
     pub async fn remove(&self, ids: Vec<BlockId>) -> Removal {
-        let (mut kept, mut failure) = (BTreeSet::new(), None);
+        let mut kept = BTreeSet::new();
+        let mut failure = None;
         for volume in &self.all() {
             let Err(error) = self.remove_from(volume, &ids).await else { continue };
             if volume.check_responsive().is_err() {

@@ -43,7 +43,8 @@ impl Volume {
     }
 
     fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
-        let (open_error, opening) = (Mutex::default(), Mutex::new(opening));
+        let open_error = Mutex::default();
+        let opening = Mutex::new(opening);
         Self { id, dir, store: OnceLock::new(), open_error, opening, hang: Mutex::default() }
     }
 
@@ -66,7 +67,8 @@ impl Volume {
 
     pub(super) fn store(&self) -> Result<&BlockStore, VolumeError> {
         self.store.get().ok_or_else(|| {
-            let (volume, path) = (self.id, self.dir.clone());
+            let volume = self.id;
+            let path = self.dir.clone();
             match self.open_error.lock().clone() {
                 Some(reason) => VolumeError::NotOpen { volume, path, reason },
                 None => VolumeError::StillOpening { volume, path },

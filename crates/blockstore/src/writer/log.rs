@@ -78,7 +78,8 @@ impl Log {
 
     /// Closes the active segment, which must be fully committed, and starts the next.
     pub(crate) fn begin_segment(&mut self, index: &Index) -> Result<(), Failure> {
-        let (closed, length) = (self.active.number(), self.active.length());
+        let closed = self.active.number();
+        let length = self.active.length();
         let id = self.segments.id(self.segments.next_number(Some(closed)));
         let header = SegmentHeader { id, previous_length: if id.number == closed.next() { length } else { 0 } };
         let segment = self.segments.create(header).map_err(|error| self.fail(&error, SEGMENT_HEADER_LENGTH))?;

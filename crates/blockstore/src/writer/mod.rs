@@ -140,7 +140,8 @@ impl Writer {
         let mut seen = BTreeMap::new();
         let mut fresh = Vec::new();
         for record in records {
-            let (id, given) = (record.header.id, record.header.digest);
+            let id = record.header.id;
+            let given = record.header.digest;
             let row = changes.row(id)?;
             let known = seen.get(&id).copied().or(row.map(|row| row.digest));
             check_digest(id, known, given)?;
@@ -259,7 +260,8 @@ impl Writer {
     }
 
     fn check_free(&self, needed: u64, reserve: u64) -> Result<(), BlockStoreError> {
-        let (volume, free) = (self.volume, self.files.free_space(&self.options.dir)?.free);
+        let volume = self.volume;
+        let free = self.files.free_space(&self.options.dir)?.free;
         let wanted = needed.saturating_add(reserve).saturating_add(self.log.unwritten());
         if free >= wanted { Ok(()) } else { Err(BlockStoreError::NoSpace { volume, free, needed, reserve }) }
     }
@@ -275,7 +277,8 @@ impl Writer {
     }
 
     fn error(&self, failure: &Failure) -> BlockStoreError {
-        let (volume, reserve) = (self.volume, self.options.reserve_bytes);
+        let volume = self.volume;
+        let reserve = self.options.reserve_bytes;
         match failure {
             Failure::NoSpace { needed } => BlockStoreError::NoSpace { volume, free: 0, needed: *needed, reserve },
             Failure::ReadOnly { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },

@@ -34,12 +34,13 @@ async fn block_may_exceed_segment_size() {
     assert_contains(&store, &blocks).await;
 }
 
-/// Rule P11: a block ID has one digest.
+/// A block ID has one digest (docs/protocols.md#group-versions).
 #[tokio::test]
 async fn put_is_idempotent_and_rejects_digest_mismatch() {
     let dir = Dir::new();
     let store = dir.open().await;
-    let (block, other) = (block_of(1, b"one"), block_of(1, b"other"));
+    let block = block_of(1, b"one");
+    let other = block_of(1, b"other");
     store.put(vec![block.clone(), block.clone()]).await.unwrap();
     store.put(vec![block.clone()]).await.unwrap();
     assert_eq!(store.usage().await.unwrap().blocks, 1);
@@ -170,7 +171,7 @@ async fn volume_is_locked_while_open() {
     close(dir.open().await).await;
 }
 
-/// Rule P6: volumes are identified by UUID.
+/// Volumes are identified by UUID (docs/protocols.md#node-identity).
 #[tokio::test]
 async fn open_rejects_unexpected_volume() {
     let dir = Dir::new();

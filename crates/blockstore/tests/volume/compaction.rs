@@ -83,7 +83,8 @@ async fn removed_block_stays_removed_when_tombstone_is_relocated() {
     remove(&store, [3]).await;
     put(&store, PER_SEGMENT + 1..3 * PER_SEGMENT).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT).await;
-    let (first, second) = (dir.segments()[0].clone(), dir.segments()[1].clone());
+    let first = dir.segments()[0].clone();
+    let second = dir.segments()[1].clone();
     let before = live_ids(&store).await;
     assert_eq!(compact(&store).await, 1);
     assert!(first.exists() && !second.exists());
@@ -148,7 +149,8 @@ async fn step_respects_byte_limit() {
     let store = dir.open().await;
     put(&store, 0..2 * PER_SEGMENT).await;
     remove(&store, 2..PER_SEGMENT).await;
-    let (mut cursor, mut copied) = (None, Vec::new());
+    let mut cursor = None;
+    let mut copied = Vec::new();
     loop {
         let step = store.compact(cursor, 1).await.unwrap();
         copied.push(step.copied_bytes);
@@ -272,7 +274,8 @@ async fn reads_succeed_during_relocation() {
     put(&store, 0..PER_SEGMENT).await;
     remove(&store, 1..PER_SEGMENT).await;
     let end = Arc::new(AtomicBool::new(false));
-    let (reading, ended) = (store.clone(), Arc::clone(&end));
+    let reading = store.clone();
+    let ended = Arc::clone(&end);
     let wanted = noisy_block(0, LENGTH);
     let reader = tokio::task::JoinSet::from_iter([async move {
         let mut reads = 0;

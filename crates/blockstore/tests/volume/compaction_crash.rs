@@ -270,7 +270,8 @@ async fn index_is_flushed_before_segment_deletion() {
     put(&store, 0..7).await;
     remove(&store, 1..6).await;
     close(store).await;
-    let (options, disk) = (dir.options(), Arc::new(CopyBeforeDelete { dir: Mutex::default(), copy: Mutex::default() }));
+    let options = dir.options();
+    let disk = Arc::new(CopyBeforeDelete { dir: Mutex::default(), copy: Mutex::default() });
     *disk.dir.lock() = Some(dir);
     let store = Dir::new().open_with(options, Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>)).await.unwrap();
     assert_eq!(compact(&store).await, 1);

@@ -311,7 +311,7 @@ impl FileHook for CrashImages {
     }
 }
 
-/// Invariant 1: acknowledged writes survive power loss.
+/// Acknowledged writes survive power loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_puts_survive_power_loss_at_any_sync() {
     let dir = Dir::new();
@@ -324,7 +324,8 @@ async fn acknowledged_puts_survive_power_loss_at_any_sync() {
     });
     let store = dir.open_with_hook(capture.clone()).await;
     let writers = (0..4).map(|writer| {
-        let (store, capture) = (store.clone(), Arc::clone(&capture));
+        let store = store.clone();
+        let capture = Arc::clone(&capture);
         async move {
             for sequence in (writer * 100)..(writer * 100 + 12) {
                 store.put(vec![noisy_block(sequence, 3000)]).await.unwrap();

@@ -94,7 +94,9 @@ async fn scrub_lists_damaged_blocks() {
     store.put(all.clone()).await.unwrap();
     flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD + 10);
 
-    let (mut after, mut blocks, mut bad) = (None, 0, Vec::new());
+    let mut after = None;
+    let mut blocks = 0;
+    let mut bad = Vec::new();
     loop {
         let step = store.scrub(after, 3, ScrubDepth::Checksums).await.unwrap();
         blocks += step.blocks;
@@ -267,7 +269,8 @@ async fn bad_sector_loses_at_most_one_block_in_rebuild() {
         store.put(vec![noisy_block(sequence, 1000)]).await.unwrap();
     }
     close(store).await;
-    let (mut lost, mut rejected) = (0, 0);
+    let mut lost = 0;
+    let mut rejected = 0;
     for read in 0..20 {
         let copy = dir.copy();
         copy.delete_index();
@@ -454,7 +457,8 @@ async fn concurrent_removal_is_not_reported_as_damage() {
     let dir = Dir::new();
     let store = dir.open().await;
     let block = noisy_block(1, 40_000);
-    let (reading, wanted) = (store.clone(), block.stored.clone());
+    let reading = store.clone();
+    let wanted = block.stored.clone();
     let reader = tokio::task::JoinSet::from_iter([async move {
         for _ in 0..400 {
             let found = reading.get(id(1)).await.expect("block must be intact or absent");

@@ -218,7 +218,8 @@ async fn full_disk_is_compacted_using_reserve() {
         Options { segment_bytes: 4 * SEGMENT_BYTES, reserve_bytes: RESERVE, ..Options::new(disk.path("volume")) };
     let files = Files::with_hook(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP)));
     let store = BlockStore::open(options, context(files, testkit::tasks())).await.unwrap();
-    let (mut blocks, mut rejected) = (Vec::new(), None);
+    let mut blocks = Vec::new();
+    let mut rejected = None;
     while rejected.is_none() {
         let block = noisy_block(blocks.len() as u64, 50_000);
         match store.put(vec![block.clone()]).await {
@@ -255,7 +256,8 @@ async fn full_disk_is_compacted_using_reserve() {
 async fn reopen_recovers_failed_index() {
     let dir = Dir::new();
     let store = dir.open().await;
-    let (index, moved) = (dir.path().join("index"), dir.path().join("away"));
+    let index = dir.path().join("index");
+    let moved = dir.path().join("away");
     let mut stored = vec![noisy_block(0, 40_000)];
     store.put(stored.clone()).await.unwrap();
     dir.files.rename(&index, &moved).unwrap();

@@ -68,7 +68,9 @@ async fn volume_opens_with_corrupt_sst() {
 
 #[tokio::test]
 async fn online_index_corruption_is_reported_and_repaired() {
-    let (dir, disk, all) = (Dir::new(), Arc::new(Failing::default()), many_blocks());
+    let dir = Dir::new();
+    let disk = Arc::new(Failing::default());
+    let all = many_blocks();
     let store = dir.open_with_hook(disk.clone()).await;
     store.put(all.clone()).await.unwrap();
     // Force a reopen, which flushes the index to an SST file.
@@ -159,16 +161,20 @@ async fn recover_after_power_loss(disk: &Disk, seed: &Seed) -> (Contents, bool) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn index_agrees_with_segments_after_power_loss() {
-    let (seed, root) = (testkit::seed(), tempfile::tempdir().unwrap());
+    let seed = testkit::seed();
+    let root = tempfile::tempdir().unwrap();
     let mount = match Mount::new(Disk::new(DISK_BYTES), root.path()) {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         mount => mount.unwrap(),
     };
     let captured = Arc::new(CapturedDisk { mount, disks: Mutex::default() });
     let store = open(Files::with_hook(captured.clone()), root.path()).await;
-    let (mut contents, mut compacted, mut with_index) = (Contents::new(), 0, 0);
+    let mut contents = Contents::new();
+    let mut compacted = 0;
+    let mut with_index = 0;
     for step in 0..STEPS * testkit::rounds(1) {
-        let (before, losses) = (contents.clone(), seed.child(&format!("step {step}")));
+        let before = contents.clone();
+        let losses = seed.child(&format!("step {step}"));
         change(&store, &mut contents, &seed).await;
         let in_flight = captured.take();
         compacted += compact(&store).await;

@@ -1,4 +1,4 @@
-//! Power loss at every point of a workload (invariants 1 and 2: acknowledged data is durable).
+//! Power loss at every point of a workload (acknowledged data is durable).
 //!
 //! Random puts and removals run on a recording disk. Power is cut after each recorded operation, and again during
 //! recovery. Acknowledged operations must survive, in-flight ones may or may not, and no damage may be reported.

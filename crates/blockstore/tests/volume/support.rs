@@ -95,7 +95,8 @@ impl Dir {
         // RocksDB may compact in the background. Retry if its files changed during the copy.
         let index = || self.files.list(&self.path().join("index")).ok();
         loop {
-            let (before, copy) = (index(), Self::new());
+            let before = index();
+            let copy = Self::new();
             let copied = copy_tree(&self.files, self.path(), copy.path());
             if index() == before && !copied.as_ref().is_err_and(FileError::is_not_found) {
                 return copied.map(|()| copy).unwrap();
@@ -128,7 +129,8 @@ pub const STEP_BYTES: u64 = 16 << 10;
 
 /// Runs one compaction pass and returns the number of deleted segments.
 pub async fn compact_once(store: &BlockStore) -> Result<u64, BlockStoreError> {
-    let (mut cursor, mut removed) = (None, 0);
+    let mut cursor = None;
+    let mut removed = 0;
     loop {
         let step = store.compact(cursor, STEP_BYTES).await?;
         removed += step.segments_removed;

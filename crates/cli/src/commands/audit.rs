@@ -30,7 +30,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let Arguments { since, before, limit } = arguments;
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), limit };
     let client = invocation.connect().await?;
-    let (log, names) = (client.audit_log(request).await?, NodeNames::fetch(&client).await.unwrap_or_default());
+    let log = client.audit_log(request).await?;
+    let names = NodeNames::fetch(&client).await.unwrap_or_default();
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.records.len() < limit as usize;
@@ -106,7 +107,8 @@ mod tests {
     #[test]
     fn since_accepts_a_time_or_a_duration() {
         assert_eq!(since("1970-01-01T00:00:07Z"), Ok(Timestamp { seconds: 7, nanoseconds: 0 }));
-        let (day, hour) = (since("1d").unwrap().seconds, since("1h").unwrap().seconds);
+        let day = since("1d").unwrap().seconds;
+        let hour = since("1h").unwrap().seconds;
         assert!((82_799..=82_801).contains(&(hour - day)), "{hour} {day}");
         for invalid in ["", "yesterday", "12", "2026-01-31"] {
             assert!(since(invalid).is_err(), "{invalid}");

@@ -29,8 +29,10 @@ pub struct Drain {
 impl Drain {
     /// Waits until the drain is complete. Fails if it is cancelled, or if nothing moves any more.
     pub async fn wait(&self, client: &Client, output: &Output) -> Result<(), CliError> {
-        let (clock, line) = (Clock::real(), Progress::new("draining", output));
-        let (mut last, mut moved_at) = (v1::DrainProgress::default(), clock.now());
+        let clock = Clock::real();
+        let line = Progress::new("draining", output);
+        let mut last = v1::DrainProgress::default();
+        let mut moved_at = clock.now();
         let incomplete = |reason: String| CliError::NotDrained { subject: self.subject.clone(), reason };
         loop {
             let progress = match client.drain_progress(self.request.clone()).await {

@@ -108,7 +108,8 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
         });
     }
     let root = directory.lin.get();
-    let (text, clients) = (String::from_utf8_lossy(path.as_bytes()).into_owned(), texts(clients));
+    let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
+    let clients = texts(clients);
     let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash };
     client.create_export(request).await.map_err(CliError::at(&path))
 }

@@ -53,7 +53,8 @@ use crate::invocation::Invocation;
 
 /// The text of `--version`: version, commit, protocol and repository formats.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("HOLDFAST_COMMIT"));
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = env!("HOLDFAST_COMMIT");
     let protocol = SERVICE_NAME.rsplit_once('.').map_or(SERVICE_NAME, |(package, _)| package);
     let formats: Vec<_> = ::repo::FORMATS.iter().map(|(name, version)| format!("{name} {version}")).collect();
     format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformats: {}", formats.join(", "))

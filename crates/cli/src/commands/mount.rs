@@ -104,7 +104,9 @@ async fn connect(
     let client = invocation.connect_with(options).await?;
     if is_remote {
         discover_nodes(&client, &invocation.cluster).await?;
-        let (client, context, shutdown) = (client.clone(), invocation.cluster.clone(), invocation.tasks.shutdown());
+        let client = client.clone();
+        let context = invocation.cluster.clone();
+        let shutdown = invocation.tasks.shutdown();
         invocation.tasks.spawn("discover nodes", OnError::Log, async move {
             let poll = async {
                 loop {

@@ -145,7 +145,8 @@ pub enum Setting {
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (client, output) = (&invocation.connect().await?, &mut invocation.output);
+    let client = &invocation.connect().await?;
+    let output = &mut invocation.output;
     let name = match command {
         Command::Create(flags) => {
             let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
@@ -300,7 +301,8 @@ async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), Cl
 
 /// Returns the table cells and fields of each policy, or of the named one.
 async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, settings::Fields)>, CliError> {
-    let (policies, sites) = (client.policies().await?, client.sites().await?);
+    let policies = client.policies().await?;
+    let sites = client.sites().await?;
     let statuses = client.schedule_status().await?.policies;
     let rows = statuses.iter().filter(|status| only.is_none_or(|name| name == status.name)).filter_map(|status| {
         let policy = policies.iter().find(|policy| policy.spec.name == status.name && policy.is_primary())?;

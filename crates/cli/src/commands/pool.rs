@@ -57,7 +57,8 @@ pub struct Settings {
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (client, output) = (invocation.connect().await?, &mut invocation.output);
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
     match command {
         Command::List => list(&client.pools().await?, output),
         Command::Show { name } => show(&client.pools().await?, &name, output),
@@ -114,7 +115,8 @@ fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<
     let usage = format!("{data} in {groups}, {missing} under-replicated; {available} of {capacity} available");
     output.result(usage, &Value::Null)?;
     let row = |volume: &v1::PoolVolume| {
-        let (groups, data) = (volume.placement_groups.to_string(), text::bytes(volume.data_bytes));
+        let groups = volume.placement_groups.to_string();
+        let data = text::bytes(volume.data_bytes);
         (vec![volume.node.clone(), volume.volume.clone(), groups, data], Value::Null)
     };
     output.table(&["NODE", "VOLUME", "GROUPS", "DATA"], &pool.volumes.iter().map(row).collect::<Vec<_>>())

@@ -48,9 +48,11 @@ impl ReadKeyOptions {
 
     /// Grants the missing keys of `sites`. One key is enough to tier, so failing to unlock another is only a warning.
     pub async fn grant(&self, sites: &[SiteId], client: &Client, format: Format) -> Result<(), CliError> {
-        let (status, records) = (client.tiering_status().await?, client.sites().await?);
+        let status = client.tiering_status().await?;
+        let records = client.sites().await?;
         let has_key = |id: SiteId| status.sites.iter().any(|site| site.site == id.0 && site.has_read_key);
-        let (mut has_any, mut failures) = (sites.iter().any(|id| has_key(*id)), Vec::new());
+        let mut has_any = sites.iter().any(|id| has_key(*id));
+        let mut failures = Vec::new();
         for site in records.iter().filter(|site| sites.contains(&site.id) && !has_key(site.id)) {
             match Box::pin(self.unlock(site, client, format)).await {
                 Ok(key) => {

@@ -70,7 +70,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     // A second attempt may replace what the first has written, but nothing else.
     let may_overwrite =
         arguments.overwrite || arguments.target.read_dir().map_or(true, |mut list| list.next().is_none());
-    let (mut overwrite, mut sources) = (arguments.overwrite, sources.into_iter().peekable());
+    let mut overwrite = arguments.overwrite;
+    let mut sources = sources.into_iter().peekable();
     while let Some(source) = sources.next() {
         let attempt = Arguments { source, overwrite, ..arguments.clone() };
         match (Box::pin(restore(attempt, &repositories, &Spool::new(), invocation)).await, sources.peek()) {
@@ -180,8 +181,8 @@ async fn rebuild_tables(
     let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
     let (repository, results) = repository.rebuild(&options).await?;
     for Rebuilt { epoch, runs, failure } in results {
-        let (tables, are) =
-            (text::count(runs.len() as u64, "table", "tables"), if runs.len() == 1 { "is" } else { "are" });
+        let tables = text::count(runs.len() as u64, "table", "tables");
+        let are = if runs.len() == 1 { "is" } else { "are" };
         let damage = format!("{tables} of backup {epoch} {are} damaged");
         let line = match failure {
             None => format!("{damage}; rebuilt from its data objects"),
@@ -209,7 +210,8 @@ fn outcome(report: &Report) -> Result<(), CliError> {
 }
 
 async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress) -> Result<Report, RestoreError> {
-    let (clock, state) = (Clock::real(), Arc::new(restore::Progress::default()));
+    let clock = Clock::real();
+    let state = Arc::new(restore::Progress::default());
     let mut running = Box::pin(restore::run(plan, target, Arc::clone(&state)));
     // Computing the total reads the tables a second time, so do it concurrently and only if progress is visible.
     let mut counting = progress.is_visible().then(|| Box::pin(plan.summary()));
@@ -232,7 +234,8 @@ fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Res
     for path in unreadable {
         warn(output.format(), &format!("{path}: contents missing from this partial backup"));
     }
-    let (total_requests, total_bytes) = (requests + metadata.total(), bytes_fetched + metadata.bytes_down);
+    let total_requests = requests + metadata.total();
+    let total_bytes = bytes_fetched + metadata.bytes_down;
     let value = json!({
         "directories": directories,
         "files": files,
@@ -274,8 +277,10 @@ fn show_report(
         links: report.links,
         bytes: report.bytes_written,
     };
-    let (mut line, mut value) = (format!("restored {}", copied.line()), copied.value());
-    let (epoch, time) = (backup.info().epoch, text::exact_time(backup.info().snapshot_time));
+    let mut line = format!("restored {}", copied.line());
+    let mut value = copied.value();
+    let epoch = backup.info().epoch;
+    let time = text::exact_time(backup.info().snapshot_time);
     let interval = backup.interval().map(|interval| interval.number);
     if names_time {
         let journal = interval.map(|number| format!("interval {number} after ")).unwrap_or_default();

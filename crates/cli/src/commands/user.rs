@@ -192,7 +192,8 @@ fn expires(user: &v1::User) -> Option<Timestamp> {
 
 fn cells(user: &v1::User) -> Vec<String> {
     let expires = if user.revoked { "revoked".to_owned() } else { expires(user).map(text::time).unwrap_or_default() };
-    let (name, run_as) = (client::printable(user.name.as_bytes()), user.run_as.clone().unwrap_or_default());
+    let name = client::printable(user.name.as_bytes());
+    let run_as = user.run_as.clone().unwrap_or_default();
     let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
     [name, user.role.clone(), user.exports.join(","), run_as, expires].map(or_dash).into()
 }

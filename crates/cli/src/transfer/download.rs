@@ -105,7 +105,8 @@ impl Download {
 
     /// Starts fetching the page of entries that follows `after`.
     fn list(&self, directory: Lin, after: Option<Name>) -> Listing {
-        let (client, snapshot) = (self.client.clone(), self.snapshot);
+        let client = self.client.clone();
+        let snapshot = self.snapshot;
         Pending::start(&self.tasks, "list a directory", page(client, snapshot, directory, after))
     }
 
@@ -140,7 +141,8 @@ impl Download {
     /// Creates the local file for an inode. Returns a directory so that the caller can descend into it. An error is
     /// either fatal or means that this directory could not be created.
     async fn copy_inode(&mut self, path: RelativePath, inode: Inode) -> Result<Option<(RelativePath, Lin)>, CliError> {
-        let (lin, metadata) = (inode.attributes.lin, metadata(&inode));
+        let lin = inode.attributes.lin;
+        let metadata = metadata(&inode);
         if inode.attributes.kind != FileKind::Directory && inode.attributes.nlink > 1 {
             if let Some(first) = self.first_paths.get(&lin) {
                 self.links.push((first.clone(), path));
@@ -150,18 +152,21 @@ impl Download {
         }
         match inode.attributes.kind {
             FileKind::Directory => {
-                let (target, at) = (Arc::clone(&self.target), path.clone());
+                let target = Arc::clone(&self.target);
+                let at = path.clone();
                 blocking(move || target.create_directory(&at)).await?;
                 self.directories.push((path.clone(), metadata));
                 return Ok(Some((path, lin)));
             }
             FileKind::Symlink => {
-                let (target, at) = (Arc::clone(&self.target), path.clone());
+                let target = Arc::clone(&self.target);
+                let at = path.clone();
                 let result = blocking(move || target.create_symlink(&at, &inode.target, &metadata)).await;
                 self.record(&path, result, |copied| copied.symlinks += 1)?;
             }
             FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
-                let (target, at) = (Arc::clone(&self.target), path.clone());
+                let target = Arc::clone(&self.target);
+                let at = path.clone();
                 let device = inode.device.unwrap_or_default();
                 let result = blocking(move || target.create_special(&at, device, &metadata)).await;
                 self.record(&path, result, |copied| copied.specials += 1)?;
@@ -223,7 +228,8 @@ impl Download {
 
     async fn create_links(&mut self) -> Result<(), CliError> {
         for (first, path) in std::mem::take(&mut self.links) {
-            let (target, at) = (Arc::clone(&self.target), path.clone());
+            let target = Arc::clone(&self.target);
+            let at = path.clone();
             match blocking(move || target.link(&first, &at)).await {
                 Ok(()) => {
                     self.report.copied.links += 1;
@@ -237,7 +243,8 @@ impl Download {
 
     async fn finish_directories(&mut self) -> Result<(), CliError> {
         while let Some((path, metadata)) = self.directories.pop() {
-            let (target, at) = (Arc::clone(&self.target), path.clone());
+            let target = Arc::clone(&self.target);
+            let at = path.clone();
             match blocking(move || target.finish_directory(&at, &metadata)).await {
                 Ok(warnings) => {
                     self.report.warnings.add(warnings);
@@ -324,7 +331,8 @@ impl FileCopy {
         let creator = Arc::clone(&target);
         let new = blocking(move || creator.new_file(&path)).await?;
         while let Some(piece) = reader.next().await? {
-            let (length, file) = (piece.bytes.len() as u64, new.file());
+            let length = piece.bytes.len() as u64;
+            let file = new.file();
             blocking(move || file.write_at(&piece.bytes, piece.offset)).await?;
             progress.add_bytes(length);
         }

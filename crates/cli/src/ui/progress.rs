@@ -101,7 +101,8 @@ impl Progress {
         if !self.is_visible() {
             return;
         }
-        let (files, bytes) = (self.files.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
+        let files = self.files.load(Ordering::Relaxed);
+        let bytes = self.bytes.load(Ordering::Relaxed);
         self.bar.set_position(bytes);
         let total = self.bar.length().map(|total| Total { bytes: total, remaining: self.bar.eta() });
         self.bar.set_message(line(self.verb, files, bytes, total, self.bar.per_sec()));
@@ -170,7 +171,8 @@ struct Total {
 }
 
 fn line(verb: &str, files: u64, bytes: u64, total: Option<Total>, bytes_per_second: f64) -> String {
-    let (done, rate) = (HumanBytes(bytes), rate(bytes_per_second));
+    let done = HumanBytes(bytes);
+    let rate = rate(bytes_per_second);
     let noun = if files == 1 { "file" } else { "files" };
     let files = HumanCount(files);
     match total {

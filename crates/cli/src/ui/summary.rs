@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn warnings_are_summarized() {
-        let (mut line, mut value) = (String::from("1 file"), Map::new());
+        let mut line = String::from("1 file");
+        let mut value = Map::new();
         add_warnings(&Warnings { owners: 7, xattrs: 1, set_id_bits: 0 }, &mut line, &mut value);
         assert_eq!(line, "1 file; no permission to set 7 owners, 1 extended attribute");
         assert_eq!(value.get("set_id_bits_not_set"), Some(&0.into()));

@@ -22,7 +22,8 @@ pub fn exact_time(time: Timestamp) -> String {
 pub fn between(begin: Timestamp, end: Timestamp) -> String {
     let tenths = |time: Timestamp| i128::from(time.seconds) * 10 + i128::from(time.nanoseconds / 100_000_000);
     let tenths = (tenths(end) - tenths(begin)).max(0);
-    let (seconds, rest) = (tenths / 10, tenths % 10);
+    let seconds = tenths / 10;
+    let rest = tenths % 10;
     match seconds {
         0..60 => format!("{seconds}.{rest} s"),
         60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),

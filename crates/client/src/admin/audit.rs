@@ -6,9 +6,6 @@ use crate::{Client, ClientError};
 
 impl Client {
     /// Lists audit records, newest first.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn audit_log(&self, request: v1::ListAuditRequest) -> Result<v1::ListAuditResponse, ClientError> {
         let send = |to: Connection| async move { to.audit().list(request).await };
         self.router().call("read the audit log", send).await

@@ -58,9 +58,6 @@ impl Client {
     }
 
     /// Returns the cluster's members, leader and problems.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn status(&self) -> Result<v1::ClusterStatus, ClientError> {
         let send = |to: Connection| async move { to.cluster().status(v1::ClusterStatusRequest {}).await };
         self.router().call("get the cluster status", send).await
@@ -108,9 +105,6 @@ impl Client {
     }
 
     /// Lists all snapshots.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
         let send = |to: Connection| async move { to.snapshots().list(v1::ListSnapshotsRequest {}).await };
@@ -126,7 +120,8 @@ impl Client {
         from: SnapshotId,
         to: SnapshotId,
     ) -> Result<impl futures::Stream<Item = Result<Vec<v1::PathChange>, ClientError>> + use<>, ClientError> {
-        let (action, request) = ("compare the snapshots", v1::DiffSnapshotsRequest { from: from.0, to: to.0 });
+        let action = "compare the snapshots";
+        let request = v1::DiffSnapshotsRequest { from: from.0, to: to.0 };
         let pages = self.router().call(action, |to: Connection| async move { to.snapshots().diff(request).await });
         Ok(futures::StreamExt::map(pages.await?, move |page| match page {
             Ok(page) => Ok(page.changes),
@@ -171,9 +166,6 @@ impl Client {
     }
 
     /// Lists all sites.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn sites(&self) -> Result<Vec<Site>, ClientError> {
         let action = "list the sites";
         let send = |to: Connection| async move { to.sites().list(v1::ListSitesRequest {}).await };
@@ -191,9 +183,6 @@ impl Client {
     }
 
     /// Tests a site from every node, and returns each node's result.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn test_site(&self, site: SiteId) -> Result<Vec<v1::SiteTest>, ClientError> {
         let request = v1::TestSiteRequest { site: site.0 };
         let send = |to: Connection| async move { to.sites().test(request).await };
@@ -211,9 +200,6 @@ impl Client {
     }
 
     /// Records that a site's recovery kit was exported.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn kit_exported(&self, site: SiteId) -> Result<(), ClientError> {
         let request = v1::KitExportedRequest { site: site.0 };
         let send = |to: Connection| async move { to.sites().kit_exported(request).await };
@@ -241,9 +227,6 @@ impl Client {
     }
 
     /// Lists all policies.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn policies(&self) -> Result<Vec<Policy>, ClientError> {
         let send = |to: Connection| async move { to.policies().list(v1::ListPoliciesRequest {}).await };
         let policies = self.router().call("list the policies", send).await?.policies;
@@ -273,9 +256,6 @@ impl Client {
     }
 
     /// Lists backup jobs, newest first, optionally of one policy only.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn backup_jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
         let action = "list the jobs";
         let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_PER_CALL };

@@ -38,9 +38,6 @@ impl Client {
     }
 
     /// Lists the placement rules by path.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClientError> {
         let send = |to: Connection| async move { to.placement().list_rules(v1::ListRulesRequest {}).await };
         Ok(self.router().call("list the placement rules", send).await?.rules)

@@ -6,9 +6,6 @@ use crate::{Client, ClientError};
 
 impl Client {
     /// Describes all pools.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn pools(&self) -> Result<v1::ListPoolsResponse, ClientError> {
         let send = |to: Connection| async move { to.pools().list(v1::ListPoolsRequest {}).await };
         self.router().call("list the pools", send).await

@@ -41,9 +41,6 @@ impl Client {
     }
 
     /// Lists directory quotas by LIN, then user quotas by UID.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn quotas(&self) -> Result<Vec<NamedQuota>, ClientError> {
         let action = "list the quotas";
         let mut quotas: Vec<NamedQuota> = Vec::new();

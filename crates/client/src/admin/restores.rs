@@ -19,9 +19,6 @@ impl Client {
     }
 
     /// Lists running and recent restore jobs, newest first.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn restores(&self) -> Result<Vec<v1::RestoreJob>, ClientError> {
         let send = |to: Connection| async move { to.restores().list(v1::ListRestoresRequest {}).await };
         Ok(self.router().call("list the restore jobs", send).await?.jobs)

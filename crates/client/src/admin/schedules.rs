@@ -27,9 +27,6 @@ impl Client {
     }
 
     /// Lists the snapshot schedules in order of creation.
-    ///
-    /// # Errors
-    /// No node is reachable.
     pub async fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, ClientError> {
         let send = |to: Connection| async move { to.schedules().list(v1::ListSchedulesRequest {}).await };
         let response = self.router().call("list the snapshot schedules", send).await?;
@@ -47,9 +44,6 @@ impl Client {
     }
 
     /// Returns the health, last success and next run of every policy and snapshot schedule.
-    ///
-    /// # Errors
-    /// No node is reachable.
     pub async fn schedule_status(&self) -> Result<v1::ScheduleStatusResponse, ClientError> {
         let send = |to: Connection| async move { to.schedules().status(v1::ScheduleStatusRequest {}).await };
         self.router().call("read the status of schedules", send).await

@@ -20,9 +20,6 @@ impl Client {
     }
 
     /// Returns the tiered data of each site, and the problems of tiering policies.
-    ///
-    /// # Errors
-    /// No node is reachable.
     pub async fn tiering_status(&self) -> Result<v1::TieringStatus, ClientError> {
         let send = |to: Connection| async move { to.tiering().status(v1::TieringStatusRequest {}).await };
         self.router().call("read the status of tiering", send).await
@@ -58,7 +55,8 @@ impl Client {
         request: v1::MoveFilesRequest,
         show: impl FnMut(&v1::MoveProgress),
     ) -> Result<v1::MoveProgress, ClientError> {
-        let (action, send) = ("tier the data", |to: Connection| async move { to.tiering().tier(request).await });
+        let action = "tier the data";
+        let send = |to: Connection| async move { to.tiering().tier(request).await };
         follow(action, self.router().call(action, send).await?, show).await
     }
 
@@ -71,7 +69,8 @@ impl Client {
         request: v1::MoveFilesRequest,
         show: impl FnMut(&v1::MoveProgress),
     ) -> Result<v1::MoveProgress, ClientError> {
-        let (action, send) = ("recall the data", |to: Connection| async move { to.tiering().recall(request).await });
+        let action = "recall the data";
+        let send = |to: Connection| async move { to.tiering().recall(request).await };
         follow(action, self.router().call(action, send).await?, show).await
     }
 }

@@ -46,9 +46,6 @@ impl Client {
     }
 
     /// Returns what is known about the repository of each site.
-    ///
-    /// # Errors
-    /// No node is reachable.
     pub async fn verification_status(&self) -> Result<Vec<v1::SiteVerification>, ClientError> {
         let send = |to: Connection| async move { to.verification().status(v1::VerificationStatusRequest {}).await };
         Ok(self.router().call("read the status of repositories", send).await?.sites)

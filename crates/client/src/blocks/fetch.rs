@@ -111,7 +111,9 @@ impl Session {
         };
         // Retry the same group if only its version changed; use the next group if it lacks a quorum.
         let first = if cause == Cause::GroupsChanged { 0 } else { round };
-        let (mut done, mut step, mut length) = (Vec::with_capacity(blocks.len()), Vec::new(), 0);
+        let mut done = Vec::with_capacity(blocks.len());
+        let mut step = Vec::new();
+        let mut length = 0;
         for block in blocks {
             if !must_move(&block) {
                 done.push(block);

@@ -1,8 +1,8 @@
 //! Encoding blocks and writing them to placement groups.
 //!
 //! A block gets a new ID for each placement group, and each group version, that it is sent to. Replicas left by a
-//! failed attempt therefore have IDs that are never published, so they can be collected as orphans (rule P10), and an
-//! ID never refers to two placements (rule P11).
+//! failed attempt therefore have IDs that are never published, so they can be collected as orphans
+//! (docs/protocols.md#orphans), and an ID never refers to two placements (docs/protocols.md#group-versions).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -197,7 +197,8 @@ impl PutBatch<'_> {
 /// Splits the blocks of one group into requests of bounded size.
 fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)>> {
     let mut requests = Vec::new();
-    let (mut request, mut length) = (Vec::new(), 0);
+    let mut request = Vec::new();
+    let mut length = 0;
     for (index, block) in blocks {
         length += block.stored.len();
         request.push((index, block));

@@ -32,7 +32,6 @@ pub struct Options {
 
 impl Options {
     /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
-    #[must_use]
     pub fn new(endpoints: Vec<Endpoint>, tasks: Tasks) -> Self {
         Self { endpoints, retry_timeout: Duration::from_secs(30), clock: Clock::real(), seed: Seed::from_os(), tasks }
     }

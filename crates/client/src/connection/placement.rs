@@ -101,7 +101,8 @@ impl Client {
     }
 
     async fn pools_of(&self, owners: BTreeSet<Lin>) -> Result<BTreeMap<Lin, PoolId>, ClientError> {
-        let (action, cache) = ("look up the placement rules", &self.shared.placement.pools);
+        let action = "look up the placement rules";
+        let cache = &self.shared.placement.pools;
         let cached = |lin: &Lin| Some((*lin, *cache.lock().get(lin)?));
         let mut pools: BTreeMap<Lin, PoolId> = owners.iter().filter_map(cached).collect();
         let missing: Vec<Lin> = owners.into_iter().filter(|lin| !pools.contains_key(lin)).collect();

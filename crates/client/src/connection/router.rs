@@ -296,7 +296,8 @@ impl Router {
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let (limit, started) = (self.limits.of(class), self.clock.now());
+        let limit = self.limits.of(class);
+        let started = self.clock.now();
         let endpoint = self.current.lock().endpoint;
         let sent = async {
             let exchange = async {

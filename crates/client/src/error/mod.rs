@@ -147,7 +147,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// Returns the error's category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Connect { source } => source.kind(),
@@ -164,7 +163,6 @@ impl ClientError {
     }
 
     /// Returns the stable error code. For a rejection, this is the cluster's code.
-    #[must_use]
     pub fn code(&self) -> &str {
         match self {
             Self::Connect { .. } => code::TRANSPORT,

@@ -84,7 +84,6 @@ pub enum PathError {
 
 impl PathError {
     /// Returns the stable error code, which matches the cluster's for equivalent errors.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Empty => "empty_path",
@@ -98,7 +97,6 @@ impl PathError {
     }
 
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Empty | Self::NotFound { .. } | Self::NoDirectory { .. } => ErrorKind::NotFound,

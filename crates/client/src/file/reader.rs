@@ -1,6 +1,6 @@
 //! Streaming file reads, with read-ahead.
 //!
-//! A whole block is verified against its digest before any of it is returned (invariant 3). If at most half of a block
+//! A whole block is verified against its digest before any of it is returned. If at most half of a block
 //! is needed, only the frames that cover the range are fetched, and they are verified by CRC-32. If a block has been
 //! garbage collected since the extents were listed, the reader lists them again.
 
@@ -53,7 +53,6 @@ impl Piece {
     }
 
     /// Returns the range of the file.
-    #[must_use]
     pub const fn range(&self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.bytes.len() as u64)
     }
@@ -182,7 +181,6 @@ impl FileReader {
     }
 
     /// Returns the offset at which reading stops: the file size, or the end of the range if that is lower.
-    #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
@@ -231,7 +229,9 @@ impl FileReader {
             }
             let batch = self.next_batch();
             let Some(from) = batch.first().map(FileExtent::offset) else { break };
-            let (client, lin, snapshot) = (self.client.clone(), self.lin, self.snapshot);
+            let client = self.client.clone();
+            let lin = self.lin;
+            let snapshot = self.snapshot;
             let fetch = async move { client.fetch(lin, snapshot, batch).await };
             let pieces = Pending::start(&self.client.shared.tasks, "fetch blocks", fetch);
             self.fetches.push_back(Fetch { from, pieces });
@@ -296,7 +296,8 @@ fn block_extents(extents: &[FileExtent]) -> impl Iterator<Item = &Extent> {
 fn ranges_to_fetch(extents: &[FileExtent]) -> BTreeMap<BlockId, Option<BlockRange>> {
     let mut spans = BTreeMap::new();
     for extent in block_extents(extents) {
-        let (start, end) = (extent.block_offset, extent.block_offset.saturating_add(extent.length));
+        let start = extent.block_offset;
+        let end = extent.block_offset.saturating_add(extent.length);
         let (span, _) = spans.entry(extent.block).or_insert((start..end, extent.block_length));
         *span = span.start.min(start)..span.end.max(end);
     }
@@ -400,7 +401,8 @@ mod tests {
 
     #[test]
     fn block_with_wrong_digest_is_rejected() {
-        let (right, wrong) = (block::encode(b"right").unwrap(), block::encode(b"wrong").unwrap());
+        let right = block::encode(b"right").unwrap();
+        let wrong = block::encode(b"wrong").unwrap();
         let extents = [extent(0, 5, right.digest)];
         let blocks = BTreeMap::from([(extents[0].block, Fetched { digest: right.digest, stored: wrong.stored })]);
         assert!(matches!(
@@ -426,8 +428,10 @@ mod tests {
 
     #[test]
     fn excerpt_of_wrong_block_is_rejected() {
-        let (right, wrong) = (block::encode(b"right").unwrap(), block::encode(b"wrong").unwrap());
-        let (extent, part) = (extent(0, 5, right.digest), Some(BlockRange { offset: 1, length: 2 }));
+        let right = block::encode(b"right").unwrap();
+        let wrong = block::encode(b"wrong").unwrap();
+        let extent = extent(0, 5, right.digest);
+        let part = Some(BlockRange { offset: 1, length: 2 });
         let open = |encoded| decode_block(Lin(1), &extent, part, &BTreeMap::from([(extent.block, fetched(encoded))]));
         assert_eq!(open(&right).unwrap(), "ig");
         assert!(matches!(open(&wrong), Err(ClientError::Damaged { .. })));

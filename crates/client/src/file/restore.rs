@@ -97,7 +97,9 @@ impl Item {
             Some(StoredContent::Extents { .. }) => (Content::Empty, size > 0),
             None => (device.map_or(Content::Empty, Content::Device), false),
         };
-        let (size, atime, mtime) = (if kind == FileKind::File { size } else { 0 }, Some(atime), Some(mtime));
+        let size = if kind == FileKind::File { size } else { 0 };
+        let atime = Some(atime);
+        let mtime = Some(mtime);
         let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
         Self { source, path, create: Create::new(parent, name, inode), has_blocks }
     }
@@ -109,7 +111,6 @@ impl Item {
 
 impl SnapshotRestore {
     /// Returns what has been done so far.
-    #[must_use]
     pub const fn restored(&self) -> &Restored {
         &self.restored
     }
@@ -120,7 +121,8 @@ impl SnapshotRestore {
     /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
     pub async fn step(&mut self) -> Result<bool, ClientError> {
         let Some(mut directory) = self.pending.pop() else { return Ok(false) };
-        let (client, snapshot) = (self.session.client().clone(), Some(self.snapshot));
+        let client = self.session.client().clone();
+        let snapshot = Some(self.snapshot);
         let (entries, more) =
             client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, snapshot).await?;
         let lins: Vec<_> = entries.iter().map(|entry| entry.lin).collect();
@@ -167,8 +169,11 @@ impl SnapshotRestore {
     }
 
     fn create(&self, item: &Item) -> futures::future::BoxFuture<'static, Result<Lin, ClientError>> {
-        let (session, snapshot, create) = (self.session.clone(), self.snapshot, item.create.clone());
-        let (source, has_blocks) = (item.source.lin, item.has_blocks);
+        let session = self.session.clone();
+        let snapshot = self.snapshot;
+        let create = item.create.clone();
+        let source = item.source.lin;
+        let has_blocks = item.has_blocks;
         Box::pin(async move {
             if has_blocks {
                 return Ok(session.clone_file(source, Some(snapshot), create).await?.lin);

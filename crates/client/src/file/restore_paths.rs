@@ -23,7 +23,8 @@ pub(super) fn split_destination(path: &FilePath) -> Result<(Vec<Name>, Name), Pa
 
 /// Returns the inode at `path` in a snapshot. Only the final component may be a symbolic link.
 pub(super) async fn find_source(client: &Client, path: &FilePath, snapshot: SnapshotId) -> Result<Lin, ClientError> {
-    let (names, mut lin) = (names(path)?, client.root_directory());
+    let names = names(path)?;
+    let mut lin = client.root_directory();
     for (index, name) in names.iter().enumerate() {
         let found = entry(client, lin, name, Some(snapshot)).await?;
         let found = found.ok_or_else(|| PathError::NotFound { path: path.to_string(), missing: name.to_string() })?;
@@ -44,7 +45,8 @@ pub(super) async fn create_parents(
     snapshot: SnapshotId,
 ) -> Result<Lin, ClientError> {
     let client = session.client();
-    let (mut parent, mut saved) = (client.root_directory(), Some(client.root_directory()));
+    let mut parent = client.root_directory();
+    let mut saved = Some(client.root_directory());
     for (index, name) in names.iter().enumerate() {
         if let Some(above) = saved {
             let found = entry(client, above, name, Some(snapshot)).await?;

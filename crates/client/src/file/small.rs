@@ -112,7 +112,6 @@ impl PendingFile {
 
 impl SmallFile {
     /// Returns the bytes held in memory: content, name, link target and extended attributes.
-    #[must_use]
     pub fn length(&self) -> u64 {
         let pieces: usize = self.pieces.iter().map(|piece| piece.bytes.len()).sum();
         let xattrs: usize = self.inode.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();

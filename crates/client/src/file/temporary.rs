@@ -48,7 +48,8 @@ impl TemporaryFile {
             ..AttributeChanges::default()
         };
         let mode = if *replace { RenameMode::Replace } else { RenameMode::NoReplace };
-        let (from_name, to_name) = (self.name.clone(), name.clone());
+        let from_name = self.name.clone();
+        let to_name = name.clone();
         let rename = Rename { from_parent: *parent, from_name, to_parent: *parent, to_name, mode };
         let mut steps = vec![Change::SetAttributes { lin: self.lin, changes }];
         steps.extend(self.capabilities());
@@ -65,7 +66,8 @@ impl TemporaryFile {
     fn capabilities(&self) -> Option<Change> {
         let mut xattrs = self.target.inode.xattrs.iter();
         let (name, value) = xattrs.find(|(name, _)| name == XATTR_CAPABILITY)?;
-        let (name, value) = (name.clone(), value.clone());
+        let name = name.clone();
+        let value = value.clone();
         Some(Change::SetXattr { lin: self.lin, name, value, mode: XattrMode::Any })
     }
 
@@ -87,7 +89,8 @@ impl Session {
     pub async fn link_replacing(&self, lin: Lin, parent: Lin, name: Name) -> Result<ChangeResult, ClientError> {
         let temporary = temporary_name(self)?;
         let link = Change::Link { lin, parent, name: temporary.clone() };
-        let (from_name, mode) = (temporary.clone(), RenameMode::Replace);
+        let from_name = temporary.clone();
+        let mode = RenameMode::Replace;
         let rename = Rename { from_parent: parent, from_name, to_parent: parent, to_name: name, mode };
         // The temporary name survives a rename that is rejected or whose two names refer to the same inode, so always
         // remove it.

@@ -100,7 +100,6 @@ impl FileUpdate {
 
 impl StagedUpdate {
     /// Returns the change that publishes the data. It does not set the update's attributes.
-    #[must_use]
     pub fn change(&self) -> Change {
         let lin = self.update.lin;
         let mtime = Some(self.update.mtime);
@@ -115,7 +114,6 @@ impl StagedUpdate {
 
     /// Returns what the written ranges map to once the change is applied, sorted by offset. Bytes that travel in the
     /// change appear as tails.
-    #[must_use]
     pub fn extents(&self) -> Vec<FileExtent> {
         match &self.form {
             Form::Inline(_) | Form::Patch => self.tails().map(FileExtent::Tail).collect(),
@@ -164,7 +162,6 @@ impl Session {
     /// that carries the remainder into its next batch stores the same blocks as any other writer of that content.
     ///
     /// This reads every byte, so call it on a blocking thread.
-    #[must_use]
     pub fn complete_chunks(&self, piece: Piece) -> Vec<Piece> {
         let (chunks, _) = Chunker::split(ChunkerOptions { seed: self.gear_seed() }, piece.bytes);
         Piece::consecutive(piece.offset, chunks).collect()

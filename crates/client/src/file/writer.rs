@@ -57,7 +57,6 @@ pub struct FileWriter {
 
 impl Session {
     /// Starts writing a new file. The content and size in `target` are replaced by what is written.
-    #[must_use]
     pub fn write_file(&self, target: Create) -> FileWriter {
         FileWriter {
             session: self.clone(),

@@ -24,7 +24,6 @@ pub struct Attachment {
 
 impl Attachment {
     /// Returns the credentials that the cluster uses for a request that asserts the given ones.
-    #[must_use]
     pub fn effective(&self, asserted: Credentials) -> Credentials {
         let credentials = self.run_as.clone().unwrap_or(asserted);
         if self.root_squash { credentials.squashed() } else { credentials }
@@ -44,7 +43,6 @@ impl Client {
     }
 
     /// Returns the export as it was when the client attached to it.
-    #[must_use]
     pub fn attachment(&self) -> Option<&Attachment> {
         self.shared.attachment.get()
     }
@@ -61,14 +59,12 @@ impl Client {
     }
 
     /// Returns the directory at which paths start.
-    #[must_use]
     pub fn root_directory(&self) -> Lin {
         self.attachment().map_or(Lin::ROOT, |attached| attached.root)
     }
 
     /// Returns the credentials that the cluster checks the current task's requests against, or `None` if they are
     /// unrestricted. Without an attachment, squashing is not accounted for.
-    #[must_use]
     pub fn credentials(&self) -> Option<Credentials> {
         let asserted = self.router().current_requester()?.credentials;
         Some(match self.attachment() {
@@ -78,9 +74,6 @@ impl Client {
     }
 
     /// Lists the snapshots that clients of an export may read.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
         let send = |to: Connection| async move { to.exports().visible_snapshots(v1::VisibleSnapshotsRequest {}).await };

@@ -34,9 +34,6 @@ impl Session {
     }
 
     /// Closes the session's handle. An unlinked inode is deleted with its last handle.
-    ///
-    /// # Errors
-    /// Fails if the RPC fails.
     pub async fn close_handle(&self, lin: Lin) -> Result<(), ClientError> {
         self.execute_one("close the file", Change::CloseHandle { lin }).await.map(drop)
     }

@@ -31,9 +31,6 @@ impl Session {
     }
 
     /// Releases the owner's locks on a range.
-    ///
-    /// # Errors
-    /// Fails if the RPC fails.
     pub async fn unlock(&self, lin: Lin, kind: LockKind, owner: u64, range: LockRange) -> Result<(), ClientError> {
         self.execute_one("unlock the file", Change::Unlock { lin, kind, owner, range }).await.map(drop)
     }

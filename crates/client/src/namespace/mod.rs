@@ -72,9 +72,6 @@ impl Client {
     /// Reads up to 1024 inodes, in order, each with its own result.
     ///
     /// Large results take several RPCs, so they are only mutually consistent when read from a snapshot.
-    ///
-    /// # Errors
-    /// Fails if an RPC fails.
     pub async fn describe_all(
         &self,
         lins: &[Lin],

@@ -59,13 +59,11 @@ impl FilePath {
     }
 
     /// Returns the path as it was given.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Returns the path with `name` appended.
-    #[must_use]
     pub fn join(&self, name: &Name) -> Self {
         let mut bytes = self.bytes.to_vec();
         if bytes.last() != Some(&b'/') {
@@ -101,13 +99,11 @@ impl FilePath {
     }
 
     /// Returns whether the path contains `..`, in which case it cannot be compared lexically.
-    #[must_use]
     pub fn has_parent_component(&self) -> bool {
         self.steps.contains(&Step::Up)
     }
 
     /// Returns the final name, or `None` if the path is the root or ends in `..`.
-    #[must_use]
     pub fn last(&self) -> Option<&Name> {
         match self.components().last() {
             Some(Step::Down(name)) => Some(name),
@@ -116,7 +112,6 @@ impl FilePath {
     }
 
     /// Returns each ancestor below the root, followed by the path itself.
-    #[must_use]
     pub fn prefixes(&self) -> Vec<Self> {
         let components = self.components();
         (1..=components.len())
@@ -125,7 +120,6 @@ impl FilePath {
     }
 
     /// Returns the path with a leading `/` and without empty or `.` components.
-    #[must_use]
     pub fn absolute(&self) -> Self {
         match self.prefixes().pop() {
             Some(path) => path,
@@ -163,7 +157,6 @@ impl fmt::Display for FilePath {
 }
 
 /// Formats a name or path for a terminal, escaping it if it has control characters or is not UTF-8.
-#[must_use]
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),

@@ -15,9 +15,6 @@ impl Session {
     }
 
     /// Removes the session's pin from a snapshot.
-    ///
-    /// # Errors
-    /// Fails if the RPC fails.
     pub async fn unpin_snapshot(&self, snapshot: SnapshotId) -> Result<(), ClientError> {
         self.execute_one("unpin the snapshot", Change::UnpinSnapshot { snapshot }).await.map(drop)
     }

@@ -29,7 +29,8 @@ pub enum Batch {
 /// Fails if a change is of a kind that clients cannot send.
 pub fn batches(changes: Vec<Change>) -> Result<Vec<Batch>, InvalidMessage> {
     let mut batches = Vec::new();
-    let (mut request, mut request_length) = (Vec::new(), 0);
+    let mut request = Vec::new();
+    let mut request_length = 0;
     for change in changes {
         let change = v1::Change::try_from(change)?;
         let length = change.encoded_len();
@@ -67,7 +68,8 @@ mod tests {
     use super::*;
 
     fn change(length: usize) -> Change {
-        let (name, value) = (Bytes::from_static(b"user.a"), Bytes::from(vec![0; length]));
+        let name = Bytes::from_static(b"user.a");
+        let value = Bytes::from(vec![0; length]);
         Change::SetXattr { lin: Lin(1), name, value, mode: XattrMode::Any }
     }
 

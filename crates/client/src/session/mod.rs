@@ -1,4 +1,4 @@
-//! Sessions, which make changes exactly-once: a retried change returns its original result (invariant 5).
+//! Sessions, which make changes exactly-once: a retried change returns its original result.
 //!
 //! Each change has a sequence number, and the cluster caches the results of a sliding window of them. A session also
 //! allocates block IDs, and renews its lease in the background while it is open.
@@ -165,13 +165,11 @@ impl Client {
 
 impl Session {
     /// Returns the session ID.
-    #[must_use]
     pub fn id(&self) -> SessionId {
         self.shared.id
     }
 
     /// Returns the client that opened the session.
-    #[must_use]
     pub fn client(&self) -> &Client {
         &self.shared.client
     }
@@ -265,9 +263,6 @@ impl Session {
     }
 
     /// Closes the session.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub async fn close(self) -> Result<(), ClientError> {
         let session = self.shared.id.0;
         self.shared.ended.cancel();

@@ -19,8 +19,8 @@ async fn small_files_of_a_directory_share_a_group() {
     let session = cluster.session().await;
     let mut used = BTreeSet::new();
     for number in 100..110 {
-        let (parent, [one, other, streamed]) =
-            (Lin(number), ["one", "other", "streamed"].map(|name| format!("{name} in {number}")));
+        let parent = Lin(number);
+        let [one, other, streamed] = ["one", "other", "streamed"].map(|name| format!("{name} in {number}"));
         let files = [&one, &other].map(|name| SmallFile { parent, ..small(name, content(number, 700_000)) });
         session.create_small_files(files.into()).await.unwrap();
         let mut writer = session.write_file(Create { parent, ..target(&streamed) });

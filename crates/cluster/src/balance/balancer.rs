@@ -34,7 +34,6 @@ pub struct Balancer {
 
 impl Balancer {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
         Self { state, survey, idle: None }
     }

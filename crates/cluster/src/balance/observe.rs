@@ -26,9 +26,6 @@ impl Record for Balanced {
 }
 
 /// Returns the current topology, including the space on each volume that responds.
-///
-/// # Errors
-/// There is no leader, or the state store failed.
 pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topology, ClusterError> {
     let nodes = survey.nodes().await?;
     Ok(with_space(state.read(|view| read_topology(&view)).await?, &nodes))
@@ -36,9 +33,6 @@ pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topolog
 
 /// Returns the usable space of the pool for the blocks of a file, or of a directory's new files. It uses what the other nodes
 /// last reported, so it does not wait for one that is silent.
-///
-/// # Errors
-/// The state store failed.
 pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> Result<Space, ClusterError> {
     let nodes = survey.last_known().await?;
     let read = move |view: View| {
@@ -52,7 +46,8 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
 
 /// Returns the topology as far as the replicated state knows it: all volumes appear to be offline.
 pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
-    let (states, labels) = (NodeStates::read(view)?, view.node_labels()?);
+    let states = NodeStates::read(view)?;
+    let labels = view.node_labels()?;
     let mut topology = Topology {
         distances: view.distances()?,
         pools: view.pools()?,

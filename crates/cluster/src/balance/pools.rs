@@ -15,9 +15,6 @@ use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
 /// Returns the settings that govern recovery.
-///
-/// # Errors
-/// The state store failed.
 pub fn recovery_settings(view: &View) -> Result<RecoverySettings, ClusterError> {
     Ok(view.record::<RecoverySettings>(RecoverySettings::NAME)?.map(|stored| stored.value).unwrap_or_default())
 }

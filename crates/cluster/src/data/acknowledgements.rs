@@ -1,4 +1,5 @@
-//! Verifies what an untrusted client claims about the replicas of the blocks that it publishes (rule P12).
+//! Verifies what an untrusted client claims about the replicas of the blocks that it publishes
+//! (docs/protocols.md#write-quorum).
 //!
 //! A node remembers the acknowledgements that it has passed on. For other blocks, for example after the client has failed
 //! over, it asks the replicas. It does not reject a false claim but corrects it: the state machine then either finds too few
@@ -37,9 +38,6 @@ impl Acknowledgements {
     }
 
     /// Removes from each extent's claim the replicas that are not known to have its block.
-    ///
-    /// # Errors
-    /// The state cannot be read.
     pub async fn verify(
         &self,
         extents: Vec<&mut NewExtent>,

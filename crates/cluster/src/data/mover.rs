@@ -1,4 +1,4 @@
-//! Moves blocks into a placement group, from another one or from the cloud (rule P41).
+//! Moves blocks into a placement group, from another one or from the cloud (docs/protocols.md#block-locations).
 //!
 //! Each batch is read, stored under new IDs of a session, and then relocated in one operation. A crash or a lost race
 //! leaves only orphans of that session.
@@ -37,7 +37,6 @@ struct Loaded {
 
 impl BlockMover {
     /// Creates a mover.
-    #[must_use]
     pub const fn new(state: ReplicatedState, reader: BlockReader, writer: BlockWriter) -> Self {
         Self { state, reader, writer }
     }
@@ -97,8 +96,11 @@ impl BlockMover {
     ) -> Result<u64, ClusterError> {
         let loads: Vec<_> = blocks.into_iter().map(|(block, from)| self.load(pg, block, from)).collect();
         let mut loads = stream::iter(loads).buffered(READS_MAX);
-        let (mut next, mut moved, mut unreadable) = (BlockId { session, sequence: 0 }, 0, None);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut next = BlockId { session, sequence: 0 };
+        let mut moved = 0;
+        let mut unreadable = None;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(loaded) = loads.next().await {
             match loaded {
                 Ok(loaded) => {
@@ -132,7 +134,9 @@ impl BlockMover {
         if batch.is_empty() {
             return Ok(0);
         }
-        let (session, first, count) = (next.session, next.sequence, batch.len() as u64);
+        let session = next.session;
+        let first = next.sequence;
+        let count = batch.len() as u64;
         next.sequence += count;
         let ids = (first..next.sequence).map(|sequence| BlockId { session, sequence }).collect::<Vec<_>>();
         let blocks = batch.iter().zip(&ids).map(|(old, id)| StoredBlock { id: *id, ..old.block.clone() }).collect();

@@ -69,7 +69,6 @@ pub struct BlockReader {
 
 impl BlockReader {
     /// Creates a reader.
-    #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, clock: Clock) -> Self {
         Self { state, peers, volumes, clock, cloud: None }
     }
@@ -86,7 +85,8 @@ impl BlockReader {
     /// # Errors
     /// The block is deleted, temporarily unavailable, corrupt or lost.
     pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
-        let (id, mut failure) = (part.id, None);
+        let id = part.id;
+        let mut failure = None;
         if let Some(block) = self.read_volumes(part, &mut failure).await? {
             return Ok(block);
         }
@@ -365,7 +365,6 @@ async fn first_found(
 }
 
 /// Converts a locally read block to its protocol message.
-#[must_use]
 pub fn to_message(id: BlockId, block: blockstore::StoredBlock) -> v1::StoredBlock {
     v1::StoredBlock { id: Some(id.into()), digest: Bytes::copy_from_slice(&block.digest.0), stored: block.stored }
 }
@@ -383,7 +382,9 @@ mod tests {
     fn sources(offline: &[u64]) -> Sources {
         let replica =
             |node| Replica { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: ReplicaState::Active };
-        let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
+        let id = PgId(1);
+        let version = PgVersion(1);
+        let pool = PoolId(1);
         let group = PlacementGroup { id, version, pool, replicas: [1, 2, 3, 4].map(replica).to_vec() };
         let nodes = [1, 2, 3, 4, 7, 8, 9].map(NodeId);
         Sources::new(&group, &nodes, NodeId(1), |node| !offline.contains(&node.0))

@@ -1,9 +1,9 @@
 //! The write path: replicates blocks to all replicas of a placement group.
 //!
 //! A replica counts as acknowledged only once the block is durable on it. The write quorum is ⌊r / 2⌋ + 1 active
-//! replicas, where r is the pool's replica count, however many nodes are online (rules P12 and P13). After the quorum,
-//! the remaining replicas get a short grace period, because each one that is left out has to be repaired later. Writes
-//! still in flight then continue in the background.
+//! replicas, where r is the pool's replica count, however many nodes are online (docs/protocols.md#write-quorum and
+//! docs/protocols.md#replica-moves). After the quorum, the remaining replicas get a short grace period, because each
+//! one that is left out has to be repaired later. Writes still in flight then continue in the background.
 //!
 //! A replica that keeps responding long after the quorum, because of its link or its disk, is *lagging*. Writes do not
 //! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
@@ -47,7 +47,6 @@ pub struct StoredBlock {
 
 impl StoredBlock {
     /// Prepares the block for writing to a volume as part of placement group `pg`.
-    #[must_use]
     pub fn into_new(self, pg: PgId) -> NewBlock {
         NewBlock { id: self.id, pg, digest: self.digest, stored: self.stored }
     }
@@ -99,7 +98,6 @@ pub struct BlockWriter {
 
 impl BlockWriter {
     /// Creates a writer whose per-replica writes run in `tasks`.
-    #[must_use]
     pub fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, tasks: Tasks, clock: Clock) -> Self {
         Self { state, peers, volumes, tasks, clock, in_flight: Arc::default() }
     }
@@ -160,7 +158,8 @@ impl QuorumWrite<'_> {
         let _permit = self.in_flight.acquire(put.bytes()).await;
         let put = Arc::new(put);
         let (sender, mut responses) = mpsc::channel(put.group.replicas.len().max(1));
-        let (started, quorum) = (self.clock.now(), Arc::new(OnceLock::new()));
+        let started = self.clock.now();
+        let quorum = Arc::new(OnceLock::new());
         let mut awaited = BTreeMap::new();
         for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
             let writes = self.in_flight.replica(&replica);
@@ -168,7 +167,9 @@ impl QuorumWrite<'_> {
                 awaited.insert(index, Arc::clone(&writes));
             }
             let sending = send(Arc::clone(&put), replica.clone());
-            let (bytes, quorum, clock) = (put.bytes(), Arc::clone(&quorum), self.clock.clone());
+            let bytes = put.bytes();
+            let quorum = Arc::clone(&quorum);
+            let clock = self.clock.clone();
             let write = ReplicaWrite { index, replica, bytes, writes, started, quorum, clock };
             self.tasks.spawn("put", OnError::Log, write.run(sending, sender.clone()));
         }
@@ -323,14 +324,18 @@ mod tests {
             volume: VolumeId(uuid::Uuid::from_u128(number.into())),
             state: ReplicaState::Active,
         };
-        let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
+        let id = PgId(1);
+        let version = PgVersion(1);
+        let pool = PoolId(1);
         PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec() }
     }
 
     #[tokio::test]
     async fn hung_replica_holds_bounded_memory() {
         const PUT_BYTES: u64 = 8 << 20;
-        let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
+        let tasks = Tasks::new("test");
+        let clock = Clock::real();
+        let in_flight = InFlight::default();
         let (open, gate) = watch::channel(false);
         let sent = Arc::new(AtomicU64::new(0));
         let write =
@@ -338,9 +343,11 @@ mod tests {
         let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
-            let (gate, sent) = (gate.clone(), Arc::clone(&sent));
+            let gate = gate.clone();
+            let sent = Arc::clone(&sent);
             write.run(Put { group: group(), blocks: vec![block] }, move |put, replica| {
-                let (mut gate, sent) = (gate.clone(), Arc::clone(&sent));
+                let mut gate = gate.clone();
+                let sent = Arc::clone(&sent);
                 async move {
                     if replica.node == NodeId(3) {
                         sent.fetch_add(put.bytes(), Ordering::Relaxed);
@@ -369,7 +376,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn distant_replica_is_not_waited_for_unless_quorum_needs_it() {
-        let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
+        let tasks = Tasks::new("test");
+        let clock = Clock::real();
+        let in_flight = InFlight::default();
         let write =
             QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, overdue: BTreeSet::new() };
         let sent = Arc::new(AtomicU64::new(0));

@@ -1,7 +1,8 @@
 //! Deletes the replicas of freed blocks from this node's volumes.
 //!
-//! A freed replica is a row in the replicated state until its node acknowledges the deletion (rule P9). The replica is
-//! deleted first, so a crash only repeats the deletion. Replicas on a read-only volume are retried in the next pass.
+//! A freed replica is a row in the replicated state until its node acknowledges the deletion
+//! (docs/protocols.md#freed-blocks). The replica is deleted first, so a crash only repeats the deletion. Replicas on a
+//! read-only volume are retried in the next pass.
 //!
 //! A freed replica stays readable for a quarantine period, for readers that listed a file's extents just before it
 //! changed. This is best effort: a nearly full volume deletes its freed replicas immediately, oldest first.
@@ -37,7 +38,6 @@ pub struct FreedCollector {
 
 impl FreedCollector {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
         Self { state, volumes, after: None, costly_pages: 0 }
     }
@@ -45,7 +45,8 @@ impl FreedCollector {
 
 impl Task for FreedCollector {
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let (node, after) = (self.state.node, self.after);
+        let node = self.state.node;
+        let after = self.after;
         if after.is_none() {
             self.costly_pages = 0;
         }

@@ -1,11 +1,11 @@
 //! Deletes orphaned blocks and stray replicas from this node's volumes.
 //!
-//! An **orphan** is a block that was written but can no longer be published (rule P10), for example because its client
-//! died or retried in another placement group.
+//! An **orphan** is a block that was written but can no longer be published (docs/protocols.md#orphans), for example
+//! because its client died or retried in another placement group.
 //!
 //! A **stray replica** belongs to a live block in a placement group that its volume is not, or no longer, part of. It
-//! may be the only copy, so it is kept until every replica of the group has the block (rule P13) on a volume that is
-//! reachable, working and reconciled.
+//! may be the only copy, so it is kept until every replica of the group has the block (docs/protocols.md#replica-moves)
+//! on a volume that is reachable, working and reconciled.
 //!
 //! Each pass checks all block IDs on each volume against the replicated state. Orphans enter quarantine, and are deleted
 //! once a later pass and a linearizable read both confirm that they are still unneeded. The quarantine is in memory and
@@ -102,7 +102,6 @@ impl Task for OrphanCollector {
 
 impl OrphanCollector {
     /// Creates the task and registers its metrics. `tick` is the length of a lease tick.
-    #[must_use]
     pub fn new(
         state: ReplicatedState,
         survey: Survey,
@@ -128,7 +127,6 @@ impl OrphanCollector {
     }
 
     /// Returns the gauge of blocks in quarantine.
-    #[must_use]
     pub fn quarantined(&self) -> Gauge {
         self.quarantined.clone()
     }
@@ -150,7 +148,8 @@ impl OrphanCollector {
 
     /// Returns whether a stray replica had to be kept because another volume is not known to be reliable.
     async fn scan(&mut self, volume: VolumeId, clock: &Clock) -> Result<bool, ClusterError> {
-        let (mut after, mut kept_strays) = (None, false);
+        let mut after = None;
+        let mut kept_strays = false;
         loop {
             let page = self.volumes.list(volume, after, PAGE).await?;
             let Some(&last) = page.last() else { return Ok(kept_strays) };
@@ -165,7 +164,8 @@ impl OrphanCollector {
             let (orphans, strays, ticks) = self.state.read_local(read).await?;
             let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
             if !candidates.is_empty() {
-                let (count, reliable) = (candidates.len(), self.reliable_volumes(clock.now()).await);
+                let count = candidates.len();
+                let reliable = self.reliable_volumes(clock.now()).await;
                 kept_strays |= self.remove(volume, candidates, reliable).await? < count;
             }
             clock.sleep(PAGE_PAUSE).await;

@@ -71,7 +71,6 @@ impl Timers {
 
 impl Revoker {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState) -> Self {
         Self { state, timers: None }
     }

@@ -22,7 +22,6 @@ pub struct RecallWatcher {
 
 impl RecallWatcher {
     /// Creates the task and registers its metrics.
-    #[must_use]
     pub fn new(state: ReplicatedState, metrics: &Metrics) -> Self {
         Self {
             state,

@@ -31,7 +31,8 @@ pub struct Compactor {
 
 impl Task for Compactor {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let (mut point, mut removed) = (None, 0);
+        let mut point = None;
+        let mut removed = 0;
         loop {
             let step = self.volumes.compact(self.volume, point, STEP_BYTES).await?;
             removed += step.segments_removed;

@@ -31,7 +31,6 @@ pub struct MetadataSpace {
 
 impl MetadataSpace {
     /// Creates a monitor that protects `reserve` bytes on the disk of `path`.
-    #[must_use]
     pub fn new(files: Files, path: PathBuf, reserve: u64, metrics: &Metrics) -> Self {
         let free_bytes = metrics.gauge("node_data_free_bytes", "Free bytes on the data directory's disk");
         Self { files, path, reserve, is_low: Arc::default(), free_bytes }
@@ -99,7 +98,8 @@ fn grows(request: &types::Request) -> bool {
 
 impl Task for MetadataSpace {
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let (files, path) = (self.files.clone(), self.path.clone());
+        let files = self.files.clone();
+        let path = self.path.clone();
         let free = blocking(move || files.free_space(&path)).await?.free;
         self.free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
         let is_low = free < self.reserve;
@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn low_space_allows_pins_and_deletes_but_not_rewrites() {
-        let (lin, snapshot) = (Lin(2), SnapshotId(3));
+        let lin = Lin(2);
+        let snapshot = SnapshotId(3);
         let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
         let name = Name::new("file").expect("a name");
         assert!(!is_rejected(Change::PinSnapshot { snapshot, label: "restore".to_owned() }));

@@ -33,7 +33,6 @@ pub struct Reopener {
 
 impl Reopener {
     /// Creates the task for `volume`.
-    #[must_use]
     pub fn new(volumes: Arc<Volumes>, volume: VolumeId) -> Self {
         Self { volumes, volume, retries: Retries::default() }
     }
@@ -94,7 +93,8 @@ mod tests {
 
     #[test]
     fn retries_back_off_and_stop() {
-        let (mut retries, begin) = (Retries::default(), Clock::real().now());
+        let mut retries = Retries::default();
+        let begin = Clock::real().now();
         let seconds = retry_times(&mut retries, begin, 0..100_000);
         assert_eq!(seconds[..4], [5, 16, 37, 78]);
         assert_eq!(seconds.len(), ATTEMPTS_MAX as usize);
@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn hour_without_failure_resets_retries() {
-        let (mut retries, begin) = (Retries::default(), Clock::real().now());
+        let mut retries = Retries::default();
+        let begin = Clock::real().now();
         assert_eq!(retry_times(&mut retries, begin, 0..17), [5, 16]);
         assert_eq!(retry_times(&mut retries, begin, 4000..4006), [4005]);
     }

@@ -49,7 +49,6 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// Creates the task for `volume`.
-    #[must_use]
     pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: ScrubPace) -> Self {
         Self { volumes, volume, pace, pass: None }
     }
@@ -194,7 +193,8 @@ mod tests {
     #[tokio::test]
     async fn pass_resumes_after_restart() {
         const TWO_STEPS: u64 = 2 * STEP_BLOCKS as u64;
-        let (mut fixture, clock) = (Fixture::new(testkit::tasks()).await, Clock::simulated(Clock::real().wall()));
+        let mut fixture = Fixture::new(testkit::tasks()).await;
+        let clock = Clock::simulated(Clock::real().wall());
         for sequence in 1..=TWO_STEPS + 1 {
             fixture.put(fixture.first, sequence).await.unwrap();
         }

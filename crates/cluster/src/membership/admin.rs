@@ -88,7 +88,8 @@ impl NodeAdmin<'_> {
     }
 
     async fn inspect(&self) -> Result<ClusterView, ClusterError> {
-        let (id, statuses) = (self.node, self.survey.nodes().await?);
+        let id = self.node;
+        let statuses = self.survey.nodes().await?;
         let read = move |view: View| {
             Ok::<_, ClusterError>(ClusterView {
                 node: view.node(id)?,
@@ -169,8 +170,8 @@ impl ClusterView {
 
     fn check_vote_can_move(&self) -> Result<(), ClusterError> {
         let staying = || self.others().filter(|(_, state)| !state.mode.is_leaving());
-        let (needed, online) =
-            (voters::minimum(staying().count()), staying().filter(|(status, _)| status.reachable).count());
+        let needed = voters::minimum(staying().count());
+        let online = staying().filter(|(status, _)| status.reachable).count();
         if online >= needed || !self.voters().contains(&self.node.id) {
             return Ok(());
         }
@@ -217,7 +218,8 @@ impl ClusterView {
     fn check_can_stop(&self, states: &NodeStates) -> Result<(), ClusterError> {
         let stays = |status: &&v1::NodeStatus| status.reachable && states.of(node_id(status)).mode != Mode::Maintenance;
         let available: Vec<_> = self.others().map(|(status, _)| status).filter(stays).collect();
-        let (name, voters) = (&self.node.name, self.voters());
+        let name = &self.node.name;
+        let voters = self.voters();
         let refuse = |what: String| {
             let advice = "wait for the other nodes, or use --force to accept the interruption";
             Err(refusal("quorum", format!("stopping node {name} would leave {what}: {advice}")))
@@ -256,8 +258,9 @@ pub async fn drain_progress(
         let node = view.nodes()?.into_iter().find(|node| node.id == id);
         let mut volumes = node.map(|node| node.volumes).unwrap_or_default();
         volumes.retain(|other| volume.is_none_or(|volume| volume == *other));
-        let (states, groups, in_use) =
-            (NodeStates::read(&view)?, view.placement_groups()?, super::controller::volumes_needed(&view)?);
+        let states = NodeStates::read(&view)?;
+        let groups = view.placement_groups()?;
+        let in_use = super::controller::volumes_needed(&view)?;
         let replicas = groups.iter().flat_map(|group| &group.replicas);
         let assigned = replicas.filter(|replica| volumes.contains(&replica.volume)).count();
         // A volume is also in use until the replicas that replace its own are complete.

@@ -63,17 +63,20 @@ impl Task for MembershipController {
 
 impl MembershipController {
     /// Creates the task for a cluster that bootstraps with `bootstrap_expect` nodes.
-    #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers, survey: Survey, bootstrap_expect: usize) -> Self {
         Self { state, peers, survey, bootstrap_expect, changed: None }
     }
 
     async fn observe(&self, is_settled: bool) -> Result<Observation, ClusterError> {
-        let (consensus, peers, bootstrap_expect) =
-            (self.state.consensus.clone(), self.peers.clone(), self.bootstrap_expect);
+        let consensus = self.state.consensus.clone();
+        let peers = self.peers.clone();
+        let bootstrap_expect = self.bootstrap_expect;
         let read = move |view: View| {
-            let (status, nodes, states) = (consensus.status(), view.nodes()?, NodeStates::read(&view)?);
-            let (labels, distances) = (view.node_labels()?, view.distances()?);
+            let status = consensus.status();
+            let nodes = view.nodes()?;
+            let states = NodeStates::read(&view)?;
+            let labels = view.node_labels()?;
+            let distances = view.distances()?;
             let member = |consensus::Member { node, address, vote, matched }: consensus::Member| RaftMember {
                 node,
                 address,
@@ -150,7 +153,8 @@ impl MembershipController {
 /// Returns the volumes that cannot be unregistered yet. A volume that has left its placement groups is still needed until
 /// their new replicas are complete, unless its data has been given up, in which case they may never be.
 pub(super) fn volumes_needed(view: &View) -> Result<BTreeSet<VolumeId>, ClusterError> {
-    let (mut needed, states) = (view.volumes_in_use()?, NodeStates::read(view)?);
+    let mut needed = view.volumes_in_use()?;
+    let states = NodeStates::read(view)?;
     for node in view.nodes()? {
         needed.retain(|volume| states.of(node.id).disposition(*volume) != Disposition::Abandoned);
     }
@@ -176,7 +180,8 @@ fn has_sole_secret(node: NodeId, online: &[v1::NodeStatus]) -> bool {
     })
 }
 
-/// Returns whether those of `volumes` that work are reconciled. Otherwise a stray replica may be the last one (rule P14).
+/// Returns whether those of `volumes` that work are reconciled. Otherwise a stray replica may be the last one
+/// (docs/protocols.md#reconciliation).
 fn are_reconciled(volumes: &BTreeSet<VolumeId>, online: &[v1::NodeStatus]) -> bool {
     online.iter().all(|status| {
         let reliable = reliable_volumes(status);

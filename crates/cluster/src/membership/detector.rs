@@ -1,4 +1,4 @@
-//! The failure detector: marks nodes down, out and up again (rule P36). Acts on the leader.
+//! The failure detector: marks nodes down, out and up again (docs/protocols.md#failure-detection). Acts on the leader.
 //!
 //! Every heartbeat response lists the nodes that the responder cannot reach. A node is *down* when most of the online
 //! nodes that share data with it, and the leader, agree on that, so one broken link is not enough. It is *out* when it
@@ -48,7 +48,6 @@ struct Observation {
 
 impl FailureDetector {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers) -> Self {
         Self { state, peers, term: 0, reachability: BTreeMap::new() }
     }
@@ -74,7 +73,8 @@ impl FailureDetector {
 
 impl Task for FailureDetector {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let (raft, mut reports) = (self.state.consensus.status(), self.peers.liveness.reports());
+        let raft = self.state.consensus.status();
+        let mut reports = self.peers.liveness.reports();
         reports.insert(raft.node, self.peers.unreachable());
         let has_quorum = 2 * raft.voters().filter(|voter| reports.contains_key(voter)).count() > raft.voters().count();
         if !raft.is_leader() || !has_quorum || raft.term != self.term {
@@ -91,13 +91,14 @@ impl Task for FailureDetector {
             ))
         };
         let (nodes, groups, states, timeout) = self.state.read_local(read).await?;
-        let (now, wall) = (clock.now(), crate::scheduler::wall_time(clock));
+        let now = clock.now();
+        let wall = crate::scheduler::wall_time(clock);
         self.observe(&nodes, &groups, &reports, now);
         let is_mass_failure = self.is_mass_failure(&states);
         for node in &nodes {
             let Some(&(is_reachable, since)) = self.reachability.get(&node.id) else { continue };
-            let (before, observation) =
-                (states.of(node.id), Observation { is_reachable, age: now - since, is_mass_failure });
+            let before = states.of(node.id);
+            let observation = Observation { is_reachable, age: now - since, is_mass_failure };
             let Some(after) = next_state(before, observation, timeout, wall) else { continue };
             let mut update = states.update(node.id, &after);
             if after.health == Health::Out {
@@ -161,7 +162,8 @@ mod tests {
 
     /// Feeds a node periods in which it is reachable or not, each with its length in seconds.
     fn after(mode: Mode, is_mass_failure: bool, periods: &[(bool, u64)]) -> NodeState {
-        let (mut state, mut now) = (NodeState { mode, ..NodeState::default() }, Timestamp::default());
+        let mut state = NodeState { mode, ..NodeState::default() };
+        let mut now = Timestamp::default();
         for &(is_reachable, length) in periods {
             for age in (0..length).map(Duration::from_secs) {
                 state = next_state(&state, Observation { is_reachable, age, is_mass_failure }, TIMEOUT, now)

@@ -1,4 +1,5 @@
-//! The replicated state of each node: what administrators have decided, and what its peers agree on (rule P36).
+//! The replicated state of each node: what administrators have decided, and what its peers agree on
+//! (docs/protocols.md#failure-detection).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -75,7 +76,6 @@ pub struct Outage {
 
 impl NodeState {
     /// Returns what placement must do with one of this node's volumes.
-    #[must_use]
     pub fn disposition(&self, volume: VolumeId) -> Disposition {
         let is_leaving = self.mode.is_leaving() || self.retiring.contains(&volume);
         let is_lost = match self.health {
@@ -93,7 +93,6 @@ impl NodeState {
     }
 
     /// Returns whether the node is in service and up.
-    #[must_use]
     pub fn is_serving(&self) -> bool {
         self.mode == Mode::InService && self.health == Health::Up
     }
@@ -101,7 +100,6 @@ impl NodeState {
 
 impl Mode {
     /// Returns whether the node gives up its replicas and its vote.
-    #[must_use]
     pub const fn is_leaving(self) -> bool {
         matches!(self, Self::Draining | Self::Removing)
     }
@@ -149,9 +147,6 @@ pub struct NodeStates {
 
 impl NodeStates {
     /// Reads all states.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub fn read(view: &View) -> Result<Self, ClusterError> {
         let entry =
             |stored: Stored<NodeState>| Some((NodeId(stored.name.parse().ok()?), (stored.value, stored.modified)));
@@ -159,13 +154,11 @@ impl NodeStates {
     }
 
     /// Returns the state of a node.
-    #[must_use]
     pub fn of(&self, node: NodeId) -> &NodeState {
         self.stored.get(&node).map_or(&self.initial, |(state, _)| state)
     }
 
     /// Returns an update that replaces the state of a node, unless that has changed since it was read.
-    #[must_use]
     pub fn update(&self, node: NodeId, state: &NodeState) -> RecordUpdate {
         let condition =
             self.stored.get(&node).map_or(Condition::Absent, |(_, modified)| Condition::Unchanged(*modified));
@@ -174,9 +167,6 @@ impl NodeStates {
 }
 
 /// Returns how long a node or volume may be down before its replicas are replaced.
-///
-/// # Errors
-/// The state store failed.
 pub fn down_timeout(view: &View) -> Result<Duration, ClusterError> {
     Ok(Duration::from_secs(crate::balance::recovery_settings(view)?.down_timeout_seconds))
 }

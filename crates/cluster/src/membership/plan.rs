@@ -89,7 +89,6 @@ pub enum Step {
 }
 
 /// Returns the next action, if any.
-#[must_use]
 pub fn next_step(observed: &Observation) -> Option<Step> {
     let choose_voters: fn(&Observation) -> Option<Step> =
         if observed.pool == Pool::Formed { voters::next_step } else { bootstrap };

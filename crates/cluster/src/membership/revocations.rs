@@ -22,9 +22,6 @@ pub struct RevocationSync {
 
 impl RevocationSync {
     /// Loads the list from the locally applied state.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub async fn load(state: ReplicatedState) -> Result<Self, ClusterError> {
         let sync = Self { state, list: Revocations::default() };
         sync.refresh().await?;

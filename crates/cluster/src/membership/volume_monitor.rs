@@ -24,7 +24,6 @@ pub struct VolumeMonitor {
 
 impl VolumeMonitor {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
         Self { state, volumes, failing_since: BTreeMap::new() }
     }
@@ -36,7 +35,9 @@ impl Task for VolumeMonitor {
         let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, NodeStates::read(&view)?, down_timeout(&view)?));
         let (nodes, states, timeout) = self.state.read_local(read).await?;
         let Some(record) = nodes.into_iter().find(|record| record.id == node) else { return Ok(INTERVAL) };
-        let (failed, attached, now) = (self.volumes.status().await.failed, self.volumes.ids(), clock.now());
+        let failed = self.volumes.status().await.failed;
+        let attached = self.volumes.ids();
+        let now = clock.now();
         let is_failing =
             |volume: &VolumeId| !attached.contains(volume) || failed.iter().any(|found| found.volume == *volume);
         let since = |volume: VolumeId| (volume, self.failing_since.get(&volume).copied().unwrap_or(now));

@@ -82,14 +82,12 @@ impl Links {
     }
 
     /// Counts a read from `node` as load until the result is dropped.
-    #[must_use]
     pub fn start_read(&self, node: NodeId) -> Transfer<'_> {
         self.links.lock().entry(node).or_default().reads_in_flight += 1;
         Transfer { links: self, node, started: self.clock.now() }
     }
 
     /// Returns the round trip to a node without queueing delays, once enough heartbeats have measured it.
-    #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         let links = self.links.lock();
         links.get(&node).filter(|link| link.samples.iter().flatten().count() >= SAMPLES_MIN)?.round_trip()
@@ -97,7 +95,9 @@ impl Links {
 
     /// Sorts nodes by the expected duration of a read from each, nearest first.
     pub fn sort(&self, nodes: &mut [NodeId]) {
-        let (links, now, unknown) = (self.links.lock(), self.clock.now(), Link::default());
+        let links = self.links.lock();
+        let now = self.clock.now();
+        let unknown = Link::default();
         let cost = |node: &NodeId| links.get(node).unwrap_or(&unknown).cost(now);
         nodes.sort_by(|a, b| cost(a).total_cmp(&cost(b)));
     }
@@ -202,7 +202,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn narrow_link_is_avoided_until_its_measurement_expires() {
-        let (links, clock) = (links(), Clock::real());
+        let links = links();
+        let clock = Clock::real();
         let read = links.start_read(NodeId(3));
         clock.sleep(Duration::from_secs(1)).await;
         read.finish(Some(1 << 20));

@@ -41,7 +41,6 @@ struct Seen {
 
 impl Liveness {
     /// Creates a detector that considers all nodes alive for one timeout.
-    #[must_use]
     pub fn new(clock: Clock) -> Self {
         Self { started: clock.now(), clock, last_seen: Arc::default() }
     }
@@ -54,20 +53,19 @@ impl Liveness {
     }
 
     /// Returns whether `node` has recently reported free space in its data directory.
-    #[must_use]
     pub fn has_metadata_space(&self, node: NodeId) -> bool {
         self.last_seen.read().get(&node).is_some_and(|seen| self.is_recent(seen.at) && !seen.is_data_dir_full)
     }
 
     /// Returns whether `node` has responded recently.
-    #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.is_recent(self.last_seen.read().get(&node).map_or(self.started, |seen| seen.at))
     }
 
     /// Returns the nodes that have responded before, but have missed their latest heartbeat.
     pub(crate) fn overdue(&self) -> BTreeSet<NodeId> {
-        let (now, last_seen) = (self.clock.now(), self.last_seen.read());
+        let now = self.clock.now();
+        let last_seen = self.last_seen.read();
         let overdue = last_seen.iter().filter(|(_, seen)| now.duration_since(seen.at) > HEARTBEAT_INTERVAL * 2);
         overdue.map(|(node, _)| *node).collect()
     }
@@ -94,7 +92,6 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     /// Creates the task of the node that advertises `address`.
-    #[must_use]
     pub fn new(peers: Peers, address: String) -> Self {
         Self { peers, address, in_flight: FuturesUnordered::new(), awaited: BTreeSet::new() }
     }
@@ -104,7 +101,8 @@ impl Task for Heartbeat {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         for peer in self.peers.others() {
             if self.awaited.insert(peer.id) {
-                let (id, sent) = (peer.id, send(self.peers.clone(), peer, self.address.clone(), clock.clone()));
+                let id = peer.id;
+                let sent = send(self.peers.clone(), peer, self.address.clone(), clock.clone());
                 self.in_flight.push(sent.map(move |()| id).boxed());
             }
         }

@@ -33,7 +33,6 @@ pub enum Traffic {
 
 impl Channels {
     /// Creates the pools of a node that authenticates as `identity`.
-    #[must_use]
     pub fn new(cluster: ClusterId, authority: &Authority, identity: &Identity) -> Self {
         let pool = || ChannelPool::new(cluster, authority.clone(), identity.clone());
         Self { urgent: pool(), log: pool(), bulk: pool() }
@@ -69,7 +68,6 @@ pub struct Peers {
 
 impl Peers {
     /// Creates the handle of `node` and starts the failure detector's grace period.
-    #[must_use]
     pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock) -> Self {
         Self {
             registry,
@@ -82,19 +80,16 @@ impl Peers {
     }
 
     /// Returns all registered nodes except this one, ordered by ID.
-    #[must_use]
     pub fn others(&self) -> Vec<Node> {
         self.registry.nodes().into_iter().filter(|node| node.id != self.node).collect()
     }
 
     /// Returns whether `node` is this node or has responded recently.
-    #[must_use]
     pub fn is_online(&self, node: NodeId) -> bool {
         node == self.node || self.liveness.is_alive(node)
     }
 
     /// Returns the registered nodes that have not responded recently.
-    #[must_use]
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
         self.others().into_iter().map(|node| node.id).filter(|node| !self.is_online(*node)).collect()
     }
@@ -107,7 +102,6 @@ impl Peers {
     }
 
     /// Orders nodes for a read: this one first, then the online ones by [`Links::sort`], then the offline ones.
-    #[must_use]
     pub fn by_nearness(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
         let mut nodes = Vec::from_iter(nodes);
         self.links.sort(&mut nodes);
@@ -148,7 +142,6 @@ impl Peers {
 }
 
 /// Returns the error for a node that did not respond in time.
-#[must_use]
 pub fn timed_out(node: NodeId) -> Failure {
     Failure::new(ErrorKind::Unavailable, "no_answer", format!("node {node} did not respond in time"))
 }

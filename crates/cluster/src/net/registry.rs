@@ -41,9 +41,6 @@ struct Announced {
 
 impl Registry {
     /// Reloads the nodes from the locally applied state.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         let read = |view: View| view.nodes().map(|nodes| (nodes, view.last_node_id()));
         let (nodes, last_id) = state.read_local(read).await?;
@@ -68,7 +65,6 @@ impl Registry {
     }
 
     /// Returns whether this node, whose ID is `own_id`, has been removed according to its own state or to a peer.
-    #[must_use]
     pub fn is_removed(&self, own_id: NodeId) -> bool {
         self.key_of(own_id) == KnownKey::Removed || self.known.read().is_removed
     }
@@ -89,14 +85,12 @@ impl Registry {
     }
 
     /// Returns a node with its current address.
-    #[must_use]
     pub fn node(&self, id: NodeId) -> Option<Node> {
         let known = self.known.read();
         known.nodes.get(&id).map(|node| known.with_current_address(node))
     }
 
     /// Returns all nodes with their current addresses, ordered by ID.
-    #[must_use]
     pub fn nodes(&self) -> Vec<Node> {
         let known = self.known.read();
         known.nodes.values().map(|node| known.with_current_address(node)).collect()

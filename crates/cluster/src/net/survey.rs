@@ -34,7 +34,6 @@ pub struct Survey {
 
 impl Survey {
     /// Creates a survey that reads this node's status from `local`.
-    #[must_use]
     pub fn new(state: ReplicatedState, peers: Peers, local: Arc<dyn LocalStatus>) -> Self {
         Self { state, peers, local, last_known: Arc::default() }
     }
@@ -74,7 +73,8 @@ impl Survey {
 
     /// Returns this node's status. `node` is its registration, if that has been applied locally.
     pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus, ClusterError> {
-        let (node, role) = (node.cloned().map(Into::into), self.role(self.state.node).into());
+        let node = node.cloned().map(Into::into);
+        let role = self.role(self.state.node).into();
         Ok(v1::NodeStatus { node, role, reachable: true, ..self.local.status().await? })
     }
 

@@ -30,7 +30,6 @@ pub struct PeerTransport {
 
 impl PeerTransport {
     /// Creates the transport of `node`.
-    #[must_use]
     pub const fn new(node: NodeId, clock: Clock, channels: Arc<Channels>, registry: Registry) -> Self {
         Self { node, clock, channels, registry }
     }

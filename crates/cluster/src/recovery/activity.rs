@@ -30,7 +30,6 @@ struct Recent {
 
 impl Activity {
     /// Creates a tracker.
-    #[must_use]
     pub fn new(clock: Clock) -> Self {
         Self { clock, recent: Arc::default() }
     }
@@ -59,7 +58,8 @@ impl Activity {
 
     /// Records a batch of repairs that has just ended. `bytes` are counted before compression.
     pub(super) fn record_repair(&self, started: Instant, bytes: u64) {
-        let (now, mut recent) = (self.clock.now(), self.recent.lock());
+        let now = self.clock.now();
+        let mut recent = self.recent.lock();
         while recent.repairs.front().is_some_and(|(_, ended, _)| now.duration_since(*ended) > RATE_WINDOW) {
             recent.repairs.pop_front();
         }
@@ -68,7 +68,8 @@ impl Activity {
 
     /// Returns the recent rate of repair, including its pauses, in bytes per second.
     pub(crate) fn repair_rate(&self) -> u64 {
-        let (now, recent) = (self.clock.now(), self.recent.lock());
+        let now = self.clock.now();
+        let recent = self.recent.lock();
         let batches = || recent.repairs.iter().filter(|(_, ended, _)| now.duration_since(*ended) <= RATE_WINDOW);
         let Some((started, ..)) = batches().next() else { return 0 };
         let bytes: u64 = batches().map(|(.., bytes)| bytes).sum();

@@ -32,7 +32,6 @@ pub struct DamageReporter {
 
 impl DamageReporter {
     /// Creates the task for `volume`.
-    #[must_use]
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
         Self { state, volumes, losses, volume, after: None }
     }
@@ -102,7 +101,9 @@ mod tests {
         }
         fixture.reopen_after(|files, dir| files.remove_dir_all(&dir.join("segments")).unwrap()).await;
 
-        let (mut after, mut reported, mut pauses) = (None, Vec::new(), Vec::new());
+        let mut after = None;
+        let mut reported = Vec::new();
+        let mut pauses = Vec::new();
         for outcome in [Report::Done, Report::Deferred, Report::Deferred, Report::Done, Report::Done] {
             let report = |blocks: Vec<BlockId>| {
                 reported.extend(blocks.into_iter().filter(|_| outcome == Report::Done));

@@ -38,7 +38,6 @@ pub struct LossReporter {
 
 impl LossReporter {
     /// Creates a reporter.
-    #[must_use]
     pub fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
         Self { state, volumes, throttle: Arc::default() }
     }

@@ -47,13 +47,13 @@ struct Pass {
 
 impl Reconciler {
     /// Creates the task for `volume`.
-    #[must_use]
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
         Self { state, volumes, losses, volume, pass: None }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
-        let (volumes, volume) = (&self.volumes, self.volume);
+        let volumes = &self.volumes;
+        let volume = self.volume;
         if volumes.is_reconciled(volume).await? && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds) {
             return Ok(None);
         }
@@ -75,7 +75,8 @@ impl Task for Reconciler {
             running => running,
         };
         let Some(pass) = pass else { return Ok(POLL_INTERVAL) };
-        let (node, volume) = (self.state.node, self.volume);
+        let node = self.state.node;
+        let volume = self.volume;
         let read = move |view: View| view.next_expected_replicas(node, volume, pass.after, PAGE);
         let (expected, next) = self.state.read_local(read).await?;
         let blocks = self.volumes.absent_from(volume, expected).await?;

@@ -44,7 +44,6 @@ pub struct RuleEnforcer {
 
 impl RuleEnforcer {
     /// Creates the task, which moves at most `bytes_per_second`.
-    #[must_use]
     pub const fn new(state: ReplicatedState, mover: BlockMover, bytes_per_second: u64) -> Self {
         Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false, unused_since: BTreeMap::new() }
     }
@@ -56,7 +55,8 @@ impl RuleEnforcer {
     /// Walks the tree of a check. A failure to move some blocks does not keep the others from moving.
     async fn run(&mut self, check: Stored<PlacementCheck>, clock: &Clock) -> Result<(), ClusterError> {
         let root: Lin = check.name.parse().unwrap_or_default();
-        let (mut walk, mut error) = (PlacementWalk::new(root), None);
+        let mut walk = PlacementWalk::new(root);
+        let mut error = None;
         // The blocks of an open file without a name stay where they are.
         let is_named = self.state.read_local(move |view| view.is_named(root)).await?;
         while is_named && !walk.is_finished() {
@@ -66,7 +66,8 @@ impl RuleEnforcer {
             error = self.advance(&mut walk, clock).await?.or(error);
         }
         self.has_failed |= error.is_some();
-        let (name, unchanged) = (&check.name, Condition::Unchanged(check.modified));
+        let name = &check.name;
+        let unchanged = Condition::Unchanged(check.modified);
         let update = match error {
             None => RecordUpdate::default().delete::<PlacementCheck>(name, unchanged),
             error if error == check.value.error => return Ok(()),
@@ -81,7 +82,8 @@ impl RuleEnforcer {
 
     /// Repeats a step of the walk until it finds nothing misplaced. Returns the reason if blocks had to be left behind.
     async fn advance(&self, walk: &mut PlacementWalk, clock: &Clock) -> Result<Option<String>, ClusterError> {
-        let (start, mut attempt) = (walk.clone(), 0);
+        let start = walk.clone();
+        let mut attempt = 0;
         let mut reason = "the files kept changing".to_owned();
         loop {
             let mut next = start.clone();
@@ -112,7 +114,8 @@ impl RuleEnforcer {
     ) -> Result<(), ClusterError> {
         let unwritable =
             || Failure::new(ErrorKind::Unavailable, "no_placement", "the pool has no writable placement group");
-        let (pg, mut result) = (target.ok_or_else(unwritable)?, Ok(()));
+        let pg = target.ok_or_else(unwritable)?;
+        let mut result = Ok(());
         for batch in blocks.chunks(BATCH_BLOCKS) {
             let ids: Vec<BlockId> = batch.iter().map(|(block, _)| *block).collect();
             let bytes: u64 = batch.iter().map(|(_, length)| u64::from(*length)).sum();

@@ -1,4 +1,4 @@
-//! The placement rules of directories (rule P38).
+//! The placement rules of directories (docs/protocols.md#pool-assignment).
 //!
 //! A rule assigns a directory tree to the pool with the rule's constraint, and the balancer keeps that pool's placement
 //! groups on the nodes that the constraint admits. What remains for this module is to get blocks into the right pool:
@@ -38,7 +38,8 @@ pub async fn set(
     let (path, pools) =
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
     check_feasible(state, survey, &constraint, &pools).await?;
-    let (name, resource) = (directory.to_string(), format!("{path}: {constraint}"));
+    let name = directory.to_string();
+    let resource = format!("{path}: {constraint}");
     let mut pool = ensure_pool(state, survey, constraint.clone()).await?.id;
     let put = |pool| {
         RecordUpdate::default().put(&name, &PlacementRule { pool }, Condition::Any).put(

@@ -21,17 +21,11 @@ const CHECKS_MAX: usize = 1024;
 const EXTENTS_MAX: usize = 65_536;
 
 /// Returns all rules, sorted by path.
-///
-/// # Errors
-/// There is no leader, or the state store failed.
 pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, ClusterError> {
     state.read(|view| Report::read(&view)?.rules()).await
 }
 
 /// Returns a sentence for each rule whose data is not where it should be, and cannot be moved there.
-///
-/// # Errors
-/// The state store failed.
 pub fn warnings(view: &View) -> Result<Vec<String>, ClusterError> {
     let warning = |rule: v1::PlacementRule| {
         format!("The placement rule of {} is not met: {}.", String::from_utf8_lossy(&rule.path), rule.problem)
@@ -136,7 +130,8 @@ impl<'a> Report<'a> {
     }
 
     fn rule(&self, rule: InheritedRule) -> Result<v1::PlacementRule, ClusterError> {
-        let (pool, check) = (self.pool(rule), self.checks.get(&rule.directory));
+        let pool = self.pool(rule);
+        let check = self.checks.get(&rule.directory);
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
         let shortfall = pool.and_then(|pool| self.topology.shortfall(pool));
         let is_violated =
@@ -154,7 +149,8 @@ impl<'a> Report<'a> {
     fn explain(&self, lin: Lin, layout: &Layout) -> Result<v1::Explanation, ClusterError> {
         let rule = self.view.rule_for(lin)?;
         let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
-        let (mut held, mut misplaced_bytes) = (BTreeMap::<NodeId, (u64, u64)>::new(), 0);
+        let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
+        let mut misplaced_bytes = 0;
         for group in &self.topology.groups {
             let Some(blocks) = layout.groups.get(&group.id) else { continue };
             self.count_replicas(group, blocks, &mut held)?;
@@ -164,8 +160,10 @@ impl<'a> Report<'a> {
         }
         let states = NodeStates::read(self.view)?;
         let holder = |node: types::Node| {
-            let ((bytes, missing_bytes), labels) = (*held.get(&node.id)?, self.labels.get(&node.id)?);
-            let (allowed, labels) = (constraint.admits(labels), Some(labels.clone().into()));
+            let (bytes, missing_bytes) = *held.get(&node.id)?;
+            let labels = self.labels.get(&node.id)?;
+            let allowed = constraint.admits(labels);
+            let labels = Some(labels.clone().into());
             let offline = states.of(node.id).health != Health::Up;
             Some(v1::ReplicaHolder { node: node.id.0, name: node.name, labels, bytes, allowed, missing_bytes, offline })
         };

@@ -15,9 +15,6 @@ pub struct Targets {
 
 impl Targets {
     /// Reads the targets for keys with these owners.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub fn read(view: &View, owners: BTreeSet<Lin>) -> Result<Self, StoreError> {
         let groups = view.placement_groups()?;
         let map = PlacementMap::new(&view.pools()?, &groups);
@@ -29,7 +26,6 @@ impl Targets {
     }
 
     /// Returns the group for a key, if its owner's pool has a writable one. Each further attempt selects the next.
-    #[must_use]
     pub fn choose(&self, key: PlacementKey, attempt: u32) -> Option<&PlacementGroup> {
         let chosen = self.map.choose(*self.pools.get(&key.owner)?, key, attempt)?;
         self.groups.iter().find(|group| group.id == chosen.id)

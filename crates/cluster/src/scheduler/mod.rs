@@ -45,7 +45,8 @@ pub struct Scheduler {
 impl Scheduler {
     /// Spawns scheduling, metrics and notifications as independent loops, so that a slow webhook delays no run.
     pub fn spawn(self, tasks: &Tasks, metrics: &Metrics) {
-        let (metrics, shutdown) = (ScheduleMetrics::new(metrics), tasks.shutdown());
+        let metrics = ScheduleMetrics::new(metrics);
+        let shutdown = tasks.shutdown();
         tasks.spawn("scheduler", OnError::Exit, async move {
             let loops = futures::future::join3(
                 self.repeat(POLL_INTERVAL, || self.start_due_runs()),
@@ -121,7 +122,8 @@ impl Scheduler {
         &self,
         read: impl FnOnce(&View, Timestamp) -> Result<T, ClusterError> + Send + 'static,
     ) -> Result<T, ClusterError> {
-        let (view, now) = (self.consensus.local_view()?, wall_time(&self.clock));
+        let view = self.consensus.local_view()?;
+        let now = wall_time(&self.clock);
         blocking(move || read(&view, now)).await
     }
 
@@ -143,7 +145,8 @@ fn snapshot_run(
         Ok(zone) => zone,
         Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
     };
-    // Retention uses state time, which advances in bounded steps (rule P2): a clock jump expires nothing early.
+    // Retention uses state time, which advances in bounded steps (docs/protocols.md#cluster-time): a clock jump expires
+    // nothing early.
     let created = now.min(view.confirmed_time().plus(TIME_SLACK)).max(view.state_time());
     let snapshots = view.scheduled_snapshots(schedule.id)?;
     let times: Vec<_> = std::iter::once(created).chain(snapshots.iter().map(|snapshot| snapshot.created)).collect();
@@ -156,7 +159,6 @@ fn snapshot_run(
 }
 
 /// Returns the current wall clock time.
-#[must_use]
 pub fn wall_time(clock: &Clock) -> Timestamp {
     let now = clock.wall();
     Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }

@@ -25,9 +25,6 @@ pub struct ScheduleStatus {
 
 impl ScheduleStatus {
     /// Assesses all schedules at the wall clock time `now`.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub fn all(view: &View, now: Timestamp) -> Result<Vec<Self>, ClusterError> {
         view.schedules()?.into_iter().map(|schedule| Self::of(view, schedule, now)).collect()
     }
@@ -37,7 +34,9 @@ impl ScheduleStatus {
             Ok(timing) => (timing, None),
             Err(error) => (Timing::default(), Some(error.to_string())),
         };
-        let (mut last_backup, mut shortfall, mut warnings) = (None, None, Vec::new());
+        let mut last_backup = None;
+        let mut shortfall = None;
+        let mut warnings = Vec::new();
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());

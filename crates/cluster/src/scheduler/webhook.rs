@@ -26,7 +26,8 @@ impl Scheduler {
         if !self.consensus.is_leader() {
             return Ok(());
         }
-        let (all, now) = (self.read(ScheduleStatus::all).await?, wall_time(&self.clock));
+        let all = self.read(ScheduleStatus::all).await?;
+        let now = wall_time(&self.clock);
         let is_pending = |status: &&ScheduleStatus| {
             status.is_unreported() || status.schedule.state.alert.is_some_and(|(_, at)| now >= at.plus(REPEAT_INTERVAL))
         };
@@ -46,7 +47,8 @@ impl Scheduler {
     /// The request body. `text` is the field that Slack-compatible receivers display.
     fn payload(&self, status: &ScheduleStatus, now: Timestamp) -> Value {
         let kind = if status.is_policy() { "policy" } else { "snapshot_schedule" };
-        let (name, time) = (&status.schedule.name, |time| utc(time).to_string());
+        let name = &status.schedule.name;
+        let time = |time| utc(time).to_string();
         json!({
             "event": if status.health == Health::Ok { "recovered" } else { status.health.name() },
             "cluster": self.cluster.to_string(),

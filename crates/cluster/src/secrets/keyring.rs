@@ -1,4 +1,4 @@
-//! Distributes shared secrets between nodes. Secrets never enter the Raft log (rule P32).
+//! Distributes shared secrets between nodes. Secrets never enter the Raft log (docs/protocols.md#secrets).
 //!
 //! The replicated state lists the secrets that exist. A node that joined late, was offline or has become a voter
 //! fetches those it lacks from its peers, and verifies each against the recorded fingerprint or the CA certificate
@@ -85,14 +85,14 @@ pub struct Keyring {
 
 impl Keyring {
     /// Creates a keyring backed by `keystore`.
-    #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers, keystore: Keystore, cluster: ClusterId) -> Self {
         Self { state, peers, keystore, cluster }
     }
 
     /// Returns the secrets that this node should have but lacks.
     pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
-        let (is_voter, keystore) = (self.is_voter(self.state.node), self.keystore.clone());
+        let is_voter = self.is_voter(self.state.node);
+        let keystore = self.keystore.clone();
         let read = move |view: View| {
             let mut missing = Vec::new();
             if is_voter && !keystore.has_authority_key()? {
@@ -154,7 +154,9 @@ impl Keyring {
     /// # Errors
     /// A name is unknown, or the keystore cannot be read.
     pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>, ClusterError> {
-        let (to_voter, keystore, cluster) = (self.is_voter(to), self.keystore.clone(), self.cluster);
+        let to_voter = self.is_voter(to);
+        let keystore = self.keystore.clone();
+        let cluster = self.cluster;
         blocking(move || {
             let mut secrets = Vec::new();
             for name in names {
@@ -209,7 +211,8 @@ impl Keyring {
 
     /// Deletes the CA key of a former voter, once a current voter reports that it has the key.
     async fn drop_authority_key(&self) -> Result<(), ClusterError> {
-        let (node, keystore) = (self.state.node, self.keystore.clone());
+        let node = self.state.node;
+        let keystore = self.keystore.clone();
         if self.is_voter(node) || !blocking(move || keystore.has_authority_key()).await? {
             return Ok(());
         }
@@ -237,7 +240,8 @@ impl Keyring {
     }
 
     fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
-        let (keystore, name): (_, SharedSecret) = (&self.keystore, secret.name.parse()?);
+        let keystore = &self.keystore;
+        let name: SharedSecret = secret.name.parse()?;
         let mismatch =
             || Failure::new(ErrorKind::Denied, "wrong_secret", format!("{name} does not match the cluster's secret"));
         match name {
@@ -288,7 +292,6 @@ pub struct KeySync {
 
 impl KeySync {
     /// Creates the task.
-    #[must_use]
     pub fn new(keyring: Keyring) -> Self {
         Self { keyring, sweeper: Sweeper::default(), delay: DELAY_MIN }
     }
@@ -333,7 +336,6 @@ fn is_voter(status: &Status, node: NodeId) -> bool {
 }
 
 /// Returns whether `keys` match the fingerprint recorded for `site`.
-#[must_use]
 pub fn keys_match(site: &Site, keys: &RepositoryKeys) -> bool {
     WriterKeys::from_bytes(keys.expose()).is_some_and(|keys| keys.fingerprint() == site.keys_fingerprint)
 }

@@ -1,6 +1,7 @@
-//! Read keys: the private keys of the repositories that the cluster tiers to (rule P41).
+//! Read keys: the private keys of the repositories that the cluster tiers to (docs/protocols.md#block-locations).
 //!
-//! An administrator grants a key, as an exception to invariant 8. A [`ReadKey`] record says that the nodes should hold
+//! An administrator grants a key, as an exception to docs/protocols.md#write-only-nodes.
+//! A [`ReadKey`] record says that the nodes should hold
 //! it. Each node fetches the key while the record exists, and deletes it afterwards.
 
 use auth::Keystore;
@@ -21,15 +22,11 @@ impl Record for ReadKey {
 
 impl ReadKey {
     /// Returns whether the nodes should hold a repository's private key.
-    ///
-    /// # Errors
-    /// The store cannot be read.
     pub fn is_granted(view: &View, repository: RepositoryId) -> Result<bool, StoreError> {
         Ok(view.record::<Self>(&repository.to_string())?.is_some())
     }
 
     /// Returns `bytes` if they are the private key of the site's repository.
-    #[must_use]
     pub fn verify(site: &Site, bytes: &[u8]) -> Option<auth::Secret<32>> {
         let key = auth::Secret::new(<[u8; 32]>::try_from(bytes).ok()?);
         let keys = ReaderKeys::derive(PrivateKey::new(Secret::new(*key.expose())));
@@ -37,7 +34,6 @@ impl ReadKey {
     }
 
     /// Reads a key. A damaged file counts as missing, so that it is fetched again. Blocks.
-    #[must_use]
     pub fn stored(keystore: &Keystore, repository: RepositoryId) -> Option<PrivateKey> {
         let read = keystore.read_key(repository).inspect_err(|error| tracing::warn!(%error, "cannot read a read key"));
         Some(PrivateKey::new(Secret::new(*read.ok()??.expose())))

@@ -21,7 +21,9 @@ const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// # Errors
 /// The URL or the settings are invalid, or this node lacks the credentials.
 pub fn open_site(state: &ReplicatedState, keystore: &Keystore, record: &types::Site) -> Result<Site, SiteError> {
-    let (state, keystore, opened) = (state.clone(), keystore.clone(), record.clone());
+    let state = state.clone();
+    let keystore = keystore.clone();
+    let opened = record.clone();
     let site = Site::connect(&record.url.parse()?, move || {
         let current = state.consensus.local_view().ok().and_then(|view| view.site(opened.id).ok());
         let record = current.unwrap_or_else(|| opened.clone());
@@ -67,7 +69,8 @@ impl Sweeper {
         now: Instant,
     ) -> Result<(), ClusterError> {
         let is_used = |sites: &[types::Site], id| sites.iter().any(|site| site.credentials == Some(id));
-        let (view, store) = (state.consensus.local_view()?, keystore.clone());
+        let view = state.consensus.local_view()?;
+        let store = keystore.clone();
         let (sites, ids) =
             blocking(move || Ok::<_, ClusterError>((view.sites()?, store.site_credential_ids()?))).await?;
         for id in ids {

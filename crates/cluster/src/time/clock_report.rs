@@ -1,7 +1,7 @@
 //! Clock reports, with which voters confirm a jump of the leader's wall clock.
 //!
-//! State time advances in bounded steps (rule P2), so it lags after a cluster outage. It catches up without an
-//! administrator if every voter confirms that the time has really passed.
+//! State time advances in bounded steps (docs/protocols.md#cluster-time), so it lags after a cluster outage. It catches
+//! up without an administrator if every voter confirms that the time has really passed.
 //!
 //! A report states when the node's clock last agreed with state time, when the process started, and its monotonic
 //! uptime. The first is stored in a file that is not updated while the clocks disagree, so restarts do not change the
@@ -50,12 +50,12 @@ struct Record {
 
 impl ClockTracker {
     /// Loads the file at `path`. If it is missing or invalid, the clock is assumed to agree as of now. Blocks.
-    #[must_use]
     pub fn open(files: Files, path: PathBuf, clock: Clock) -> Self {
         let started = clock.wall().seconds;
         let recorded = files.read(&path).ok().and_then(|bytes| parse(&bytes));
         let agreed = AtomicI64::new(recorded.unwrap_or(started));
-        let (started_monotonic, suspended_before) = (clock.now(), clock.suspended());
+        let started_monotonic = clock.now();
+        let suspended_before = clock.suspended();
         Self { files, path, clock, agreed, started, started_monotonic, suspended_before }
     }
 

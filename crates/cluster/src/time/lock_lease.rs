@@ -29,7 +29,6 @@ pub struct LockLeaseMonitor {
 
 impl LockLeaseMonitor {
     /// Creates the task.
-    #[must_use]
     pub const fn new(state: ReplicatedState) -> Self {
         Self { state, idle: BTreeMap::new() }
     }
@@ -60,7 +59,8 @@ impl Task for LockLeaseMonitor {
 }
 
 fn lock_holders(view: namespace::View) -> Result<Vec<SessionState>, ClusterError> {
-    let (mut holders, mut after) = (Vec::new(), None);
+    let mut holders = Vec::new();
+    let mut after = None;
     loop {
         let page = view.sessions(after, PAGE)?;
         let Some(last) = page.last() else { return Ok(holders) };

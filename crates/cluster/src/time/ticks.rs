@@ -26,7 +26,6 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const PAGE: usize = 1000;
 
 /// Returns the length of a tick for the given session lease.
-#[must_use]
 pub fn tick_period(lease_seconds: u32) -> Duration {
     Duration::from_secs(lease_seconds.into()) / u32::try_from(namespace::LEASE_TICKS).unwrap_or(u32::MAX)
 }
@@ -40,7 +39,6 @@ pub struct Ticker {
 
 impl Ticker {
     /// Creates the task. Ticks continue while `quarantined_orphans` is positive.
-    #[must_use]
     pub const fn new(state: ReplicatedState, period: Duration, quarantined_orphans: Gauge) -> Self {
         Self { state, quarantined_orphans, pace: Pace::new(period) }
     }
@@ -53,7 +51,8 @@ impl Ticker {
 impl Task for Ticker {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let state = &self.state;
-        let (is_leader, node) = (state.consensus.is_leader(), state.node);
+        let is_leader = state.consensus.is_leader();
+        let node = state.node;
         let has_freed = !state.read_local(move |view| view.freed(node, None, 1)).await?.is_empty();
         let has_quarantined = has_freed || self.quarantined_orphans.get() > 0;
         if !is_leader && !has_quarantined {

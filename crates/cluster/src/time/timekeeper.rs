@@ -1,4 +1,5 @@
-//! Records elapsed monotonic time, which bounds how fast state time may follow the leader's wall clock (rule P2).
+//! Records elapsed monotonic time, which bounds how fast state time may follow the leader's wall clock
+//! (docs/protocols.md#cluster-time).
 //!
 //! Each minute the leader proposes how long it has observed the current total on its monotonic clock. The operation
 //! names that total, so concurrent leaders can undercount but never overcount.
@@ -35,7 +36,6 @@ pub struct Timekeeper {
 
 impl Timekeeper {
     /// Creates the task.
-    #[must_use]
     pub fn new(state: ReplicatedState, survey: Survey) -> Self {
         Self { state, survey, stopwatch: Stopwatch::default() }
     }

@@ -19,7 +19,9 @@ pub(crate) struct TestStores;
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStores {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let (files, clock, registry) = (Files::real(), Clock::real(), runtime::Metrics::new());
+        let files = Files::real();
+        let clock = Clock::real();
+        let registry = runtime::Metrics::new();
         let options = LogOptions {
             node: NodeId(1),
             segment_bytes: 200,
@@ -32,7 +34,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStores {
         parts.create(&files, options.node, options.segment_bytes).unwrap();
         let log = LogStore::open(&parts, options).unwrap();
         let store = StateStore::open(&files, &dir.path().join("state")).unwrap();
-        let (cache, metrics) = (SnapshotCache::new(clock.clone()), Metrics::new(&registry));
+        let cache = SnapshotCache::new(clock.clone());
+        let metrics = Metrics::new(&registry);
         let machine = StateMachine::new(store, cache, clock, metrics, BusyTimer::default()).unwrap();
         Ok((dir, log, machine))
     }

@@ -127,7 +127,8 @@ impl StateMachine {
 
     /// Creates and caches a snapshot.
     async fn take_snapshot(&self) -> Result<Snapshot, StateError> {
-        let (store, cache) = (self.store.clone(), self.cache.clone());
+        let store = self.store.clone();
+        let cache = self.cache.clone();
         let snapshot = blocking(move || {
             let mut checkpoint = store.checkpoint()?;
             if let Some(earlier) = cache.last() {
@@ -157,7 +158,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             bytes += bytes_of(&entry);
@@ -181,7 +183,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SharedCheckpoint) -> Result<(), io::Error> {
         let end = snapshot.position().map_or(0, |position| position.index + 1);
-        let (store, cache) = (self.store.clone(), self.cache.clone());
+        let store = self.store.clone();
+        let cache = self.cache.clone();
         blocking(move || {
             store.install(snapshot)?;
             cache.clear();
@@ -247,7 +250,8 @@ fn store_entries(entries: &[Entry], store: &StateStore) -> Result<Vec<StoreEntry
 
 /// Converts one entry. `membership` tracks the current membership, which audit events are derived from.
 fn store_entry(entry: &Entry, membership: &mut Option<MembershipRecord>) -> Result<StoreEntry, StateError> {
-    let (index, position) = (entry.index(), Position::from(entry.log_id()));
+    let index = entry.index();
+    let position = Position::from(entry.log_id());
     let change = entry.get_membership().map(|set| {
         let set = MembershipRecord::new(Some(position), &set);
         let change = membership_change(&set, membership.as_ref(), NodeId(position.leader));

@@ -36,7 +36,9 @@ impl MembershipChanger {
     /// Starts the task that completes interrupted changes.
     pub fn start(raft: Raft, tasks: &Tasks, clock: &runtime::Clock, timing: Timing) -> Self {
         let this = Self { raft, lock: Arc::new(Semaphore::new(1)) };
-        let (changes, clock, shutdown) = (this.clone(), clock.clone(), tasks.shutdown());
+        let changes = this.clone();
+        let clock = clock.clone();
+        let shutdown = tasks.shutdown();
         tasks.spawn("membership", OnError::Exit, async move {
             let mut ticks = clock.interval(timing.election_min);
             while shutdown.unless_cancelled(ticks.tick()).await.is_some() {

@@ -45,7 +45,8 @@ impl Timers {
 
     async fn send_heartbeats(&self) -> Result<(), Fatal> {
         let mut ticks = self.clock.interval(self.timing.heartbeat);
-        let (mut distant_for, mut limit) = (0_u32, DISTANT_HEARTBEATS);
+        let mut distant_for = 0_u32;
+        let mut limit = DISTANT_HEARTBEATS;
         loop {
             ticks.tick().await;
             let status = self.status();

@@ -50,7 +50,8 @@ impl LeaderTransfer {
             return false;
         }
         let Ok(running) = Arc::clone(&self.running).try_acquire_owned() else { return false };
-        let (transfer, shutdown) = (self.clone(), self.tasks.shutdown());
+        let transfer = self.clone();
+        let shutdown = self.tasks.shutdown();
         self.tasks.spawn("leader-transfer", OnError::Log, async move {
             let _permit = running;
             // This fails only if the core has stopped, which the core monitor reports.
@@ -134,7 +135,9 @@ mod tests {
     #[tokio::test]
     async fn reclaim_does_not_depose_late_successor() {
         let (_dir, log, machine) = TestStores.build().await.unwrap();
-        let (clock, timing, metrics) = (Clock::real(), Timing::default(), Metrics::new(&runtime::Metrics::new()));
+        let clock = Clock::real();
+        let timing = Timing::default();
+        let metrics = Metrics::new(&runtime::Metrics::new());
         let transport: Arc<dyn Transport> = Arc::new(NoPeers);
         let (_asked, asked) = watch::channel(());
         let network = Network::new(

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn newest_valid_slot_wins() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, path) = (Files::real(), dir.path().join("committed"));
+        let files = Files::real();
+        let path = dir.path().join("committed");
         let position = |index| Position { term: 1, leader: 1, index };
         let (mut file, found) = CommittedFile::open(&files, &path).unwrap();
         assert_eq!(found, None);

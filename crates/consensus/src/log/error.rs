@@ -71,7 +71,6 @@ pub enum LogError {
 
 impl LogError {
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) if error.is_no_space() => ErrorKind::NoSpace,

@@ -31,7 +31,8 @@ pub fn segment(bytes: &[u8]) {
 pub(crate) fn segment_with(previous: Position, entries: &[Entry]) -> Vec<u8> {
     let mut bytes = segment::encode_header(NODE, Some(previous), Origin::Continues);
     for entry in entries {
-        let (location, durable) = (START.advanced_by(bytes.len()), u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        let location = START.advanced_by(bytes.len());
+        let durable = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         to_record(entry).encode(location, durable, &mut bytes);
     }
     bytes
@@ -52,7 +53,6 @@ pub fn small_files(bytes: &[u8]) {
 }
 
 /// Returns valid examples for [`small_files`].
-#[must_use]
 pub fn small_file_examples() -> Vec<Vec<u8>> {
     let vote = VoteFile::new(&Files::real(), PathBuf::new(), NODE);
     let voted = VoteRecord { term: 7, leader: 3, elected: true };
@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn segment_example_has_every_record_kind() {
         let bytes = Bytes::from(segment_example());
-        let (mut offset, mut kinds) = (SEGMENT_HEADER_LENGTH as u64, Vec::new());
+        let mut offset = SEGMENT_HEADER_LENGTH as u64;
+        let mut kinds = Vec::new();
         while let Some((header, record)) = segment::record_at(&bytes, START, offset) {
             offset += record.length() as u64;
             kinds.push(header.kind);

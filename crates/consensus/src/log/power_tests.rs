@@ -1,4 +1,4 @@
-//! Power-loss tests for the log, vote and commit hint (invariant 1: acknowledged writes survive power loss).
+//! Power-loss tests for the log, vote and commit hint (acknowledged writes survive power loss).
 //!
 //! A random command history runs on a recording disk. Power loss is simulated at every point of the history and during
 //! recovery. The reopened log must match a model state at or after the last acknowledged command.
@@ -127,8 +127,9 @@ impl History {
     fn append(&mut self, recorder: &Arc<Recorder>) -> Command {
         let count = 1 + self.seed.below(6);
         let records: Vec<_> = (0..count).map(|_| self.record()).collect();
-        let (recorder, acknowledged, reached) =
-            (Arc::clone(recorder), Arc::clone(&self.acknowledged), self.store.len() - 1);
+        let recorder = Arc::clone(recorder);
+        let acknowledged = Arc::clone(&self.acknowledged);
+        let reached = self.store.len() - 1;
         let done = move |result: Result<(), super::LogError>| {
             result.unwrap();
             acknowledged.lock().push((recorder.now(), reached));

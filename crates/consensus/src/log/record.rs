@@ -97,7 +97,9 @@ impl Header {
         if location.checksum(checked) != take_u32(crc, 0)? {
             return None;
         }
-        let (magic, version, kind) = (bytes.get(..4)?, *bytes.get(4)?, Kind::from_code(*bytes.get(5)?)?);
+        let magic = bytes.get(..4)?;
+        let version = *bytes.get(4)?;
+        let kind = Kind::from_code(*bytes.get(5)?)?;
         if magic != MAGIC || version != VERSION {
             return None;
         }

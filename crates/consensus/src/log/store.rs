@@ -163,7 +163,8 @@ impl LogStore {
         loop {
             let (from, until, purged) = {
                 let tail = self.shared.tail.read();
-                let (from, until) = (from.max(tail.first()), until.min(tail.end()));
+                let from = from.max(tail.first());
+                let until = until.min(tail.end());
                 if from >= until {
                     return Ok(Vec::new());
                 }

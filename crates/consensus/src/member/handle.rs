@@ -27,13 +27,15 @@ pub struct Handle {
 impl Handle {
     pub(crate) fn new(member: Arc<LocalMember>) -> Self {
         let start = |name, mode| {
-            let (local, limit) = (Arc::clone(&member), member.options.timing.request_deadline);
+            let local = Arc::clone(&member);
+            let limit = member.options.timing.request_deadline;
             ReadBatcher::start(&member.tasks, name, member.clock.clone(), limit, move |reads| {
                 let local = Arc::clone(&local);
                 async move { local.read_round(mode, reads).await }
             })
         };
-        let (quorum_reads, lease_reads) = (start("reads", ReadMode::Quorum), start("leased-reads", ReadMode::Lease));
+        let quorum_reads = start("reads", ReadMode::Quorum);
+        let lease_reads = start("leased-reads", ReadMode::Lease);
         Self { member, quorum_reads, lease_reads }
     }
 
@@ -53,7 +55,7 @@ impl Handle {
     /// Returns a linearizable view: it includes everything acknowledged on any node before the call.
     ///
     /// A follower obtains a read index from the leader and waits until it has applied that entry. One quorum round
-    /// serves all reads queued before the round began (rule P4).
+    /// serves all reads queued before the round began (docs/protocols.md#linearizable-reads).
     ///
     /// # Errors
     /// No leader was found or no progress was made before the deadline, or consensus has stopped.
@@ -80,15 +82,11 @@ impl Handle {
     /// Returns a view of what this node has applied: a possibly stale prefix of the history.
     ///
     /// After a restart it may be older than a view returned earlier.
-    ///
-    /// # Errors
-    /// The state store failed.
     pub fn local_view(&self) -> Result<View, ConsensusError> {
         Ok(self.member.store().view()?)
     }
 
     /// Takes the state captured by the latest consistency check entry, unless it was already taken.
-    #[must_use]
     pub fn take_pending_check(&self) -> Option<PendingCheck> {
         self.member.store().current().take_pending_check()
     }
@@ -158,13 +156,11 @@ impl Handle {
     }
 
     /// Returns this member's view of itself and the group.
-    #[must_use]
     pub fn status(&self) -> Status {
         self.member.status()
     }
 
     /// Returns whether this node believes it is the leader.
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.member.is_leader()
     }

@@ -24,7 +24,9 @@ enum CoreStopped {
 /// the leader, so that waiters are not woken by every entry.
 pub(crate) fn monitor_core(tasks: &Tasks, raft: &Raft) -> watch::Receiver<Option<NodeId>> {
     // The full metrics change several times per entry; the server metrics do not.
-    let (raft, mut updates, shutdown) = (raft.clone(), raft.server_metrics(), tasks.shutdown());
+    let mut updates = raft.server_metrics();
+    let raft = raft.clone();
+    let shutdown = tasks.shutdown();
     let (leader, known) = watch::channel(updates.borrow_watched().current_leader.map(NodeId));
     tasks.spawn("raft-core", OnError::Exit, async move {
         loop {

@@ -1,4 +1,4 @@
-//! Log purging, bounded by the last state store flush (rule P5).
+//! Log purging, bounded by the last state store flush (docs/protocols.md#write-ahead-log).
 //!
 //! Each pass flushes the state store, limits the purge to the index applied before that flush, makes sure openraft has
 //! a snapshot at or after that index (it purges nothing otherwise), and then purges. If a received snapshot replaces
@@ -56,7 +56,8 @@ impl LogPurger {
     }
 
     async fn run_once(&mut self) -> Result<(), StateError> {
-        let (cache, receiver) = (self.cache.clone(), Arc::clone(&self.receiver));
+        let cache = self.cache.clone();
+        let receiver = Arc::clone(&self.receiver);
         blocking(move || {
             cache.drop_idle();
             receiver.drop_idle();
@@ -84,7 +85,8 @@ impl LogPurger {
 
     /// Abandons replication to members that block a requested purge while the log exceeds its size limit.
     fn abandon_slow_members(&self) {
-        let (bytes, purged) = (self.log.bytes(), self.log.purged().map(|purged| purged.index));
+        let bytes = self.log.bytes();
+        let purged = self.log.purged().map(|purged| purged.index);
         if let Some(requested) =
             self.requested.filter(|requested| bytes > self.retention.log_bytes && purged < Some(*requested))
         {
@@ -98,7 +100,8 @@ impl LogPurger {
         let (applied, purged, purge_limit) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let (applied, purged) = (metrics.last_applied.as_ref()?.index, metrics.purged.as_ref());
+            let applied = metrics.last_applied.as_ref()?.index;
+            let purged = metrics.purged.as_ref();
             let matched = |node: NodeId| Some(metrics.replication.as_ref()?.get(&node.get())?.as_ref()?.index);
             let purge_limit = self.lagging.purge_limit(applied.saturating_sub(self.retention.keep_entries), matched);
             (applied, purged.map_or(0, |purged| purged.index), purge_limit)

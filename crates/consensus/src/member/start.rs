@@ -47,8 +47,9 @@ pub struct Context {
 
 /// Creates a new member's empty log and then its marker. Blocks.
 ///
-/// Call this before the node joins a group: from then on a missing log means that a vote may have been lost (rule P6).
-/// [`start`] rejects the remains of an interrupted call; remove them before retrying.
+/// Call this before the node joins a group: from then on a missing log means that a vote may have been lost
+/// (docs/protocols.md#node-identity). [`start`] rejects the remains of an interrupted call; remove them before
+/// retrying.
 ///
 /// # Errors
 /// A log or marker already exists, or an I/O error occurred.
@@ -82,13 +83,15 @@ pub(crate) async fn start_with_flush(
 ) -> Result<Handle, ConsensusError> {
     let config = Arc::new(config(&options)?);
     let context = Context { tasks: context.tasks.child("consensus"), ..context };
-    let (log_config, log_context) = (options.clone(), context.clone());
+    let log_config = options.clone();
+    let log_context = context.clone();
     let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
     let Context { tasks, clock, files, metrics, transport } = context;
     let metrics = Metrics::new(&metrics);
     let Options { node, timing, retention, .. } = options;
     let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
-    let (cache, applying) = (SnapshotCache::new(clock.clone()), BusyTimer::default());
+    let cache = SnapshotCache::new(clock.clone());
+    let applying = BusyTimer::default();
     let mut machine =
         StateMachine::new(store.clone(), cache.clone(), clock.clone(), metrics.clone(), applying.clone())?;
     apply_committed(&log, &mut machine).await?;
@@ -225,7 +228,8 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
 
 /// Opens the log after checking it against the marker.
 ///
-/// Both were created before the node could vote, so a member that lacks either may have lost a vote (rule P6).
+/// Both were created before the node could vote, so a member that lacks either may have lost a vote
+/// (docs/protocols.md#node-identity).
 fn open_log(options: &Options, log_options: LogOptions) -> Result<LogStore, ConsensusError> {
     let files = log_options.files.clone();
     let dir = LogDir::new(&options.dir);

@@ -73,9 +73,12 @@ impl SingleMember {
         flush: impl FnOnce(StateStore) -> Flush,
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (raft, marker) = (dir.path().join("raft"), dir.path().join("raft.marker"));
+        let marker = dir.path().join("raft.marker");
+        let raft = dir.path().join("raft");
         let options = Options { retention, ..Options::new(NODE, "nowhere:1".to_owned(), raft, marker) };
-        let (tasks, files, metrics) = (Tasks::new("test"), Files::real(), Metrics::new());
+        let tasks = Tasks::new("test");
+        let files = Files::real();
+        let metrics = Metrics::new();
         create(&options, &files).unwrap();
         let context = Context { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
         let handle = start_with_flush(options, context, flush).await.unwrap();
@@ -149,7 +152,7 @@ async fn wait_for_flush(flushes: &mut mpsc::Receiver<()>) {
     Clock::real().timeout(TIMEOUT, flushes.recv()).await.expect("timed out").unwrap();
 }
 
-/// The log is purged only up to a successful flush (rule P5).
+/// The log is purged only up to a successful flush (docs/protocols.md#write-ahead-log).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_or_failed_flush_prevents_purge() {
     let period = Duration::from_millis(10);
@@ -180,7 +183,8 @@ async fn offered_snapshot_cancels_pending_purge() {
     let (begins, mut flushes) = mpsc::channel(1);
     let (end, ends) = mpsc::channel(1);
     let (offered, mut offers) = mpsc::channel(1);
-    let (follower, clock) = (Arc::new(EmptyFollower { offered }), Clock::real());
+    let follower = Arc::new(EmptyFollower { offered });
+    let clock = Clock::real();
     let flush = |store| controlled(store, begins, ends);
     let single = SingleMember::bootstrap_with(follower, clock.clone(), retention, flush).await;
     single.write(15).await;

@@ -77,7 +77,8 @@ impl Network {
         read_requested: watch::Receiver<()>,
         lagging: &LaggingMembers,
     ) -> Self {
-        let (transport, lagging) = (Arc::clone(transport), lagging.clone());
+        let transport = Arc::clone(transport);
+        let lagging = lagging.clone();
         Self { transport, timing, clock: clock.clone(), metrics: metrics.clone(), read_requested, lagging }
     }
 
@@ -110,7 +111,8 @@ impl Peer {
             MessageKind::Heartbeat => option.hard_ttl(),
             _ => self.network.timing.message_deadline,
         };
-        let (carries_entries, started) = (!request.entries.is_empty(), self.network.clock.now());
+        let carries_entries = !request.entries.is_empty();
+        let started = self.network.clock.now();
         let previous = request.prev_log_id.as_ref().map(|previous| previous.index);
         let response = tokio::select! {
             biased;
@@ -182,7 +184,8 @@ impl Peer {
         let file = checkpoint.open_file(&entry.name).map_err(|error| Unreachable::new(&error))?;
         let mut offset = have;
         while offset < entry.length {
-            let (file, length) = (file.clone(), CHUNK_BYTES.min(entry.length - offset));
+            let file = file.clone();
+            let length = CHUNK_BYTES.min(entry.length - offset);
             let read = blocking(move || file.read_exact_at(offset, length as usize)).await;
             let bytes = Bytes::from(read.map_err(|error| Unreachable::new(&error))?);
             let crc = crc32fast::hash(&bytes);

@@ -145,7 +145,8 @@ where
     }
 
     fn send(&mut self, request: AppendRequest) {
-        let (number, carried_entries) = (self.accepted, !request.entries.is_empty());
+        let number = self.accepted;
+        let carried_entries = !request.entries.is_empty();
         self.entries_in_flight |= carried_entries;
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
@@ -169,7 +170,8 @@ where
     }
 
     /// Suppresses a success unless it is for the newest request. openraft timestamps an acknowledgement with the newest
-    /// request that ends at the same index, and leases and reads depend on that time (rule P4).
+    /// request that ends at the same index, and leases and reads depend on that time
+    /// (docs/protocols.md#linearizable-reads).
     fn complete(&mut self, completion: Completion) -> Option<Result<StreamAppendResult, RpcError>> {
         self.entries_in_flight &= !completion.carried_entries;
         if !completion.can_continue {
@@ -240,7 +242,8 @@ mod tests {
         sender.send(append(7, 0)).await.unwrap();
         let mut responses = Box::pin(responses(requests, delay, |_| async { Ok(AppendResponse::Success) }.boxed()));
         trigger(&read_requests);
-        let (clock, started) = (Clock::real(), Clock::real().now());
+        let clock = Clock::real();
+        let started = Clock::real().now();
         assert!(responses.next().await.is_some(), "sent while the input is still open");
         clock.now() - started
     }
@@ -264,11 +267,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entries_do_not_wait_for_commit_response() {
-        let (entries_sent, commit_sent) = (Notify::new(), Notify::new());
+        let entries_sent = Notify::new();
+        let commit_sent = Notify::new();
         let (_read_requests, delay) = delay();
         let (mut sender, requests) = mpsc::channel(1);
         let responses = responses(requests, delay, |request| {
-            let (entries_sent, commit_sent) = (&entries_sent, &commit_sent);
+            let entries_sent = &entries_sent;
+            let commit_sent = &commit_sent;
             async move {
                 if request.entries.is_empty() {
                     commit_sent.notify_one();
@@ -295,7 +300,8 @@ mod tests {
     async fn response_is_suppressed_while_newer_request_is_held() {
         let (_read_requests, delay) = delay();
         let (mut sender, requests) = mpsc::channel(2);
-        let (sent, held_back) = (AtomicUsize::new(0), Notify::new());
+        let sent = AtomicUsize::new(0);
+        let held_back = Notify::new();
         let mut responses = Box::pin(responses(requests, delay, |_| {
             let number = sent.fetch_add(1, Ordering::SeqCst);
             let held_back = &held_back;

@@ -89,7 +89,8 @@ impl Transport for NoPeers {
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        let (address, reason) = (address.to_owned(), "no peers".to_owned());
+        let address = address.to_owned();
+        let reason = "no peers".to_owned();
         Box::pin(async move { Err(TransportError::Unreachable { node, address, reason }) })
     }
 }

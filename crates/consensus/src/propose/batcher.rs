@@ -90,7 +90,9 @@ impl Batcher {
         S: FnMut(Vec<Submission>) -> BoxFuture<'static, Vec<Submission>> + Send + 'static,
     {
         let (sender, queue) = mpsc::channel(batching.queue_requests);
-        let (deferred, slow_max, in_flight) = (VecDeque::new(), batching.entry_requests, FuturesUnordered::new());
+        let deferred = VecDeque::new();
+        let slow_max = batching.entry_requests;
+        let in_flight = FuturesUnordered::new();
         let task = BatchTask { batching, queue, deferred, slow_max, send, in_flight };
         tasks.spawn(name, OnError::Exit, task.run(tasks.shutdown()));
         Self { queue: sender, budget: ByteBudget::new(batching.queue_bytes), batching, clock }
@@ -145,7 +147,8 @@ where
     fn send(&mut self, first: Submission) {
         let batch = self.build_batch(first);
         if !batch.is_empty() {
-            let (slow, sending) = (slow_requests(&batch), (self.send)(batch));
+            let slow = slow_requests(&batch);
+            let sending = (self.send)(batch);
             self.in_flight.push(async move { (slow, sending.await) }.boxed());
         }
     }
@@ -164,11 +167,15 @@ where
     /// Builds a batch up to the entry limits, skipping cancelled callers. Quick requests go first so that they are
     /// applied even if the slow ones exhaust the apply budget.
     fn build_batch(&mut self, first: Submission) -> Vec<Submission> {
-        let (mut batch, mut skipped) = (Vec::new(), VecDeque::new());
-        let (mut requests, mut bytes, mut slow) = (0, 0, 0);
+        let mut batch = Vec::new();
+        let mut skipped = VecDeque::new();
+        let mut requests = 0;
+        let mut bytes = 0;
+        let mut slow = 0;
         let mut next = Some(first);
         while let Some(submission) = next {
-            let (count, length) = (submission.requests.count, submission.requests.bytes.len());
+            let count = submission.requests.count;
+            let length = submission.requests.bytes.len();
             let is_quick = submission.requests.is_quick;
             let fits = requests + count <= self.batching.entry_requests && bytes + length <= self.batching.entry_bytes;
             if submission.reply.is_closed() {
@@ -247,13 +254,17 @@ mod tests {
 
     #[tokio::test]
     async fn quick_requests_bypass_backlog_without_resending_it() {
-        let (turns, sent, tasks) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)), Tasks::new("test"));
+        let turns = Arc::new(Semaphore::new(0));
+        let sent = Arc::new(AtomicUsize::new(0));
+        let tasks = Tasks::new("test");
         let (ended, mut entries) = mpsc::channel(1);
-        let (their_turns, all_sent) = (Arc::clone(&turns), Arc::clone(&sent));
+        let their_turns = Arc::clone(&turns);
+        let all_sent = Arc::clone(&sent);
         let batching = Batching { entry_requests: 100, ..Batching::default() };
         let batcher = Batcher::start(&tasks, "test", Clock::real(), batching, move |batch| {
             all_sent.fetch_add(batch.iter().map(|submission| submission.requests.count).sum(), Ordering::Relaxed);
-            let (turns, ended) = (Arc::clone(&their_turns), ended.clone());
+            let turns = Arc::clone(&their_turns);
+            let ended = ended.clone();
             async move {
                 turns.acquire().await.unwrap().forget();
                 let unapplied = apply(batch);

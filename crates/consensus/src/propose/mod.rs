@@ -41,7 +41,8 @@ pub(crate) fn start(tasks: &Tasks, raft: Raft, clock: Clock, batching: Batching,
 impl Proposer {
     /// Proposes a batch as one entry and replies once it is applied. Returns the unapplied submissions.
     async fn propose(self, batch: Vec<Submission>) -> Vec<Submission> {
-        let (wall, started) = (self.clock.wall(), self.clock.now());
+        let wall = self.clock.wall();
+        let started = self.clock.now();
         let proposed_at = Timestamp { seconds: wall.seconds, nanoseconds: wall.nanoseconds };
         let payload = Payload(assemble(proposed_at, batch.iter().map(|submission| &submission.requests)));
         self.metrics.proposed_entries.inc();

@@ -55,7 +55,8 @@ impl MembershipRecord {
     /// each change is reported once.
     pub fn audit_events_since(&self, before: &Self) -> Vec<AuditEvent> {
         let none = BTreeSet::new();
-        let (old, new) = (before.voters.last().unwrap_or(&none), self.voters.last().unwrap_or(&none));
+        let old = before.voters.last().unwrap_or(&none);
+        let new = self.voters.last().unwrap_or(&none);
         let event = |action| move |node: &u64| AuditEvent { action, resource: format!("node {node}") };
         let promoted = new.difference(old).map(event(Action::PromoteNode));
         promoted.chain(old.difference(new).map(event(Action::DemoteNode))).collect()
@@ -106,7 +107,9 @@ mod tests {
             voters: voters.iter().map(|voters| voters.iter().copied().collect()).collect(),
             nodes: BTreeMap::new(),
         };
-        let (three, joint, other) = (record(&[&[1, 2, 3]]), record(&[&[1, 2, 3], &[1, 2, 4]]), record(&[&[1, 2, 4]]));
+        let three = record(&[&[1, 2, 3]]);
+        let joint = record(&[&[1, 2, 3], &[1, 2, 4]]);
+        let other = record(&[&[1, 2, 4]]);
         let event = |action, resource: &str| AuditEvent { action, resource: resource.to_owned() };
         let expected = [event(Action::PromoteNode, "node 4"), event(Action::DemoteNode, "node 3")];
         assert_eq!(joint.audit_events_since(&three), expected);

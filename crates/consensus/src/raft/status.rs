@@ -84,7 +84,6 @@ impl Status {
     }
 
     /// Returns the other voters, most up-to-date first. Empty unless this node is the leader.
-    #[must_use]
     pub fn successors(&self) -> Vec<NodeId> {
         if !self.is_leader() {
             return Vec::new();
@@ -96,7 +95,6 @@ impl Status {
     }
 
     /// Returns whether this node is the leader.
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }

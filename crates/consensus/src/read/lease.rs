@@ -1,4 +1,4 @@
-//! Lease reads, which skip the quorum round (rule P4).
+//! Lease reads, which skip the quorum round (docs/protocols.md#linearizable-reads).
 //!
 //! A voter that has heard from its leader grants no other vote for an election timeout. The leader therefore knows that
 //! it is the only one for that long after *sending* a message that a majority acknowledged. openraft tracks these times
@@ -96,7 +96,8 @@ impl SuspendDetector {
 
     /// Returns the monotonic time since the last detected suspend.
     fn awake_for(&self, clock: &Clock) -> Duration {
-        let (suspended, now) = (clock.suspended(), clock.now());
+        let suspended = clock.suspended();
+        let now = clock.now();
         let mut last = self.last.lock();
         if suspended > last.suspended + TOLERANCE {
             *last = LastSuspend { suspended, at: now };

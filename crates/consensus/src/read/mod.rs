@@ -1,4 +1,4 @@
-//! Linearizable reads using Raft's read index (rule P4).
+//! Linearizable reads using Raft's read index (docs/protocols.md#linearizable-reads).
 //!
 //! In each round the leader confirms its leadership with a majority, or with its lease, and returns the index that a
 //! member must apply before reading. A round serves only reads queued before it began; later ones wait for the next. A
@@ -84,11 +84,13 @@ mod tests {
     async fn round_serves_only_earlier_reads() {
         let (started, mut begins) = mpsc::channel(1);
         let gate = Arc::new(Semaphore::new(0));
-        let (gating, mut number) = (Arc::clone(&gate), 0);
+        let gating = Arc::clone(&gate);
+        let mut number = 0;
         let limit = Duration::from_secs(60);
         let rounds = ReadBatcher::start(&Tasks::new("test"), "reads", Clock::real(), limit, move |_| {
             number += 1;
-            let (started, gate) = (started.clone(), Arc::clone(&gating));
+            let started = started.clone();
+            let gate = Arc::clone(&gating);
             async move {
                 started.send(number).await.unwrap();
                 gate.acquire().await.unwrap().forget();

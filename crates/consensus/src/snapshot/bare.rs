@@ -32,15 +32,11 @@ impl BareState {
     }
 
     /// Returns the current store.
-    #[must_use]
     pub fn store(&self) -> Store {
         self.store.current()
     }
 
     /// Applies a batch as the next log entry.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn apply(&self, batch: Batch) -> Result<Results, StateError> {
         let index = self.store.applied()?.end();
         let position = position::encode(&Position { term: 1, leader: 1, index }).into();
@@ -49,9 +45,6 @@ impl BareState {
     }
 
     /// Creates a snapshot.
-    ///
-    /// # Errors
-    /// The store failed.
     pub fn snapshot(&self) -> Result<BareSnapshot, StateError> {
         Ok(BareSnapshot(Arc::new(self.store.checkpoint()?)))
     }
@@ -76,9 +69,6 @@ impl BareState {
 
 impl BareSnapshot {
     /// Hashes all files, as a leader does before an offer, and returns their total size in bytes.
-    ///
-    /// # Errors
-    /// A file cannot be read.
     pub fn describe(&self) -> Result<u64, StateError> {
         Ok(self.0.manifest()?.length())
     }

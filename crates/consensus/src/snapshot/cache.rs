@@ -76,7 +76,8 @@ mod tests {
     async fn only_transfers_keep_snapshot_cached() {
         let dir = tempfile::tempdir().unwrap();
         let store = StateStore::open(&Files::real(), &dir.path().join("state")).unwrap();
-        let (clock, half) = (Clock::real(), IDLE / 2 + Duration::from_secs(1));
+        let clock = Clock::real();
+        let half = IDLE / 2 + Duration::from_secs(1);
         let cache = SnapshotCache::new(clock.clone());
         cache.put(Arc::new(store.checkpoint().unwrap()));
         clock.sleep(half).await;

@@ -128,7 +128,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retains_log_until_member_catches_up_or_times_out() {
-        let (clock, node) = (Clock::real(), NodeId(3));
+        let clock = Clock::real();
+        let node = NodeId(3);
         let lagging = LaggingMembers::new(clock.clone(), TIMEOUT);
         let purge_limit = |match_index: u64| lagging.purge_limit(1000, |_| Some(match_index));
         assert_eq!(purge_limit(5), None, "no member is tracked");

@@ -185,7 +185,8 @@ impl Checkpoint {
     fn copy_to(&self, target: &Path) -> Result<(), StateError> {
         self.files.create_dirs(target)?;
         for name in &self.names {
-            let (from, to) = (self.open_file(name)?, self.files.create(&target.join(name))?);
+            let from = self.open_file(name)?;
+            let to = self.files.create(&target.join(name))?;
             let mut written = 0;
             for_each_chunk(&from, from.len()?, |bytes| {
                 to.write_all_at(written, bytes)?;

@@ -67,7 +67,6 @@ pub enum StateError {
 
 impl StateError {
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) if error.is_no_space() => ErrorKind::NoSpace,

@@ -94,8 +94,8 @@ impl StateStore {
         Ok(self.current().view()?)
     }
 
-    /// Flushes the store and returns the highest index that may be purged from the log (rule P5), or `None` if the
-    /// store was replaced meanwhile. Blocks.
+    /// Flushes the store and returns the highest index that may be purged from the log
+    /// (docs/protocols.md#write-ahead-log), or `None` if the store was replaced meanwhile. Blocks.
     pub fn flush(&self) -> Result<Option<u64>, StateError> {
         self.flush_of(&self.numbered())
     }
@@ -163,7 +163,8 @@ impl StateStore {
         let shared = &self.shared;
         self.remove_previous();
         let mut dirs = self.shared.dirs.lock();
-        let (next, announced) = (dirs.current + 1, checkpoint.position());
+        let next = dirs.current + 1;
+        let announced = checkpoint.position();
         let dir = store_dir(&shared.dir, next);
         shared.files.remove_dir_all(&dir)?;
         checkpoint.move_to(&dir)?;
@@ -282,7 +283,8 @@ mod tests {
     fn pointer_is_durable_before_other_stores_are_removed() {
         let dir = testkit::power::dir();
         let recorder = Recorder::new(dir.path());
-        let (files, state) = (recorder.files(), dir.path().join("state"));
+        let files = recorder.files();
+        let state = dir.path().join("state");
         for number in 1..=2 {
             files.create_dirs(&store_dir(&state, number)).unwrap();
         }

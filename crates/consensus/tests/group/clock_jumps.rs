@@ -1,4 +1,4 @@
-//! State time advances in bounded steps when the leader's clock jumps (rule P2).
+//! State time advances in bounded steps when the leader's clock jumps (docs/protocols.md#cluster-time).
 
 use namespace::TIME_SLACK;
 use runtime::{Clock, WallTime};
@@ -30,7 +30,9 @@ async fn time(node: &Node) -> (i64, bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clock_jump_is_limited_until_leader_changes_or_admin_accepts() {
-    let (net, setup, first) = (Net::default(), with_own_clock(), with_own_clock());
+    let net = Net::default();
+    let setup = with_own_clock();
+    let first = with_own_clock();
     let nodes = start_three_with(&net, &setup, &first).await;
     let slack = i64::try_from(TIME_SLACK.as_secs()).unwrap();
     let margin: i64 = TIMEOUT.as_secs().try_into().unwrap();

@@ -82,9 +82,11 @@ impl Drop for Release {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_vote_write_blocks_only_that_voter() {
-    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Sync, "raft/vote"));
+    let net = Net::default();
+    let disk = HangingDisk::new(FileOperation::Sync, "raft/vote");
     let _release = Release(Arc::clone(&disk));
-    let (setup, first) = (Setup::default(), Setup { files: disk.files(), ..Setup::default() });
+    let setup = Setup::default();
+    let first = Setup { files: disk.files(), ..Setup::default() };
     let nodes = start_three_with(&net, &setup, &first).await;
     create_file(&nodes[0], "before").await;
 
@@ -110,7 +112,8 @@ async fn hung_vote_write_blocks_only_that_voter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_hung_state_store_transfers_leadership() {
-    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Remove, "state/store-00000001"));
+    let net = Net::default();
+    let disk = HangingDisk::new(FileOperation::Remove, "state/store-00000001");
     let release = Release(Arc::clone(&disk));
     let (nodes, third, setup) = group_with_lagging_member(&net).await;
     // The third node installs a snapshot. Its next apply removes the previous store and blocks.
@@ -152,7 +155,9 @@ async fn leader_with_hung_state_store_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_hung_log_transfers_leadership() {
-    let (net, setup, disk) = (Net::default(), Setup::default(), HangingDisk::new(FileOperation::Sync, ""));
+    let net = Net::default();
+    let setup = Setup::default();
+    let disk = HangingDisk::new(FileOperation::Sync, "");
     let _release = Release(Arc::clone(&disk));
     let nodes = start_three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
     create_file(&nodes[0], "before").await;
@@ -174,7 +179,8 @@ async fn leader_with_hung_log_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_time_out_on_hung_disk_and_recover() {
-    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Sync, ""));
+    let net = Net::default();
+    let disk = HangingDisk::new(FileOperation::Sync, "");
     let _release = Release(Arc::clone(&disk));
     let setup = Setup { request_deadline: Duration::from_secs(4), ..Setup::default() };
     let nodes = start_three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
@@ -222,7 +228,8 @@ impl FileHook for FailingDisk {
 async fn log_failure_shuts_down_without_acknowledging() {
     let disk = Arc::new(FailingDisk::default());
     let files = Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>);
-    let (net, setup) = (Net::default(), Setup { files, request_deadline: Duration::from_secs(5), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { files, request_deadline: Duration::from_secs(5), ..Setup::default() };
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     create_file(&node, "before").await;
@@ -254,14 +261,17 @@ impl FileHook for Slow {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_disk_does_not_trigger_election() {
-    let (net, files) = (Net::default(), Files::with_hook(Arc::new(Slow(Duration::from_millis(200)))));
+    let net = Net::default();
+    let files = Files::with_hook(Arc::new(Slow(Duration::from_millis(200))));
     let nodes = start_three(&net, &Setup { files, ..Setup::default() }).await;
-    let (leading, term) = (nodes[0].handle.status().leader, nodes[0].handle.status().term);
+    let leading = nodes[0].handle.status().leader;
+    let term = nodes[0].handle.status().term;
     let clock = Clock::real();
     let end = clock.now() + Duration::from_secs(8);
     // Enough writers that the log writer is never idle.
     let writers = (0..64_u64).map(|writer| {
-        let (node, clock) = (&nodes[writer as usize % 3], clock.clone());
+        let node = &nodes[writer as usize % 3];
+        let clock = clock.clone();
         async move {
             for number in 0.. {
                 if clock.now() >= end {

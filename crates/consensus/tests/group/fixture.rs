@@ -79,7 +79,9 @@ impl Node {
     /// Starts a member from an existing directory.
     pub async fn start_in(net: &Net, id: u64, dir: TempDir, setup: &Setup) -> Result<Self, ConsensusError> {
         let id = NodeId(id);
-        let (tasks, clock, metrics) = (Tasks::new("test"), setup.clock.clone(), Metrics::new());
+        let tasks = Tasks::new("test");
+        let clock = setup.clock.clone();
+        let metrics = Metrics::new();
         let mut options = options(id, &dir, setup);
         options.timing = Timing {
             heartbeat: Duration::from_millis(100),
@@ -137,7 +139,8 @@ impl Node {
 
     /// Restarts the member.
     pub async fn restart(self, setup: &Setup) -> Self {
-        let (net, id) = (self.guard.net.clone(), self.id.get());
+        let net = self.guard.net.clone();
+        let id = self.id.get();
         Self::start_in(&net, id, self.stop().await, setup).await.unwrap()
     }
 
@@ -255,7 +258,8 @@ pub async fn assert_converged(nodes: &[&Node]) {
 }
 
 fn options(id: NodeId, dir: &TempDir, setup: &Setup) -> Options {
-    let (raft, marker) = (dir.path().join("raft"), dir.path().join("marker"));
+    let raft = dir.path().join("raft");
+    let marker = dir.path().join("marker");
     let mut options = Options::new(id, format!("node-{id}:1"), raft, marker);
     options.segment_bytes = setup.segment_bytes;
     options.reserve_bytes = setup.reserve_bytes;
@@ -283,7 +287,8 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
 /// Copies a live directory, retrying until its file list is stable.
 pub fn image(from: &Path) -> TempDir {
     loop {
-        let (before, image) = (names(from), dir());
+        let before = names(from);
+        let image = dir();
         if copy(from, image.path()).is_ok() && names(from) == before {
             return image;
         }

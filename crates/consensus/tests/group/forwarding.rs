@@ -9,7 +9,8 @@ use crate::fixture::{Net, Setup, create_keyed, leader, session, start_three};
 async fn quick_requests_are_forwarded_separately_from_slow_ones() {
     // One slow request then occupies the slow forwarder entirely.
     let batching = Batching { entries_in_flight: 1, ..Batching::default() };
-    let (net, setup) = (Net::default(), Setup { batching, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { batching, ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     let session = session(&nodes[0]).await;
     let leading = leader(&nodes.iter().collect::<Vec<_>>()).await;

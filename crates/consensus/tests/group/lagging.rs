@@ -51,7 +51,8 @@ async fn wait_for_metric(node: &Node, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_without_space_lags_until_space_is_freed() {
-    let (net, setup) = (Net::default(), short_retention());
+    let net = Net::default();
+    let setup = short_retention();
     let first = purged_group(&net, &setup).await;
     let full = Setup { reserve_bytes: u64::MAX, ..setup.clone() };
     let second = Node::start(&net, 2, &full).await;
@@ -68,7 +69,8 @@ async fn member_without_space_lags_until_space_is_freed() {
 /// At 256 KiB/s this entry takes four seconds, longer than the base message deadline of three.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_entry_crosses_slow_link() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     net.slow_down(NodeId(3), 256 << 10);
     let requests = (0..256).map(|number| create_small(&format!("file {number}"))).collect();
@@ -79,7 +81,8 @@ async fn large_entry_crosses_slow_link() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_files_are_sent_concurrently() {
-    let (net, setup) = (Net::default(), short_retention());
+    let net = Net::default();
+    let setup = short_retention();
     let first = purged_group(&net, &setup).await;
     // Let only the offer through.
     net.hold_snapshots_after(1);
@@ -93,7 +96,8 @@ async fn snapshot_files_are_sent_concurrently() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_is_retained_during_snapshot_transfer() {
-    let (net, setup) = (Net::default(), short_retention());
+    let net = Net::default();
+    let setup = short_retention();
     let first = purged_group(&net, &setup).await;
     net.hold_snapshots_after(0);
     let second = Node::start(&net, 2, &setup).await;
@@ -112,7 +116,8 @@ async fn log_is_retained_during_snapshot_transfer() {
 async fn log_is_retained_during_slow_install() {
     let timeout = Duration::from_secs(3);
     let retention = Retention { catch_up_timeout: timeout, ..short_retention().retention };
-    let (net, setup) = (Net::default(), Setup { retention, ..short_retention() });
+    let net = Net::default();
+    let setup = Setup { retention, ..short_retention() };
     let first = purged_group(&net, &setup).await;
     net.hold_installations();
     let second = Node::start(&net, 2, &setup).await;
@@ -130,7 +135,8 @@ async fn log_is_retained_during_slow_install() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_not_resent_after_lost_install_response() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     // With default retention it purges no further, so it creates no new snapshot.
     let first = purged_group(&net, &short_retention()).await.restart(&setup).await;
     net.drop_install_response();

@@ -19,7 +19,8 @@ async fn wait_until_all_follow(leader: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_resumes_after_failed_transfer() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
     assert!(nodes[0].handle.is_leader());
@@ -39,7 +40,8 @@ async fn leader_resumes_after_failed_transfer() {
 async fn transfer_falls_back_to_next_voter() {
     // No election timeout fires during the test.
     let elections = (Duration::from_millis(500), 5 * TIMEOUT);
-    let (net, setup) = (Net::default(), Setup { elections, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { elections, ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
     wait_until_all_follow(&nodes[0]).await;
@@ -56,7 +58,8 @@ async fn transfer_falls_back_to_next_voter() {
 /// The majority needs the vote of the one member that still hears the old leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_quorum_does_not_block_election() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     nodes.push(Node::start(&net, 4, &setup).await);
     add_voter(&nodes[0].handle, &nodes[3]).await;

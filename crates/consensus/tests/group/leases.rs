@@ -1,4 +1,4 @@
-//! Lease reads are never stale (rule P4).
+//! Lease reads are never stale (docs/protocols.md#linearizable-reads).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -78,9 +78,14 @@ async fn deposed_leader_never_serves_stale_lease_read() {
 
 async fn disturb_a_leader(seed: u64) {
     println!("replay with HOLDFAST_SEED={seed}");
-    let (random, net, setup, register) = (Seed::fixed(seed), Net::default(), tight_timing(), Register::default());
+    let random = Seed::fixed(seed);
+    let net = Net::default();
+    let setup = tight_timing();
+    let register = Register::default();
     let mut nodes = start_three(&net, &setup).await;
-    let (third, second, first) = (nodes.remove(2), nodes.remove(1), nodes.remove(0));
+    let third = nodes.remove(2);
+    let second = nodes.remove(1);
+    let first = nodes.remove(0);
     let old = first.handle.clone();
     let readers = join_all((0..2).map(|_| register.read(old.clone(), seed)));
     let disturbing = async {
@@ -134,7 +139,8 @@ async fn disturb(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_serves_reads_until_suspend() {
     let clock = Clock::simulated(WallTime { seconds: 1_800_000_000, nanoseconds: 0 });
-    let (net, setup) = (Net::default(), tight_timing());
+    let net = Net::default();
+    let setup = tight_timing();
     let nodes = start_three_with(&net, &setup, &Setup { clock: clock.clone(), ..setup.clone() }).await;
     create_file(&nodes[0], "before").await;
     let before = nodes[0].metric("raft_leased_reads_total");

@@ -31,7 +31,8 @@ use types::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_write_is_visible_on_all_members() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     for (writer, name) in nodes.iter().zip(["a", "b", "c"]) {
         create_file(writer, name).await;
@@ -48,7 +49,8 @@ async fn acknowledged_write_is_visible_on_all_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_and_errors_keep_request_order() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     let results = node.handle.propose(vec![create("a"), create("a"), create("b")]).await.unwrap();
@@ -59,7 +61,8 @@ async fn results_and_errors_keep_request_order() {
 /// Returns an expensive request: it scans a maximum-length tail and then fails because its range is longer.
 fn rewrite(lin: Lin, as_of: Revision) -> Request {
     let length = u32::try_from(TAIL_LENGTH_MAX).unwrap() + 1;
-    let (block, digest) = (BlockId { session: SessionId(1), sequence: 1 }, Digest::default());
+    let block = BlockId { session: SessionId(1), sequence: 1 };
+    let digest = Digest::default();
     let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
     let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
     let rewrite = Rewrite { lin, offset: 0, length: length.into(), as_of, extents };
@@ -68,7 +71,8 @@ fn rewrite(lin: Lin, as_of: Revision) -> Request {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_over_apply_budget_continue_in_later_entries() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     let created = nodes[0].handle.propose(vec![create("log")]).await.unwrap();
     let lin = lin_of(&created[0]);
@@ -86,7 +90,8 @@ async fn requests_over_apply_budget_continue_in_later_entries() {
         async move { node.handle.propose(requests).await.unwrap() }
     });
     for results in join_all(proposals).await {
-        let (first, last) = (lin_of(&results[0]), lin_of(&results[1301]));
+        let first = lin_of(&results[0]);
+        let last = lin_of(&results[1301]);
         assert!(first < last && results.len() == 1302);
         let changed = Err(OperationError::RangeChanged { lin, offset: 0 });
         assert!(results[1..1301].iter().all(|result| *result == changed), "got another caller's results");
@@ -99,7 +104,8 @@ async fn requests_over_apply_budget_continue_in_later_entries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_survives_leader_partition() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
 
@@ -118,7 +124,8 @@ async fn group_survives_leader_partition() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_can_neither_write_nor_read() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(4), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(4), ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
     let leading = leader(&nodes.iter().collect::<Vec<_>>()).await;
@@ -138,7 +145,8 @@ async fn minority_can_neither_write_nor_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keyed_request_applies_once_despite_lost_responses() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(6), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(6), ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     let session = session(&nodes[0]).await;
     let follower = nodes.iter().find(|node| !node.handle.is_leader()).unwrap();
@@ -159,7 +167,8 @@ async fn keyed_request_applies_once_despite_lost_responses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keyed_request_moves_to_new_leader_when_old_one_freezes() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: TIMEOUT, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: TIMEOUT, ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     let session = session(&nodes[0]).await;
     let old = leader(&nodes.iter().collect::<Vec<_>>()).await;
@@ -178,7 +187,8 @@ async fn keyed_request_moves_to_new_leader_when_old_one_freezes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_survives_full_restart() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     for number in 0..20 {
         create_file(&nodes[number % 3], &format!("file {number}")).await;
@@ -199,7 +209,8 @@ async fn state_survives_full_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_member_replays_log() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     for number in 0..50 {
@@ -285,7 +296,8 @@ async fn new_learner_catches_up_from_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_without_log_fails_to_start() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     let dir = node.stop().await;
@@ -310,7 +322,8 @@ async fn member_without_log_fails_to_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_lost_committed_entries_fails_to_start() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     create_file(&node, "before").await;
@@ -333,7 +346,8 @@ async fn member_that_lost_committed_entries_fails_to_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_state_is_rebuilt_from_log_unless_purged() {
-    let (net, setup) = (Net::default(), Setup { segment_bytes: 1 << 10, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { segment_bytes: 1 << 10, ..Setup::default() };
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     for number in 0..60 {
@@ -362,7 +376,8 @@ async fn lost_state_is_rebuilt_from_log_unless_purged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_proposals_share_entries_and_syncs() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     let before = (nodes[0].metric("raft_proposed_entries_total"), nodes[0].metric("raft_log_syncs_total"));
     join_all((0..300).map(|number| {
@@ -378,7 +393,8 @@ async fn concurrent_proposals_share_entries_and_syncs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_proposals_share_messages() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     let session = session(&nodes[0]).await;
     let leading = leader(&nodes.iter().collect::<Vec<_>>()).await;
@@ -400,19 +416,22 @@ async fn forwarded_proposals_share_messages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_reads_share_rounds() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     for node in &nodes {
         let views = join_all((0..200).map(|_| node.handle.read())).await;
         assert!(views.iter().all(Result::is_ok));
-        let (reads, rounds) = (node.metric("raft_reads_total"), node.metric("raft_read_rounds_total"));
+        let reads = node.metric("raft_reads_total");
+        let rounds = node.metric("raft_read_rounds_total");
         assert!(reads >= 200 && rounds <= 20, "{rounds} rounds for {reads} reads on node {}", node.id);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfers_before_stop() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     let leading = leader(&nodes.iter().collect::<Vec<_>>()).await;
     let old = nodes.iter().position(|node| node.id == leading).unwrap();
@@ -425,7 +444,8 @@ async fn leadership_transfers_before_stop() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_membership_changes_are_rejected_with_reason() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(2), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(2), ..Setup::default() };
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.unwrap();
     let reason = |result: Result<(), ConsensusError>| match result {
@@ -447,7 +467,8 @@ async fn invalid_membership_changes_are_rejected_with_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_can_be_replaced() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
     let fourth = Node::start(&net, 4, &setup).await;
@@ -467,7 +488,8 @@ async fn voter_can_be_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_proposal_is_rejected_as_invalid() {
     let batching = Batching { entry_requests: 2, ..Batching::default() };
-    let (net, setup) = (Net::default(), Setup { batching, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { batching, ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     for node in &nodes {
         let requests = vec![create("a"), create("b"), create("c")];
@@ -480,7 +502,8 @@ async fn oversized_proposal_is_rejected_as_invalid() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_read_reports_stall_rather_than_no_leader() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(3), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(3), ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     net.drop_entries(NodeId(3));
     create_file(&nodes[0], "after").await;

@@ -32,7 +32,8 @@ async fn with_learner(net: &Net, setup: &Setup) -> (Vec<Node>, Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_change_is_rejected_and_timed_out_change_completes() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(3), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(3), ..Setup::default() };
     let (nodes, learner) = with_learner(&net, &setup).await;
     assert!(nodes[0].handle.is_leader());
 
@@ -57,7 +58,8 @@ async fn concurrent_change_is_rejected_and_timed_out_change_completes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_changes_are_serialized() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     let adding = (10..16_u64).map(|number| {
         let node = &nodes[number as usize % 3];
@@ -85,7 +87,8 @@ async fn each_change_is_planned_from_the_one_before() {
 async fn lagging_learner_is_not_promoted() {
     // One request per entry, to produce many entries.
     let batching = Batching { entry_requests: 1, entries_in_flight: 256, ..Batching::default() };
-    let (net, setup) = (Net::default(), Setup { batching, ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { batching, ..Setup::default() };
     let (nodes, learner) = with_learner(&net, &setup).await;
     net.drop_entries(NodeId(4));
     join_all((0..1100).map(|number| {
@@ -112,7 +115,8 @@ async fn lagging_learner_is_not_promoted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promotion_waits_for_first_learner_response() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let nodes = start_three(&net, &setup).await;
     let learner = Node::start(&net, 4, &setup).await;
     net.isolate(learner.id);
@@ -128,7 +132,8 @@ async fn promotion_waits_for_first_learner_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_removes_itself() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(10), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(10), ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "before").await;
     let old = leader(&nodes.iter().collect::<Vec<_>>()).await;
@@ -148,9 +153,11 @@ async fn leader_removes_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uninformed_removed_member_cannot_disrupt_group() {
-    let (net, setup) = (Net::default(), Setup { request_deadline: Duration::from_secs(5), ..Setup::default() });
+    let net = Net::default();
+    let setup = Setup { request_deadline: Duration::from_secs(5), ..Setup::default() };
     let nodes = start_three(&net, &setup).await;
-    let (first, third) = (&nodes[0], &nodes[2]);
+    let first = &nodes[0];
+    let third = &nodes[2];
     create_file(first, "before").await;
     net.isolate(third.id);
     first.handle.demote(third.id).await.unwrap();
@@ -158,7 +165,8 @@ async fn uninformed_removed_member_cannot_disrupt_group() {
     let term = first.handle.status().term;
     // The removed member now campaigns repeatedly.
     net.heal();
-    let (clock, mut number) = (Clock::real(), 0);
+    let clock = Clock::real();
+    let mut number = 0;
     let end = clock.now() + 5 * setup.elections.1;
     while clock.now() < end {
         create_file(first, &format!("file {number}")).await;
@@ -197,7 +205,8 @@ async fn voter_change_survives_leader_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promotion_is_audited_despite_immediate_leader_loss() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let (nodes, learner) = with_learner(&net, &setup).await;
     let old = leader(&nodes.iter().collect::<Vec<_>>()).await;
     nodes[0].handle.promote(learner.id).await.unwrap();

@@ -9,7 +9,8 @@ use crate::fixture::{Net, Node, Setup, assert_converged, create_file, has_file, 
 /// A leader replicates while it writes, so two followers can commit an entry that it never synced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_lost_log_tail_does_not_reuse_log_ids() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     create_file(&nodes[0], "synced by all").await;
     let without_the_end = image(nodes[0].dir.path());
@@ -41,7 +42,8 @@ async fn leader_that_lost_log_tail_does_not_reuse_log_ids() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_stale_commit_hint_serves_no_stale_read() {
-    let (net, files) = (Net::default(), Files::real());
+    let net = Net::default();
+    let files = Files::real();
     let mut nodes = start_three(&net, &Setup::default()).await;
     create_file(&nodes[0], "earlier").await;
     let old_hint = files.read(&nodes[0].dir.path().join("raft/committed")).unwrap();
@@ -66,7 +68,8 @@ async fn leader_with_stale_commit_hint_serves_no_stale_read() {
 /// Its disk ignored a sync or its VM was rolled back, which it cannot detect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_that_lost_acknowledged_entries_is_repaired() {
-    let (net, setup) = (Net::default(), Setup::default());
+    let net = Net::default();
+    let setup = Setup::default();
     let mut nodes = start_three(&net, &setup).await;
     let third = nodes.pop().unwrap();
     let earlier = image(third.dir.path());

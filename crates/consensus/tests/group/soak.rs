@@ -17,7 +17,8 @@ use crate::fixture::{Net, Node, Setup, assert_converged, create, start_three};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn core_survives_aggressive_purging() {
-    let (seconds, keep) = (number("HOLDFAST_SOAK_SECONDS", 6), number("HOLDFAST_SOAK_KEEP", 200));
+    let seconds = number("HOLDFAST_SOAK_SECONDS", 6);
+    let keep = number("HOLDFAST_SOAK_KEEP", 200);
     let sync = Duration::from_millis(number("HOLDFAST_SOAK_SYNC_MS", 0));
     let seed = testkit::seed();
     let setup = Setup {
@@ -64,7 +65,8 @@ async fn core_survives_aggressive_purging() {
 
 /// Creates files through one member until `end`, and returns how many were acknowledged.
 async fn write(node: &Node, writer: usize, end: tokio::time::Instant) -> u64 {
-    let (clock, mut acknowledged) = (Clock::real(), 0);
+    let clock = Clock::real();
+    let mut acknowledged = 0;
     for sequence in 0_u64.. {
         if clock.now() >= end {
             break;

@@ -85,7 +85,8 @@ fn name(status: &v1::NodeStatus) -> &str {
 }
 
 fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
-    let (node, labels) = (status.node.clone().unwrap_or_default(), status.labels.clone().unwrap_or_default());
+    let node = status.node.clone().unwrap_or_default();
+    let labels = status.labels.clone().unwrap_or_default();
     let role = match status.role() {
         _ if leader == Some(node.id) => "leader",
         v1::NodeRole::Voter => "voter",

@@ -57,7 +57,8 @@ async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
 
 /// Green requires more than the absence of alerts: every policy must be active and have a recovery point at each site.
 fn verdict(status: &SystemStatus) -> Markup {
-    let (alerts, exposures) = (status.alerts(), &status.schedules.exposures);
+    let alerts = status.alerts();
+    let exposures = &status.schedules.exposures;
     let (tone, title, detail) = if status.cluster.pools.is_empty() && status.cluster.leader.is_some() {
         (Tone::Warn, "The cluster is waiting for its nodes", "")
     } else if status.cluster.health_name() == "unavailable" {
@@ -107,7 +108,8 @@ fn warnings(SystemStatus { cluster, schedules, .. }: &SystemStatus) -> Vec<Strin
 }
 
 fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup {
-    let (nodes, exposures) = (&status.cluster.nodes, &status.schedules.exposures);
+    let nodes = &status.cluster.nodes;
+    let exposures = &status.schedules.exposures;
     let online = nodes.iter().filter(|node| node.reachable).count();
     let capacity: u64 = nodes.iter().map(|node| node.capacity_bytes).sum();
     let free: u64 = nodes.iter().map(|node| node.free_bytes).sum();

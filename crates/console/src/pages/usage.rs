@@ -32,7 +32,8 @@ pub fn routes() -> Router<App> {
 }
 
 async fn show(page: Page) -> PageResult {
-    let (mut api, month) = (Connection::in_process(page.handler()).billing(), month(&page));
+    let mut api = Connection::in_process(page.handler()).billing();
+    let month = month(&page);
     let prices = match api.prices(v1::PricesRequest {}).await.map_err(Failure::from) {
         Ok(prices) => prices.into_inner(),
         Err(failure) if failure.code == code::BILLING_DISABLED => return Ok(page.render("Usage", disabled(&page))),
@@ -54,7 +55,8 @@ async fn show(page: Page) -> PageResult {
         };
         ui::card(title, body)
     };
-    let (charged, paid) = (Sheet::invoices(&invoices).condensed(), Sheet::payouts(payouts.get_ref()).condensed());
+    let charged = Sheet::invoices(&invoices).condensed();
+    let paid = Sheet::payouts(payouts.get_ref()).condensed();
     let legend = if period.closed {
         format!("In {}. The month is closed, so these figures are final.", period.currency)
     } else {
@@ -89,7 +91,8 @@ async fn enable(page: Page) -> PageResult {
 }
 
 async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
-    let (mut api, month) = (Connection::in_process(page.handler()).billing(), month(&page));
+    let mut api = Connection::in_process(page.handler()).billing();
+    let month = month(&page);
     let (sheet, period) = match what.as_str() {
         "invoices" => {
             let list = api.invoices(v1::InvoicesRequest { month, owner: String::new() }).await?.into_inner();

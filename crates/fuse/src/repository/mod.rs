@@ -76,9 +76,15 @@ fn sibling(INodeNo(ino): INodeNo, Lin(lin): Lin) -> Result<INodeNo> {
 
 impl TopInode {
     fn new(kind: FileKind, time: Timestamp, target: String) -> Self {
-        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        let (mode, size, target) = (0o555, target.len() as u64, Bytes::from(target));
-        let (atime, mtime, ctime, xattrs) = (time, time, time, Vec::new());
+        let uid = rustix::process::geteuid().as_raw();
+        let gid = rustix::process::getegid().as_raw();
+        let mode = 0o555;
+        let size = target.len() as u64;
+        let target = Bytes::from(target);
+        let atime = time;
+        let mtime = time;
+        let ctime = time;
+        let xattrs = Vec::new();
         let record = InodeRecord { kind, mode, uid, gid, nlink: 1, size, atime, mtime, ctime, target, xattrs };
         Self { record, entries: BTreeMap::new() }
     }
@@ -90,7 +96,8 @@ fn top_inodes(backups: &[BackupInfo]) -> BTreeMap<u64, TopInode> {
     (1..).zip(backups).for_each(|(index, backup)| policies.entry(&backup.policy).or_default().push((index, backup)));
     let entry = |name: String, ino| Some((Name::new(name).ok()?, INodeNo(ino)));
     let newest = backups.last().map(|backup| backup.snapshot_time).unwrap_or_default();
-    let (mut root, mut top) = (TopInode::new(FileKind::Directory, newest, String::new()), BTreeMap::new());
+    let mut root = TopInode::new(FileKind::Directory, newest, String::new());
+    let mut top = BTreeMap::new();
     for (ino, (policy, backups)) in (INodeNo::ROOT.0 + 1..).step_by(2).zip(policies) {
         let Some((_, latest)) = backups.last() else { continue };
         let mut directory = TopInode::new(FileKind::Directory, latest.snapshot_time, String::new());

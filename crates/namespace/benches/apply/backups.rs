@@ -16,7 +16,8 @@ const DELETED_WITH_JOB: usize = 1000;
 
 pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("create a policy", |fixture| {
-        let (policy, site) = (policy(fixture), site(fixture));
+        let policy = policy(fixture);
+        let site = site(fixture);
         fixture.apply(Operation::Register(Registration::DeletePolicy { policy }));
         create_policy(site)
     }),
@@ -48,7 +49,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("confirm a commit", |fixture| {
         let job = begin(fixture);
-        let (id, fence) = (job.id, job.fence);
+        let id = job.id;
+        let fence = job.fence;
         fixture.apply(Operation::Job(JobOperation::Seal { job: id, fence }));
         let fixed = prepare_commit(fixture, &job);
         fixture.apply(fixed);
@@ -109,7 +111,8 @@ fn begin(fixture: &mut Fixture) -> Job {
 }
 
 fn report(job: &Job, number: usize) -> Operation {
-    let (name, units) = (format!("objects/{number:040}"), vec!["unit".to_owned()]);
+    let name = format!("objects/{number:040}");
+    let units = vec!["unit".to_owned()];
     let object = ObjectReport {
         name,
         size: 64 << 20,

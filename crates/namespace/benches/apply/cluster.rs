@@ -39,7 +39,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("record a repaired replica", |fixture| {
         fixture.file_of_a_block();
-        let (node, blocks) = (fixture.node, vec![fixture.last_block()]);
+        let node = fixture.node;
+        let blocks = vec![fixture.last_block()];
         fixture.apply(Operation::Replicas(ReplicaOperation::Lost { node, blocks: blocks.clone() }));
         let volume = *fixture.view().node(node).unwrap().volumes.first().unwrap();
         Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks })

@@ -30,7 +30,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("rename", |fixture| {
         of_file(fixture, |fixture, _, from_name| {
-            let (from_parent, to_parent) = (Lin::ROOT, Lin::ROOT);
+            let from_parent = Lin::ROOT;
+            let to_parent = Lin::ROOT;
             Change::Rename(Rename {
                 from_parent,
                 from_name,
@@ -46,13 +47,15 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("set an extended attribute", |fixture| {
         of_file(fixture, |_, lin, _| {
-            let (name, value) = (Bytes::from_static(b"user.bench"), Bytes::from_static(&[5; 40]));
+            let name = Bytes::from_static(b"user.bench");
+            let value = Bytes::from_static(&[5; 40]);
             Change::SetXattr { lin, name, value, mode: XattrMode::Any }
         })
     }),
     ("remove an extended attribute", |fixture| {
         of_file(fixture, |fixture, lin, _| {
-            let (name, value) = (Bytes::from_static(b"user.bench"), Bytes::from_static(&[5; 40]));
+            let name = Bytes::from_static(b"user.bench");
+            let value = Bytes::from_static(&[5; 40]);
             fixture.change(Change::SetXattr { lin, name: name.clone(), value, mode: XattrMode::Any });
             Change::RemoveXattr { lin, name }
         })
@@ -66,7 +69,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("clear a range", |fixture| {
         let (file, _) = fixture.file_of_a_block();
-        let (length, clearing) = (BLOCK_LENGTH.into(), Clearing::KeepLength);
+        let length = BLOCK_LENGTH.into();
+        let clearing = Clearing::KeepLength;
         Operation::Change(Change::ClearRange { lin: file.lin, offset: 0, length, clearing, mtime: None })
     }),
     ("append some bytes", |fixture| {
@@ -76,13 +80,17 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("clone a file of one extent", |fixture| {
         let (from, _) = fixture.file_of_a_block();
         of_file(fixture, |_, to, _| {
-            let (snapshot, mtime, length) = (None, None, BLOCK_LENGTH.into());
+            let snapshot = None;
+            let mtime = None;
+            let length = BLOCK_LENGTH.into();
             Change::Clone(CloneRange { from: from.lin, snapshot, from_offset: 0, to, to_offset: 0, length, mtime })
         })
     }),
     ("rewrite a block", |fixture| {
         let (file, _) = fixture.file_of_a_block();
-        let (offset, length, as_of) = (0, BLOCK_LENGTH.into(), fixture.view().revision());
+        let offset = 0;
+        let length = BLOCK_LENGTH.into();
+        let as_of = fixture.view().revision();
         let extents = vec![fixture.new_extent()];
         Operation::Change(Change::Rewrite(Rewrite { lin: file.lin, offset, length, as_of, extents }))
     }),

@@ -44,7 +44,9 @@ impl Fixture {
     fn new(replicas: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
-        let (node, session, long_lived) = (NodeId(0), SessionId(0), Lin::ROOT);
+        let node = NodeId(0);
+        let session = SessionId(0);
+        let long_lived = Lin::ROOT;
         let mut fixture =
             Self { store, next: 1, node, session, sequence: 0, long_lived, blocks: 0, replicas, _dir: dir };
         let spare = u64::from(replicas > 1);

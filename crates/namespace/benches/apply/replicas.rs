@@ -27,10 +27,12 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
 
 /// Reassigns the first replica; the second stays active throughout.
 fn replace(fixture: &Fixture) -> Operation {
-    let (pg, view) = (PgId(1), fixture.view());
+    let pg = PgId(1);
+    let view = fixture.view();
     let group = view.placement_group(pg).unwrap();
     let spare = view.nodes().unwrap().into_iter().find(|node| group.replica_of(node.id).is_none()).unwrap();
-    let (from, volume) = (group.replicas.first().unwrap().node, *spare.volumes.first().unwrap());
+    let from = group.replicas.first().unwrap().node;
+    let volume = *spare.volumes.first().unwrap();
     let change = ReplicaChange::Replace { from, to: NodeVolume { node: spare.id, volume } };
     Operation::Pool(PoolOperation::Change(GroupChange { pg, version: group.version, change }))
 }

@@ -27,7 +27,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
         Operation::Change(Change::DeleteSnapshot { snapshot })
     }),
     ("drop a snapshot of one old row", |fixture| {
-        let (snapshot, lin) = (take(fixture), fixture.long_lived);
+        let snapshot = take(fixture);
+        let lin = fixture.long_lived;
         let changes = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
         fixture.change(Change::SetAttributes { lin, changes });
         fixture.change(Change::DeleteSnapshot { snapshot });
@@ -50,7 +51,8 @@ fn take(fixture: &mut Fixture) -> SnapshotId {
 pub fn drop_all(fixture: &mut Fixture) {
     let unused = fixture.view().snapshots().unwrap().into_iter().filter(|snapshot| snapshot.pins == 0);
     for snapshot in unused {
-        let (id, is_live) = (snapshot.id, snapshot.state == SnapshotState::Live);
+        let id = snapshot.id;
+        let is_live = snapshot.state == SnapshotState::Live;
         if is_live {
             fixture.change(Change::UnpinSnapshot { snapshot: id });
             fixture.change(Change::DeleteSnapshot { snapshot: id });

@@ -17,7 +17,8 @@ use crate::storage::tree;
 
 /// Checks a change, and returns it with the owner, mode and times that the subject is entitled to set.
 pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Change, Failure> {
-    let (mut change, cost) = (change.clone(), Cell::new(0));
+    let mut change = change.clone();
+    let cost = Cell::new(0);
     let now = tx.client_time.unwrap_or(tx.leader_clock);
     let guard = Guard { session: tx.caller, ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)? };
     let result = guard.change(&mut change, now);

@@ -1,4 +1,5 @@
-//! Authorization of a [`Subject`]: confinement to its export, then path, mode bits and ACL (rule P33).
+//! Authorization of a [`Subject`]: confinement to its export, then path, mode bits and ACL
+//! (docs/protocols.md#authorization).
 //!
 //! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
 //! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist.
@@ -88,7 +89,9 @@ impl<'a, R: Rows> Guard<'a, R> {
 
     /// Checks only the permission on an inode.
     pub fn check(&self, inode: &Protected, need: Need) -> Result<(), OperationError> {
-        let (who, file, acl) = (&self.subject.credentials, &inode.attributes, inode.acl.as_ref());
+        let who = &self.subject.credentials;
+        let file = &inode.attributes;
+        let acl = inode.acl.as_ref();
         let may_access = |wanted| who.may_access_data(file, acl, wanted);
         let is_allowed = match need {
             Need::Attributes => true,
@@ -123,7 +126,8 @@ impl<'a, R: Rows> Guard<'a, R> {
 
     /// Checks that the inode has a path from the export's root, and one that the subject may search unless it owns the inode.
     fn check_path(&self, file: &Attributes) -> Result<(), Failure> {
-        let (lin, Subject { root, credentials, .. }) = (file.lin, self.subject);
+        let lin = file.lin;
+        let Subject { root, credentials, .. } = self.subject;
         let is_searchable = |directory| match credentials.owns(file) {
             true => Ok(true),
             false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),

@@ -1,9 +1,10 @@
 //! Applies Raft log entries to the state.
 //!
 //! [`Store`] is the entry point, and [`dispatch`] routes each operation to the module that implements it. An operation
-//! gets the next revision, sees the writes of earlier operations in its batch (rule P1), and commits or rolls back as a
-//! unit. Its result and its audit record go into the same write batch, so a retry always finds the original result
-//! (rule P3). An entry that exhausts its [budget](crate::storage::budget) stops early.
+//! gets the next revision, sees the writes of earlier operations in its batch (docs/protocols.md#revisions), and
+//! commits or rolls back as a unit. Its result and its audit record go into the same write batch, so a retry always
+//! finds the original result (docs/protocols.md#idempotent-retries). An entry that exhausts its
+//! [budget](crate::storage::budget) stops early.
 //!
 //! A request that conflicts with a directory lease has no effect, and neither have those of the same origin that directly
 //! follow it. Their rejections are not cached, so that the node can propose them again after a recall.
@@ -220,11 +221,13 @@ mod tests {
         let Ok(Outcome::Inode(created)) = apply(&store, 2, request(Change::Create(create))).0 else {
             panic!("no file")
         };
-        let (lin, content) = (created.lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into()));
+        let lin = created.lin;
+        let content = Content::Inline(vec![7; TAIL_LENGTH_MAX].into());
         apply(&store, 3, request(Change::Append(Append { lin, content, mtime: None }))).0.unwrap();
         // Scans the entire tail, which is shorter than the range.
         let length = u32::try_from(TAIL_LENGTH_MAX).unwrap() + 1;
-        let (block, digest) = (BlockId { session, sequence: 1 }, Digest::default());
+        let block = BlockId { session, sequence: 1 };
+        let digest = Digest::default();
         let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
         let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
         let as_of = store.view().unwrap().revision();

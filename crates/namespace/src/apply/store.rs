@@ -112,7 +112,8 @@ impl Store {
     fn apply_batches(&self, writer: &mut Writer, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
         let mut results = Vec::with_capacity(entries.len());
         for mut left in entries.split_inclusive(|entry| consistency::requested(entry, usize::MAX).is_some()) {
-            let (last, mut done) = (left.last(), 0);
+            let last = left.last();
+            let mut done = 0;
             while !left.is_empty() {
                 let (state, of_batch) = apply::entries(&self.database, writer.state.take(), left)?;
                 writer.state = state;
@@ -131,13 +132,11 @@ impl Store {
 
     /// Takes the state captured for the latest consistency check, if any. An older capture that was never taken is
     /// discarded.
-    #[must_use]
     pub fn take_pending_check(&self) -> Option<PendingCheck> {
         self.pending_check.lock().take()
     }
 
     /// Returns the apply position.
-    #[must_use]
     pub fn applied(&self) -> Applied {
         let writer = self.writer.lock();
         let ProgressRow { index, position, membership, .. } = writer.state.progress.clone();
@@ -145,19 +144,17 @@ impl Store {
     }
 
     /// Returns the chained hash of all writes; see [`View::digest`].
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         self.writer.lock().state.progress.digest
     }
 
     /// Returns whether deferred work is pending; see [`View::has_deferred_work`].
-    #[must_use]
     pub fn has_deferred_work(&self) -> bool {
         self.writer.lock().state.progress.has_deferred_work()
     }
 
     /// Makes applied entries durable. Returns the index up to which the log may be purged: the last one applied before
-    /// the flush started (rule P5).
+    /// the flush started (docs/protocols.md#write-ahead-log).
     ///
     /// # Errors
     /// Fails if the flush fails; the log must then not be purged.
@@ -187,9 +184,6 @@ impl Store {
     }
 
     /// Returns a consistent read view of the current state.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn view(&self) -> Result<View, StoreError> {
         View::new(Arc::clone(&self.database))
     }

@@ -1,12 +1,13 @@
 //! The audit log: one record per admin operation, successful or rejected.
 //!
-//! The node that received the request supplies the principal; the state machine looks nothing up (invariant 4:
-//! determinism). A record is written in the same batch as the operation. File operations are not audited, because that
+//! The node that received the request supplies the principal; the state machine looks nothing up
+//! (determinism). A record is written in the same batch as the operation. File operations are not audited, because that
 //! would double their cost.
 //!
-//! **Retries.** A session request returns its cached result (rule P3) and writes no second record. Admin requests have
-//! no session but carry a request id; a retry with the same id, principal and action returns the original result.
-//! [`Operation::Audit`] events are always recorded, so that an action cannot be hidden by reusing a request id.
+//! **Retries.** A session request returns its cached result (docs/protocols.md#idempotent-retries) and writes no second
+//! record. Admin requests have no session but carry a request id; a retry with the same id, principal and action
+//! returns the original result. [`Operation::Audit`] events are always recorded, so that an action cannot be hidden by
+//! reusing a request id.
 //!
 //! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`], each new record prunes the oldest ones. The progress row
 //! counts what was pruned.

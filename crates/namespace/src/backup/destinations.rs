@@ -1,4 +1,4 @@
-//! The sites of a policy, and the choice among them (rule P39).
+//! The sites of a policy, and the choice among them (docs/protocols.md#independent-copies).
 //!
 //! A policy has one record per site. A *run* is one snapshot and the jobs that copy it, at most one per site.
 
@@ -64,14 +64,12 @@ impl Destinations {
     }
 
     /// Returns the sites that a run would use if all were idle and working.
-    #[must_use]
     pub fn eligible(&self) -> Vec<&Destination> {
         self.choose(&[], |_| true)
     }
 
     /// Returns a job that the next run must wait for. It need not wait once any copy has finished, so that a slow site
     /// delays no other.
-    #[must_use]
     pub fn blocking_job(&self) -> Option<JobId> {
         let open: Vec<_> = self.all.iter().filter_map(|to| to.open_job).collect();
         let is_busy = open.len() >= self.eligible().len() || self.choose(&[], |to| to.open_job.is_none()).is_empty();
@@ -79,9 +77,9 @@ impl Destinations {
     }
 
     /// Explains why fewer sites are eligible than the policy requires, if that is so.
-    #[must_use]
     pub fn shortfall(&self) -> Option<String> {
-        let (eligible, required) = (self.eligible(), self.primary.spec.required_copies());
+        let eligible = self.eligible();
+        let required = self.primary.spec.required_copies();
         let others = self.all.iter().filter(|to| eligible.iter().all(|chosen| chosen.site.id != to.site.id));
         let reasons: Vec<_> = others.filter_map(|to| self.objection(to, &eligible)).collect();
         (eligible.len() < required).then(|| {
@@ -92,7 +90,8 @@ impl Destinations {
 
     /// Explains why a site is not eligible besides those `chosen`.
     fn objection(&self, to: &Destination, chosen: &[&Destination]) -> Option<String> {
-        let (name, distinct) = (&to.site.name, self.primary.spec.copies.distinct);
+        let name = &to.site.name;
+        let distinct = self.primary.spec.copies.distinct;
         if to.site.awaits_adoption() {
             return Some(format!("site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE`"));
         }
@@ -114,7 +113,8 @@ impl Destinations {
 
     /// Explains why a run, which consists of `jobs`, made too few copies.
     pub(crate) fn explain_missing_copies(&self, jobs: &[Job]) -> String {
-        let (mut copies, mut reasons) = (0, Vec::new());
+        let mut copies = 0;
+        let mut reasons = Vec::new();
         for to in &self.all {
             let name = &to.site.name;
             match jobs.iter().find(|job| job.policy == to.policy.id).map(|job| &job.phase) {
@@ -129,7 +129,6 @@ impl Destinations {
     }
 
     /// Returns the record with the newest backup.
-    #[must_use]
     pub fn newest(&self) -> &Policy {
         let records = self.all.iter().rev().map(|to| &to.policy);
         records.max_by_key(|policy| policy.base_snapshot).unwrap_or(&self.primary)
@@ -146,7 +145,8 @@ impl Destinations {
 /// Returns all records of the policy that has the record `id`, in the order of its sites; none if it does not exist.
 pub fn records(rows: &impl Read, id: PolicyId) -> Result<Vec<PolicyRow>, StoreError> {
     let Some(row) = rows.row::<Policies>(&id)? else { return Ok(Vec::new()) };
-    let (name, sites) = (&row.policy.spec.name, &row.policy.spec.copies.sites);
+    let name = &row.policy.spec.name;
+    let sites = &row.policy.spec.copies.sites;
     if sites.is_empty() {
         return Ok(vec![row]);
     }

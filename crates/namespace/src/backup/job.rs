@@ -56,9 +56,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
     }
 }
 
-/// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy (rule
-/// P20), or if no site is eligible. One whose recovery kit was never exported is not, since the backup could then be
-/// impossible to decrypt (rule P28).
+/// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy (
+/// docs/protocols.md#linear-history), or if no site is eligible. One whose recovery kit was never exported is not,
+/// since the backup could then be impossible to decrypt (docs/protocols.md#write-only-nodes).
 fn start(
     tx: &mut Transaction<'_>,
     id: PolicyId,
@@ -101,7 +101,8 @@ struct Run {
 impl Run {
     fn start_job(&self, tx: &mut Transaction<'_>, to: &Destination) -> Result<Job, Failure> {
         tx.progress.last_ids.job += 1;
-        let (job, Destination { policy, site, .. }) = (JobId(tx.progress.last_ids.job), to.clone());
+        let job = JobId(tx.progress.last_ids.job);
+        let Destination { policy, site, .. } = to.clone();
         tx.put::<PolicyJobs>(&PolicyJobKey { policy: policy.id, job }, &Present);
         policy::prune_old_jobs(tx, policy.id)?;
         let transition =
@@ -110,7 +111,7 @@ impl Run {
     }
 }
 
-/// Starts jobs at the next sites in place of one that has failed (rule P39).
+/// Starts jobs at the next sites in place of one that has failed (docs/protocols.md#independent-copies).
 fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, failed.policy)?;
     let jobs = jobs_since(&*tx, failed.policy, failed.snapshot)?;
@@ -196,7 +197,8 @@ fn report(tx: &mut Transaction<'_>, id: JobId, fence: Fence, object: &ObjectRepo
 /// Deletes some object rows of an ended job, whose own record may already be gone.
 fn cleanup_step(tx: &mut Transaction<'_>, id: JobId, rows_max: u32) -> Result<Outcome, Failure> {
     if tx.row::<Jobs>(&id)?.is_some_and(|job| !job.is_finished()) {
-        let (step, reason) = (JobStep::ForgetObjects, PhaseFault::Running);
+        let step = JobStep::ForgetObjects;
+        let reason = PhaseFault::Running;
         return Err(OperationError::WrongPhase { job: id, step, reason }.into());
     }
     let limit = rows_max.clamp(1, DELETED_PER_STEP_MAX) as usize;

@@ -31,7 +31,8 @@ pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Fa
         let id = spare_id(tx);
         add_record(tx, id, PolicySpec { site, ..spec.clone() });
     }
-    let (id, site) = (PolicyId(tx.revision().0), sites.first().copied().unwrap_or(spec.site));
+    let id = PolicyId(tx.revision().0);
+    let site = sites.first().copied().unwrap_or(spec.site);
     let policy = add_record(tx, id, PolicySpec { site, ..spec.clone() });
     tx.put::<Names>(&name_key(&spec.name), &id.0);
     schedule::configure(tx, id.into(), None, &spec.schedule)?;
@@ -175,7 +176,8 @@ fn prune_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result
 
 /// Returns the error for a policy with an open job.
 pub fn in_use(policy: Policy, job: JobId) -> OperationError {
-    let (what, by) = (RecordKind::Policy, UseKind::RunningJob);
+    let what = RecordKind::Policy;
+    let by = UseKind::RunningJob;
     OperationError::InUse { what, name: policy.spec.name, by, user: job.to_string() }
 }
 

@@ -54,12 +54,14 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     for policy in tx.rows::<Policies>(KeyRange::all()) {
         let policy = policy?.1.policy;
         if policy.spec.site == id {
-            let (what, by) = (RecordKind::Site, UseKind::Policy);
+            let what = RecordKind::Site;
+            let by = UseKind::Policy;
             return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());
         }
     }
     if tx.row::<Tiered>(&id)?.is_some() {
-        let (what, by) = (RecordKind::Site, UseKind::Tiered);
+        let what = RecordKind::Site;
+        let by = UseKind::Tiered;
         return Err(OperationError::InUse { what, name: site.name, by, user: String::new() }.into());
     }
     tx.delete::<Names>(&name_key(&site.name));
@@ -67,7 +69,7 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     Ok(Outcome::Done)
 }
 
-/// Records that a site's recovery kit was exported, which backups require (rule P28).
+/// Records that a site's recovery kit was exported, which backups require (docs/protocols.md#write-only-nodes).
 pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let mut site = existing(tx, id)?;
     site.state.kit_exported = true;

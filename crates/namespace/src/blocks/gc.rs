@@ -3,7 +3,7 @@
 //! When an extent is deleted for good, its [mapping](super::mappings) is searched for other uses. Usually the first row
 //! settles it. A search that exceeds the operation's limit is saved with a cursor and resumed by later entries. When a
 //! block's last mapping is unused, the block is queued for deletion on each replica node until that node acknowledges
-//! it (rule P9).
+//! it (docs/protocols.md#freed-blocks).
 //!
 //! Mappings can overlap: overwriting thousands of small extents yields thousands of searches over the same 4 MiB of
 //! tombstones. Tombstones cannot be charged to the budget, because their number differs between nodes, so an operation
@@ -188,7 +188,8 @@ impl Transaction<'_> {
         left: &mut usize,
     ) -> Result<Vec<Search>, StoreError> {
         searches.sort_by_cached_key(|(mapping, search)| rows_left(mapping, search).start);
-        let (mut unused, mut unfinished) = (Vec::new(), Vec::new());
+        let mut unused = Vec::new();
+        let mut unfinished = Vec::new();
         let mut scan = SharedScan { rows: &*self, family, read: BTreeMap::new(), reached: Vec::new() };
         for (mapping, search) in searches {
             match scan.find(mapping, &rows_left(&mapping, &search), left)? {

@@ -1,5 +1,5 @@
-//! Validates block publication: each block is published once, by a live session (rule P10), and only after a write
-//! quorum has stored it (rule P12).
+//! Validates block publication: each block is published once, by a live session (docs/protocols.md#orphans), and only
+//! after a write quorum has stored it (docs/protocols.md#write-quorum).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,8 @@ impl Transaction<'_> {
     /// after another, as it does in a file that was partly overwritten.
     pub fn claim_blocks(&mut self, extents: &[NewExtent]) -> Result<(), Failure> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
-        let (mut before, mut imported) = (None::<&Extent>, BTreeMap::new());
+        let mut before = None::<&Extent>;
+        let mut imported = BTreeMap::new();
         for NewExtent { extent, .. } in extents {
             let mut earlier = before.replace(extent).filter(|before| before.block == extent.block);
             if self.imported.contains_key(&extent.block) {

@@ -37,7 +37,8 @@ impl<R: Rows> Checker<'_, R> {
     fn creation_records(&mut self) -> Result<(), StoreError> {
         self.created_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite], 0)?;
         // An operation takes a revision for each site that it adds to a policy, and is audited at the last.
-        let (actions, skipped) = ([Action::CreatePolicy, Action::UpdatePolicy], Copies::SITES_MAX as u64);
+        let actions = [Action::CreatePolicy, Action::UpdatePolicy];
+        let skipped = Copies::SITES_MAX as u64;
         self.created_in::<Policies>(|policy, _| Revision(policy.0), &actions, skipped)?;
         self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule], 0)?;
         self.created_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota], 0)

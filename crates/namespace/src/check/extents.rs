@@ -39,7 +39,8 @@ impl<R: Rows> Checker<'_, R> {
         let mut before: Option<(ContentState, u64)> = None;
         for row in versions::<Extents>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (key, extent) = row?;
-            let (bytes, end) = (key.encode(), end_of(key.offset, &extent.row));
+            let bytes = key.encode();
+            let end = end_of(key.offset, &extent.row);
             if let Some((finished, _)) = before.take_if(|(state, _)| state.content != key.content) {
                 self.tail_length(&finished)?;
             }

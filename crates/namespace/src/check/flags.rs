@@ -127,7 +127,8 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Returns the differences between the old versions of a removed inode since `oldest`.
     fn inode_changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
-        let (mut differing, mut before) = (ChangeFlags::default(), None);
+        let mut differing = ChangeFlags::default();
+        let mut before = None;
         for pair in self.rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
             let (key, value) = pair?;
             let old: Version<Inodes> = decode_row(Inodes::HISTORY, &key, &value)?;

@@ -21,10 +21,13 @@ impl<R: Rows> Checker<'_, R> {
         // Live locks of the current file and kind; adjacent in key order and bounded in number.
         let mut live: Vec<(LockKey, HeldLock)> = Vec::new();
         // The previous lock, and the file's lock count including those of dead sessions.
-        let (mut before, mut of_file): (Option<(LockKey, HeldLock)>, u64) = (None, 0);
+        let mut before: Option<(LockKey, HeldLock)> = None;
+        let mut of_file: u64 = 0;
         for row in self.rows.rows::<Locks>(KeyRange::all()) {
             let (key, row) = row?;
-            let (bytes, owner, lock) = (key.encode(), key.owner, held_lock(&key, &row));
+            let bytes = key.encode();
+            let owner = key.owner;
+            let lock = held_lock(&key, &row);
             let same_file = |other: &LockKey| (other.owner.lin, other.owner.kind) == (owner.lin, owner.kind);
             of_file = if before.is_some_and(|(before, _)| same_file(&before)) { of_file + 1 } else { 1 };
             self.expect(of_file <= LOCKS_OF_FILE_MAX, Family::Lock, &bytes, "file exceeds the lock limit");
@@ -72,7 +75,8 @@ impl<R: Rows> Checker<'_, R> {
 
 /// Returns whether one owner may hold both locks. Adjacent locks of the same mode must have been merged.
 fn are_disjoint(one: HeldLock, next: HeldLock) -> bool {
-    let (end, start) = (one.lock.range.end, next.lock.range.start);
+    let end = one.lock.range.end;
+    let start = next.lock.range.start;
     end < start || (end == start && one.lock.mode != next.lock.mode)
 }
 

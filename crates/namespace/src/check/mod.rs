@@ -165,7 +165,9 @@ struct Checker<'a, R> {
 
 impl<'a, R: Rows> Checker<'a, R> {
     fn new(rows: &'a R) -> Self {
-        let (usage, sums, dead) = (Usage::default(), Sums::new(), SetChecksum::default());
+        let usage = Usage::default();
+        let sums = Sums::new();
+        let dead = SetChecksum::default();
         Self { rows, inconsistencies: Vec::new(), total: 0, usage, sums, dead, live: Vec::new() }
     }
 

@@ -18,7 +18,8 @@ impl<R: Rows> Checker<'_, R> {
         let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Pins>(KeyRange::all()) {
             let (key, _) = row?;
-            let (bytes, session) = (key.encode(), self.rows.row::<Sessions>(&key.session)?);
+            let bytes = key.encode();
+            let session = self.rows.row::<Sessions>(&key.session)?;
             let listed = session.as_ref().is_some_and(|session| session.pins.contains(&key.snapshot));
             self.expect(listed, Family::Pin, &bytes, "pin is missing from the session row");
             let is_expired = session.is_none_or(|session| session.has_expired(ticks));

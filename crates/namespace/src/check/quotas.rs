@@ -82,7 +82,8 @@ impl<R: Rows> Checker<'_, R> {
     /// Returns the directories with enforced quotas in a scope chain. Cycles are reported elsewhere.
     fn enforced(&self, scope: Option<Lin>) -> Result<BTreeSet<Lin>, StoreError> {
         let counts = meta::progress(self.rows)?.quotas;
-        let (mut visited, mut enforced) = (BTreeSet::new(), BTreeSet::new());
+        let mut visited = BTreeSet::new();
+        let mut enforced = BTreeSet::new();
         let mut next = scope;
         while let Some(lin) = next
             && visited.insert(lin)

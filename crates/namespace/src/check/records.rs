@@ -159,7 +159,8 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that the last consistency check was requested by an applied entry.
     pub(super) fn consistency_check(&mut self) -> Result<(), StoreError> {
-        let (requested, applied) = (meta::last_consistency_check(self.rows)?.index, meta::progress(self.rows)?.index);
+        let requested = meta::last_consistency_check(self.rows)?.index;
+        let applied = meta::progress(self.rows)?.index;
         self.expect(
             requested <= applied,
             Family::Meta,

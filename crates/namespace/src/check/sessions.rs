@@ -20,7 +20,8 @@ impl<R: Rows> Checker<'_, R> {
         let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
-            let (key, is_past) = (id.encode(), session.renewed <= ticks);
+            let key = id.encode();
+            let is_past = session.renewed <= ticks;
             self.expect(is_past, Family::Session, &key, "lease renewed at a future tick");
             let mut above = session.block_mark;
             let mut valid = session.published.len() <= GAPS_MAX;

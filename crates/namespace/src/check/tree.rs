@@ -70,7 +70,8 @@ impl<R: Rows> Checker<'_, R> {
 
     fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u32) -> Result<(), StoreError> {
         let key = lin.encode();
-        let (mut entries, mut subdirectories) = (0, 0);
+        let mut entries = 0;
+        let mut subdirectories = 0;
         for entry in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())) {
             entries += 1;
             subdirectories += u32::from(entry?.1.row.kind == FileKind::Directory);
@@ -120,7 +121,8 @@ impl<R: Rows> Checker<'_, R> {
             Some(lin) => tree::parent(self.rows, ReadPoint::Head, lin),
             None => Ok(None),
         };
-        let (mut slow, mut fast) = (Some(lin), up(Some(lin))?);
+        let mut slow = Some(lin);
+        let mut fast = up(Some(lin))?;
         while let Some(ahead) = fast {
             if Some(ahead) == slow {
                 self.report(Family::Link, &lin.encode(), "ancestor chain contains a cycle");
@@ -170,7 +172,8 @@ impl<R: Rows> Checker<'_, R> {
     /// Checks that the change index row is at or before the last change, and after every live snapshot that predates
     /// it.
     fn indexed(&mut self, lin: Lin, inode: &Version<Inodes>) -> Result<(), StoreError> {
-        let (key, indexed) = (lin.encode(), inode.row.changed);
+        let key = lin.encode();
+        let indexed = inode.row.changed;
         let row = self.rows.row::<Changes>(&ChangedKey { revision: indexed, lin })?;
         self.expect(row.is_some(), Family::Inode, &key, "inode is missing from the change index");
         let older = self.live.partition_point(|snapshot| snapshot.0 < inode.revision.0);

@@ -53,7 +53,8 @@ pub fn range(offset: u64, length: u64) -> Result<FileRange, OperationError> {
 /// Zeroes a range of inline data. A range that reaches the end shortens the data instead, since a hole follows it.
 fn clear_inline(bytes: &Bytes, range: FileRange) -> Bytes {
     let clamp = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
-    let (start, end) = (clamp(range.start), clamp(range.end));
+    let start = clamp(range.start);
+    let end = clamp(range.end);
     if end == bytes.len() {
         return bytes.slice(..start);
     }

@@ -104,7 +104,8 @@ impl Transaction<'_> {
         if range.start >= range.end {
             return Ok(0);
         }
-        let (mut from, mut weight) = (self.first_key_in(content, range)?, 0);
+        let mut from = self.first_key_in(content, range)?;
+        let mut weight = 0;
         while from.offset < range.end {
             let cleared = self.clear_from(from, range, truncations, PAGE)?;
             // No extent straddles this offset, so there is no need to seek back over the new tombstones.

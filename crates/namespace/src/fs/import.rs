@@ -1,4 +1,4 @@
-//! Imports from a backup (rule P21).
+//! Imports from a backup (docs/protocols.md#repository-owner).
 //!
 //! A file gets its name in the same operation as its content, or after its last extent, so no reader sees a part of
 //! it. No step updates a timestamp, not even the parent directory's.
@@ -28,7 +28,8 @@ use crate::storage::transaction::Transaction;
 /// Applies a step, if its job is still running.
 pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import) -> Result<Outcome, Failure> {
     if !has_lock(tx, lock)? {
-        let (kind, name) = (ImportLock::KIND.to_owned(), lock.clone());
+        let kind = ImportLock::KIND.to_owned();
+        let name = lock.clone();
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
     tx.check_leases_for_import(step)?;
@@ -74,7 +75,8 @@ pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
     if !is_recovering(tx)? {
         return Ok(());
     }
-    let (what, by) = (RecordKind::File, UseKind::Recovery);
+    let what = RecordKind::File;
+    let by = UseKind::Recovery;
     Err(OperationError::InUse { what, name: "/".to_owned(), by, user: String::new() }.into())
 }
 
@@ -172,7 +174,8 @@ fn add_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> 
 }
 
 fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name) -> Result<(), Failure> {
-    let (mut inode, key) = (tx.inode(lin)?, entry_key(parent, name));
+    let mut inode = tx.inode(lin)?;
+    let key = entry_key(parent, name);
     if tx.entry(&key)?.is_some_and(|entry| entry.lin == lin) {
         return Ok(());
     }

@@ -64,7 +64,8 @@ impl Transaction<'_> {
     pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
         let attributes = inode.row.attributes(inode.lin, self.revision());
-        let (before, now) = (inode.charged, inode.row.charge());
+        let before = inode.charged;
+        let now = inode.row.charge();
         self.adjust_total_bytes(before.bytes, now.bytes);
         self.recount_inode(inode.lin, before, now)?;
         self.put_version::<Inodes>(&inode.lin, inode.row)?;

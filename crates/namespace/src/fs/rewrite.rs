@@ -1,4 +1,5 @@
-//! Rewrites: moving unchanged bytes into new blocks, to flush tails or merge small extents (rule P16).
+//! Rewrites: moving unchanged bytes into new blocks, to flush tails or merge small extents
+//! (docs/protocols.md#block-integrity).
 
 use types::{Extent, ExtentFault, NewExtent, OperationError, Outcome, Quantity, Revision, Rewrite};
 
@@ -84,7 +85,8 @@ fn unchanged_since(
 ) -> Result<(bool, usize), StoreError> {
     // Orphan extents count as holes, whether or not they have been deleted yet.
     let mut stored = tree::stored_extents(tx, ReadPoint::Head, ExtentKey { content, offset: range.start }, range.end)?;
-    let (mut covered, mut weight) = (range.start, 0);
+    let mut covered = range.start;
+    let mut weight = 0;
     while covered < range.end {
         let Some((key, version)) = stored.next().transpose()? else { return Ok((false, weight)) };
         weight += version.row.weight();

@@ -1,4 +1,5 @@
-//! Tails: small appends and overwrites, stored in the state until the client flushes them to a block (rule P16).
+//! Tails: small appends and overwrites, stored in the state until the client flushes them to a block
+//! (docs/protocols.md#block-integrity).
 //!
 //! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
 //! than the entire tail, without creating a row per line.
@@ -30,7 +31,8 @@ impl Transaction<'_> {
     /// Converts an inline file to extents and returns its content generation. The inline data becomes the first tail,
     /// so writers need not know it and do not conflict with a concurrent small write.
     pub fn convert_to_extents(&mut self, inode: &mut Inode) -> Result<ContentKey, Failure> {
-        let (lin, fresh) = (inode.lin, self.revision());
+        let lin = inode.lin;
+        let fresh = self.revision();
         let since = match &inode.row.body {
             Body::Extents(since) => *since,
             Body::Inline(bytes) => {

@@ -77,7 +77,9 @@ impl Transaction<'_> {
     pub fn truncate_at(&mut self, content: ContentKey, offset: u64) -> Result<(), Failure> {
         let truncations = self.truncations(content)?;
         if truncations.0.len() >= TRUNCATIONS_MAX {
-            let (what, name, by) = (RecordKind::File, content.lin.to_string(), UseKind::Truncations);
+            let what = RecordKind::File;
+            let name = content.lin.to_string();
+            let by = UseKind::Truncations;
             return Err(OperationError::InUse { what, name, by, user: String::new() }.into());
         }
         if let Some((key, extent)) = tree::extent_across(self, ReadPoint::Head, ExtentKey { content, offset })?
@@ -152,7 +154,9 @@ impl Transaction<'_> {
 
     /// Drops one batch of a LIN's extended attributes as of `death`.
     fn drop_xattrs(&mut self, lin: Lin, death: Revision) -> Result<Remaining, StoreError> {
-        let (mut names, mut length, mut left) = (Vec::new(), 0, Remaining::Nothing);
+        let mut names = Vec::new();
+        let mut length = 0;
+        let mut left = Remaining::Nothing;
         for xattr in tree::xattrs(self, ReadPoint::Head, lin) {
             if length >= XATTRS_LENGTH_MAX {
                 left = Remaining::Some;

@@ -90,7 +90,8 @@ impl Transaction<'_> {
 
     /// Propagates a change in a directory's quota depth to its ancestors.
     fn propagate_depth(&mut self, directory: Lin, before: u8) -> Result<(), StoreError> {
-        let (mut child, mut before) = (directory, before);
+        let mut child = directory;
+        let mut before = before;
         loop {
             let now = quota_depth(self, child)?;
             if now == before {

@@ -42,7 +42,8 @@ impl Transaction<'_> {
     }
 
     fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {
-        let (before, now) = (pending.stored.plus(pending.exempt), pending.now);
+        let before = pending.stored.plus(pending.exempt);
+        let now = pending.now;
         let counts = self.progress.quotas;
         let quotas = match account {
             Account::Directory(_) => counts.directories,
@@ -69,7 +70,8 @@ fn check_limit(
 ) -> Result<(), OperationError> {
     match limit {
         Some(limit) if now > before && now > limit.into() => {
-            let (used, needed) = (saturated(before), saturated(now - before));
+            let used = saturated(before);
+            let needed = saturated(now - before);
             Err(OperationError::OverQuota { account, resource, used, needed, limit })
         }
         _ => Ok(()),

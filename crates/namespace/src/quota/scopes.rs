@@ -54,7 +54,8 @@ impl Transaction<'_> {
     /// Returns a scope and all enclosing scopes, nearest first.
     pub fn scope_chain(&self, scope: Option<Lin>) -> Result<Vec<Lin>, StoreError> {
         let mut above = Vec::new();
-        let (mut next, mut marker) = (scope, None);
+        let mut next = scope;
+        let mut marker = None;
         while let Some(lin) = next {
             if next == marker {
                 return Err(StoreError::corrupt(Family::Scope.name(), &lin.encode(), "scope chain contains a cycle"));
@@ -112,7 +113,8 @@ impl Transaction<'_> {
         if !self.tracks_scopes() {
             return Ok(());
         }
-        let (old, new) = (self.scope_in(from)?, self.scope_in(to)?);
+        let old = self.scope_in(from)?;
+        let new = self.scope_in(to)?;
         let inode = self.inode(lin)?;
         let is_directory = inode.row.kind == FileKind::Directory;
         let may_move = old == new
@@ -226,7 +228,8 @@ impl Transaction<'_> {
         if row.kind == FileKind::Directory {
             total = total.plus(self.used(Account::Directory(lin))?);
         }
-        let (above, new) = (self.scope_chain(before)?, self.scope_chain(scope)?);
+        let above = self.scope_chain(before)?;
+        let new = self.scope_chain(scope)?;
         self.credit_directories(&above, total)?;
         match arrival {
             Arrival::Enforced => self.charge_directories(&new, total)?,

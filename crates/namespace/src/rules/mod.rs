@@ -1,4 +1,4 @@
-//! Placement rules: which pool stores a file (rule P38).
+//! Placement rules: which pool stores a file (docs/protocols.md#pool-assignment).
 //!
 //! The rule of the nearest directory above a file governs it. Above a file with several links are the directories of
 //! all of them, and above a deleted file are those in which the snapshots last saw it.
@@ -51,7 +51,9 @@ pub struct Ancestry(Vec<Lin>);
 
 impl Ancestry {
     pub fn of(rows: &impl Rows, lin: Lin) -> Result<Self, StoreError> {
-        let (mut found, mut seen, mut next) = (vec![lin], BTreeSet::from([lin]), 0);
+        let mut found = vec![lin];
+        let mut seen = BTreeSet::from([lin]);
+        let mut next = 0;
         while let Some(&below) = found.get(next).filter(|_| found.len() < ANCESTORS_MAX) {
             let mut parents = parents(rows, below)?;
             if parents.is_empty() && below != Lin::ROOT {

@@ -34,7 +34,6 @@ impl ChangeFlags {
     ];
 
     /// Returns whether all flags in `other` are set.
-    #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }

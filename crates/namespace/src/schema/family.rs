@@ -183,7 +183,6 @@ impl Family {
     ];
 
     /// Returns the RocksDB column family name.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Meta => "meta",
@@ -247,13 +246,11 @@ impl Family {
     }
 
     /// Returns the tag used in keys and hashes.
-    #[must_use]
     pub const fn tag(self) -> u8 {
         self as u8
     }
 
     /// Returns the family with the given tag.
-    #[must_use]
     pub fn from_tag(tag: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|family| family.tag() == tag)
     }

@@ -1,4 +1,5 @@
-//! State time: a monotonic clock derived from the leaders' wall clocks, with bounded steps (rule P2).
+//! State time: a monotonic clock derived from the leaders' wall clocks, with bounded steps
+//! (docs/protocols.md#cluster-time).
 //!
 //! Each batch carries its leader's clock, which may be arbitrarily wrong. If the clock goes back, state time pauses. A
 //! forward jump would expire retained data early, so state time may lead *confirmed time* by at most [`TIME_SLACK`].
@@ -161,10 +162,12 @@ mod tests {
     #[test]
     fn drift_is_bounded_by_one_slack_per_leader() {
         for random in testkit::seeds(200) {
-            let (mut real_time, mut leaders) = (10_000_000, 1);
+            let mut real_time = 10_000_000;
+            let mut leaders = 1;
             let mut offset = 0;
             let mut time = starting_at(real_time);
-            let (begin, mut before) = (time, time);
+            let begin = time;
+            let mut before = time;
             for _ in 0..2000 {
                 match random.below(20) {
                     0 => {

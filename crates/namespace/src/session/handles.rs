@@ -69,7 +69,8 @@ impl Transaction<'_> {
         if handles.iter().all(|(_, export_root)| export_root.is_none()) {
             return Ok(());
         }
-        let (mut ancestors, mut next) = (BTreeSet::new(), Some(parent));
+        let mut ancestors = BTreeSet::new();
+        let mut next = Some(parent);
         while let Some(directory) = next.filter(|_| ancestors.len() < ANCESTORS_MAX) {
             ancestors.insert(directory);
             next = self.parent_directory(directory)?;

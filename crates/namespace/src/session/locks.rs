@@ -192,7 +192,8 @@ const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result
         return Err(OperationError::TooManyLocks { lin: owner.lin, limit: LOCKS_OF_FILE_MAX });
     }
     if of_session > LOCKS_OF_SESSION_MAX {
-        let (session, limit) = (owner.session, LOCKS_OF_SESSION_MAX);
+        let session = owner.session;
+        let limit = LOCKS_OF_SESSION_MAX;
         return Err(OperationError::TooManyLocksOfSession { session, limit });
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Client sessions, with their open [`handles`], advisory [`locks`], directory [`leases`] and [`change_log`].
 //!
-//! Sessions provide exactly-once semantics: a retried request returns its cached result (rule P3), and a block id can
-//! be published only once (rule P10).
+//! Sessions provide exactly-once semantics: a retried request returns its cached result
+//! (docs/protocols.md#idempotent-retries), and a block id can be published only once (docs/protocols.md#orphans).
 //!
 //! A session's lease is measured in ticks, which arrive through the log. Any request renews it, with at most one write
 //! per tick. Expiry is final: an expired session cannot be renewed and all its requests are rejected, so it is safe to
@@ -236,8 +236,10 @@ impl SessionRow {
             self.raise_block_mark(after);
             return Ok(());
         }
-        let (mut start, mut end) = (sequence, after);
-        let (mut first, mut last) = (next, next);
+        let mut start = sequence;
+        let mut end = after;
+        let mut first = next;
+        let mut last = next;
         if let Some((before, _)) = before.filter(|&(_, end)| end == sequence) {
             start = before;
             first -= 1;
@@ -362,7 +364,8 @@ pub mod tests {
         let mut counted = PerfContext::default();
         counted.reset();
         let result = store.apply(&[entry]).unwrap().remove(0).remove(0);
-        let (tombstones, seeks) = (PerfMetric::InternalDeleteSkippedCount, PerfMetric::SeekOnMemtableCount);
+        let tombstones = PerfMetric::InternalDeleteSkippedCount;
+        let seeks = PerfMetric::SeekOnMemtableCount;
         (result, counted.metric(tombstones), counted.metric(seeks))
     }
 
@@ -433,7 +436,8 @@ pub mod tests {
             let operation = Operation::OpenSession { label: "s".into() };
             apply(store, index, Request { key, author: None, operation }).0
         };
-        let (third, first) = (run(&store, 2, 3), run(&store, 3, 1));
+        let third = run(&store, 2, 3);
+        let first = run(&store, 3, 1);
         assert_ne!(third, first);
         assert_eq!((run(&store, 4, 3), run(&store, 5, 1)), (third.clone(), first.clone()));
         store.flush().unwrap();

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
 //! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
-//! snapshot marks it as deleting; its deadlist is then processed in bounded steps (rule P8).
+//! snapshot marks it as deleting; its deadlist is then processed in bounded steps (docs/protocols.md#deadlists).
 
 mod change_index;
 pub mod pins;
@@ -213,7 +213,9 @@ mod tests {
         for number in 1..SNAPSHOTS_MAX as u64 {
             // Above the ids that this test allocates.
             let id = SnapshotId(1000 + number);
-            let (name, revision, created) = (id.to_string(), Revision(id.0), Timestamp::default());
+            let name = id.to_string();
+            let revision = Revision(id.0);
+            let created = Timestamp::default();
             let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
             let row = encode(&SnapshotRow { snapshot, is_released: false, schedule: None });
             batch.put_cf(store.database().family(Family::Snapshot), id.encode(), row);

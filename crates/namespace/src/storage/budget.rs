@@ -67,7 +67,6 @@ impl Budget {
 ///
 /// This decides where an entry stops, so all members must agree on it. Session renewals are quick so that ticks, which
 /// expire sessions, cannot overtake them.
-#[must_use]
 pub fn is_quick(operation: &Operation) -> bool {
     match operation {
         Operation::Change(Change::Create(Create { inode: NewInode { kind: FileKind::Directory, .. }, .. })) => false,

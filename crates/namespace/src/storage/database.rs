@@ -89,7 +89,7 @@ impl Database {
         Ok(Self { db })
     }
 
-    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (rule P5).
+    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (docs/protocols.md#write-ahead-log).
     pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);

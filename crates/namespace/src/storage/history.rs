@@ -2,8 +2,8 @@
 //!
 //! The head is kept apart from the history so that the common read is one point lookup. A head row carries its birth
 //! revision. A row that is replaced or removed while a snapshot sees it moves to the history, keyed by key and birth,
-//! and carries its death revision (rule P8). The lifetimes of a key's versions never overlap, so a read at revision R
-//! sees the head row if it was born by R, and otherwise the history row that spans R, if any.
+//! and carries its death revision (docs/protocols.md#deadlists). The lifetimes of a key's versions never overlap, so a
+//! read at revision R sees the head row if it was born by R, and otherwise the history row that spans R, if any.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn snapshot_lookup_skips_other_versions() {
         let (_dir, store, _) = store_with_session();
-        let (mut index, mut snapshots) = (1, Vec::new());
+        let mut index = 1;
+        let mut snapshots = Vec::new();
         let mut change = |change| {
             index += 1;
             apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) }).0.unwrap()

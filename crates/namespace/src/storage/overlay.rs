@@ -104,7 +104,8 @@ impl<'a> Overlay<'a> {
 
     /// Returns the committed writes as a batch, and the cache as it will be once that is written.
     pub fn into_batch(self) -> (RowCache, WriteBatch) {
-        let (mut cache, mut batch) = (self.cache.into_inner(), WriteBatch::default());
+        let mut cache = self.cache.into_inner();
+        let mut batch = WriteBatch::default();
         for (family, Written { put, deleted }) in self.written {
             let handle = self.base.family(family);
             for (key, value) in put {
@@ -382,7 +383,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let seed = Seed::fixed(1);
-        let (mut cache, mut expected) = (RowCache::default(), BTreeMap::new());
+        let mut cache = RowCache::default();
+        let mut expected = BTreeMap::new();
         for _ in 0..12 {
             let mut overlay = Overlay::new(&database, cache);
             for _ in 0..8 {

@@ -143,7 +143,7 @@ impl<'a> Transaction<'a> {
         self.client_time.unwrap_or(self.now())
     }
 
-    /// Starts an operation. It consumes a revision even if it is rejected (rule P1).
+    /// Starts an operation. It consumes a revision even if it is rejected (docs/protocols.md#revisions).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
         self.is_unprivileged = false;
@@ -256,7 +256,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
-    /// deadlist (rule P8). The row's body is not decoded.
+    /// deadlist (docs/protocols.md#deadlists). The row's body is not decoded.
     fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
         let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };

@@ -59,7 +59,9 @@ pub fn parent(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin
 
 /// Returns the path components from the root to a directory, or `None` if they exceed `PATH_MAX`.
 pub fn path_components(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>, StoreError> {
-    let (mut names, mut length, mut above) = (Vec::new(), 0, lin);
+    let mut names = Vec::new();
+    let mut length = 0;
+    let mut above = lin;
     while let Some((parent, name)) = links(rows, point, above).next().transpose()? {
         length += 1 + name.as_bytes().len();
         if length > PATH_LENGTH_MAX {

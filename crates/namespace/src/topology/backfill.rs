@@ -1,4 +1,4 @@
-//! Changes to the replicas of a placement group, and the backfill of new replicas (rule P13).
+//! Changes to the replicas of a placement group, and the backfill of new replicas (docs/protocols.md#replica-moves).
 //!
 //! Every change bumps the group's version, so each later publication accounts for the new replica. The older blocks are
 //! listed from the group's index in bounded steps and queued as missing on the new node, and ordinary repair copies
@@ -73,7 +73,8 @@ pub fn backfill_step(tx: &mut Transaction<'_>, groups: &[PgId], blocks_max: u32)
         return Err(out_of_range(Quantity::Blocks, blocks_max as usize, BLOCKS_MAX as usize).into());
     }
     check_group_count(groups.len())?;
-    let (mut budget, mut unfinished) = (blocks_max.max(1) as usize, 0);
+    let mut budget = blocks_max.max(1) as usize;
+    let mut unfinished = 0;
     for &pg in groups {
         advance(tx, pg, &mut budget)?;
         unfinished += tx.group_usage(pg)?.backfills.len() as u64;

@@ -136,7 +136,8 @@ mod tests {
 
     fn node(id: u64, volumes: u128) -> Node {
         let volumes = (0..volumes).map(|volume| VolumeId(Uuid::from_u128(u128::from(id) * 100 + volume))).collect();
-        let (address, key_fingerprint) = (String::new(), String::new());
+        let address = String::new();
+        let key_fingerprint = String::new();
         Node { id: NodeId(id), name: format!("n{id}"), address, volumes, incarnation: Incarnation(0), key_fingerprint }
     }
 

@@ -12,9 +12,6 @@ use crate::error::Failure;
 /// Authorization, at the head or at the view's snapshot.
 impl View {
     /// Returns whether an inode is the directory `root`, or has a link anywhere beneath it.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn is_beneath(&self, lin: Lin, root: Lin) -> Result<bool, Failure> {
         has_path(&*self.rows, self.point, (lin, root), &Cell::default(), &|_| Ok(true))
     }

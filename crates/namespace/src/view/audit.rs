@@ -12,9 +12,6 @@ use crate::storage::read::{decode_key, decode_row};
 /// The audit log. Always read at the head.
 impl View {
     /// Returns up to `limit` records before a revision, newest first.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn audit_log(
         &self,
         before: Option<Revision>,
@@ -30,7 +27,6 @@ impl View {
     }
 
     /// Returns a summary of the records pruned from the log.
-    #[must_use]
     pub fn pruned_audit_records(&self) -> AuditTruncation {
         self.progress.audit.forgotten
     }

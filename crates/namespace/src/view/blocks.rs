@@ -21,17 +21,11 @@ enum Publishable {
 /// Block liveness.
 impl View {
     /// Returns whether the head or any snapshot uses a block. Such a block is never freed.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn uses_block(&self, block: BlockId) -> Result<bool, StoreError> {
         Ok(self.block_location(block)?.is_some())
     }
 
     /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn may_be_published(&self, block: BlockId) -> Result<bool, StoreError> {
         let has_ended = matches!(self.publishable(block.session)?, Publishable::None);
         let session = self.rows.row::<Sessions>(&block.session)?;
@@ -39,13 +33,10 @@ impl View {
     }
 
     /// Returns the given blocks that are unused and can never be published, because their session has ended or its
-    /// block mark has passed them (rule P10).
+    /// block mark has passed them (docs/protocols.md#orphans).
     ///
     /// The answer is final even from a stale view: sessions do not revive, marks do not decrease, and dead blocks are
     /// not reused. An unknown session counts as ended only if its id is not newer than the view.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn orphaned_blocks(&self, blocks: &[BlockId]) -> Result<Vec<BlockId>, StoreError> {
         let mut sessions = BTreeMap::new();
         let mut orphaned = Vec::new();
@@ -70,9 +61,6 @@ impl View {
     /// trust.
     ///
     /// The answer can change, so callers must use a current view before deleting anything.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn stray_replicas(
         &self,
         volume: VolumeId,

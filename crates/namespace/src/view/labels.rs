@@ -9,17 +9,11 @@ use crate::error::StoreError;
 
 impl View {
     /// Returns the labels of every registered node; the default for a node that has declared none.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn node_labels(&self) -> Result<BTreeMap<NodeId, Labels>, StoreError> {
         self.record_of_each_node()
     }
 
     /// Returns the round trips that the registered nodes have published.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn distances(&self) -> Result<Distances, StoreError> {
         self.record_of_each_node::<RoundTrips>().map(Distances)
     }

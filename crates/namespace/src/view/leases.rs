@@ -40,7 +40,6 @@ pub struct OutstandingRecall {
 /// Directory leases. Always read at the head.
 impl View {
     /// Returns the lease counters, without reading a row.
-    #[must_use]
     pub fn lease_counts(&self) -> LeaseCounts {
         self.progress.leases
     }
@@ -58,9 +57,6 @@ impl View {
     }
 
     /// Returns whether one of the conflicting leases is being recalled.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn is_recalling(&self, conflict: &LeaseConflict) -> Result<bool, StoreError> {
         for &directory in &conflict.directories {
             let Some(lease) = self.rows.row::<Leases>(&directory)? else { continue };
@@ -74,9 +70,6 @@ impl View {
     }
 
     /// Returns all leases on up to `limit` directories after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn leases(&self, after: Lin, limit: usize) -> Result<Vec<Lease>, StoreError> {
         let mut leases = Vec::new();
         for row in self.rows.rows::<Leases>(KeyRange::all().after(&after)).take(limit) {
@@ -101,9 +94,6 @@ impl View {
     }
 
     /// Returns up to `limit` directories whose cooldown is over and can be deleted.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>, StoreError> {
         let finished = self.rows.rows::<Cooldowns>(KeyRange::all()).filter_map(|row| {
             row.map(|(directory, cooldown)| (cooldown.exclusive_from <= self.state_time()).then_some(directory))

@@ -22,17 +22,11 @@ pub struct TieredPage {
 
 impl View {
     /// Returns the location of a block that extents name, or `None` if it is dead or unpublished.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn block_location(&self, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
         location_of(&*self.rows, block)
     }
 
     /// Returns the tiered blocks among the next `limit` moved blocks after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn tiered_blocks(&self, after: Option<BlockId>, limit: usize) -> Result<TieredPage, StoreError> {
         let rows = self.list::<Locations>(KeyRange::all(), after.as_ref(), limit)?;
         let next = rows.last().map(|(block, _)| *block).filter(|_| rows.len() == limit);
@@ -41,17 +35,11 @@ impl View {
     }
 
     /// Returns the usage of each site that has tiered blocks.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn tiered_usage(&self) -> Result<BTreeMap<SiteId, TieredUsage>, StoreError> {
         self.rows.rows::<Tiered>(KeyRange::all()).collect()
     }
 
     /// Returns up to `limit` files that share a cloned block, in the head or in a snapshot; none if it was never cloned.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn files_sharing(&self, block: BlockId, limit: usize) -> Result<Vec<Lin>, StoreError> {
         let rows = self.rows.rows::<References>(KeyRange::prefix(block.encode())).take(limit);
         rows.map(|row| row.map(|(mapping, _)| mapping.content.lin)).collect()

@@ -84,7 +84,6 @@ impl View {
     }
 
     /// Returns the last revision visible in this view.
-    #[must_use]
     pub fn revision(&self) -> Revision {
         match self.point {
             ReadPoint::Head => self.progress.revision,
@@ -93,49 +92,42 @@ impl View {
     }
 
     /// Returns the last log index applied when the view was created.
-    #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.progress.index
     }
 
     /// Returns state time when the view was created.
-    #[must_use]
     pub fn state_time(&self) -> Timestamp {
         self.progress.time.now
     }
 
     /// Returns confirmed time, which the next `CountTime` operation must quote.
-    #[must_use]
     pub fn confirmed_time(&self) -> Timestamp {
         self.progress.time.confirmed
     }
 
-    /// Returns the pending clock jump, if any. Age-based deletion must wait while there is one (rule P2).
-    #[must_use]
+    /// Returns the pending clock jump, if any. Age-based deletion must wait while there is one
+    /// (docs/protocols.md#cluster-time).
     pub fn time_jump(&self) -> Option<TimeJump> {
         self.progress.time.jump
     }
 
     /// Returns the tick count, which measures leases and quarantines.
-    #[must_use]
     pub fn ticks(&self) -> u64 {
         self.progress.ticks
     }
 
     /// Returns whether deferred work is pending. Every log entry performs a share of it.
-    #[must_use]
     pub fn has_deferred_work(&self) -> bool {
         self.progress.has_deferred_work()
     }
 
     /// Returns total usage at the head.
-    #[must_use]
     pub fn usage(&self) -> Usage {
         self.progress.usage
     }
 
     /// Returns the chained hash of all writes, which is equal on all nodes at the same log index.
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         self.progress.digest
     }
@@ -158,9 +150,6 @@ impl View {
     }
 
     /// Returns the row count of each family. Reads every row.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn row_counts(&self) -> Result<Vec<(Family, u64)>, StoreError> {
         let count = |family| {
             let mut rows = self.rows.scan(family, KeyRange::all());
@@ -170,9 +159,6 @@ impl View {
     }
 
     /// Returns a hash of all rows, which is equal on all nodes at the same log index. Reads every row.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn dump_digest(&self) -> Result<[u8; 32], StoreError> {
         let mut hasher = blake3::Hasher::new();
         for family in Family::ALL {

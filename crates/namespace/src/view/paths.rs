@@ -24,9 +24,6 @@ type Link = (Lin, Name);
 impl View {
     /// Describes by path how an inode that [`View::changed_since`] reported differs between this view and `newer`. As in
     /// `zfs diff`, a renamed directory is one change, whatever it contains.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn path_changes(&self, newer: &Self, lin: Lin) -> Result<Vec<PathChange>, Failure> {
         let (before, old_links) = self.with_links(lin)?;
         let (after, new_links) = newer.with_links(lin)?;
@@ -73,7 +70,8 @@ impl View {
         // A program may have overwritten data and then reset the modification time.
         let mut offset = (before.kind == FileKind::File).then_some(0);
         while let Some(start) = offset {
-            let (old, new) = (self.list_extents(lin, start, 1024)?, newer.list_extents(lin, start, 1024)?);
+            let old = self.list_extents(lin, start, 1024)?;
+            let new = newer.list_extents(lin, start, 1024)?;
             if old.extents != new.extents {
                 return Ok(true);
             }

@@ -24,9 +24,6 @@ impl View {
     }
 
     /// Returns up to `limit` quotas after `after`: directories first, then users, each in id order.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn quotas(&self, after: Option<Account>, limit: usize) -> Result<Vec<Quota>, StoreError> {
         let range = after.map_or_else(KeyRange::all, |account| KeyRange::all().after(&account));
         let rows = self.rows.rows::<Quotas>(range).take(limit);
@@ -34,9 +31,6 @@ impl View {
     }
 
     /// Returns the inodes and bytes owned by a user, with or without a quota.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn owned_by(&self, uid: u32) -> Result<(u64, u64), StoreError> {
         let used = self.used(Account::User(uid))?;
         Ok((used.inodes, saturated(used.bytes)))
@@ -87,7 +81,6 @@ impl View {
     }
 
     /// Returns whether a quota recount is in progress.
-    #[must_use]
     pub fn has_pending_recount(&self) -> bool {
         self.progress.quotas.recounts > 0
     }

@@ -49,9 +49,6 @@ impl View {
     }
 
     /// Like [`Self::records_with_prefix`], but returns the JSON documents.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn raw_records(&self, kind: &str, prefix: &str) -> Result<Vec<Stored<Bytes>>, StoreError> {
         let rows = self.rows.rows::<Records>(RecordKey::range(kind, prefix));
         rows.map(|row| row.map(|(key, row)| stored(key, row))).collect()

@@ -53,15 +53,11 @@ impl SessionState {
 /// Cluster records. Always read at the head.
 impl View {
     /// Returns all nodes.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn nodes(&self) -> Result<Vec<Node>, StoreError> {
         self.all::<Nodes>()
     }
 
     /// Returns the highest node id ever assigned. A lower id without a node belongs to a removed one.
-    #[must_use]
     pub fn last_node_id(&self) -> NodeId {
         NodeId(self.progress.last_ids.node)
     }
@@ -75,9 +71,6 @@ impl View {
     }
 
     /// Returns the node whose key has this fingerprint.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn node_by_fingerprint(&self, fingerprint: &str) -> Result<Option<Node>, StoreError> {
         let key = NameKey { named: Named::Fingerprint, name: fingerprint.to_owned() };
         let Some(id) = self.rows.row::<Names>(&key)? else { return Ok(None) };
@@ -85,9 +78,6 @@ impl View {
     }
 
     /// Returns all pools.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn pools(&self) -> Result<Vec<Pool>, StoreError> {
         self.all::<Pools>()
     }
@@ -101,9 +91,6 @@ impl View {
     }
 
     /// Returns all placement groups.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn placement_groups(&self) -> Result<Vec<PlacementGroup>, StoreError> {
         self.all::<Pgs>()
     }
@@ -117,9 +104,6 @@ impl View {
     }
 
     /// Returns all sites.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn sites(&self) -> Result<Vec<Site>, StoreError> {
         self.all::<Sites>()
     }
@@ -141,9 +125,6 @@ impl View {
     }
 
     /// Returns all policies.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn policies(&self) -> Result<Vec<Policy>, StoreError> {
         Ok(self.all::<Policies>()?.into_iter().map(|row| row.policy).collect())
     }
@@ -170,9 +151,6 @@ impl View {
     }
 
     /// Returns the running jobs; at most one per policy.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn open_jobs(&self) -> Result<Vec<Job>, StoreError> {
         let open = self.all::<Policies>()?.into_iter().filter_map(|row| row.open_job);
         let jobs = open.map(|id| self.rows.row::<Jobs>(&id));
@@ -188,18 +166,12 @@ impl View {
     }
 
     /// Returns up to `limit` of a running job's upload objects in name order, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>, StoreError> {
         let after = after.map(|name| JobObjectKey { job, name: name.to_owned() });
         self.list::<JobObjects>(KeyRange::prefix(job.encode()), after.as_ref(), limit).map(values)
     }
 
     /// Returns the first ended job that still has object rows to delete.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn job_pending_cleanup(&self) -> Result<Option<JobId>, StoreError> {
         let mut range = KeyRange::all();
         while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
@@ -212,18 +184,12 @@ impl View {
         Ok(None)
     }
 
-    /// Returns whether a cluster recovery is running (rule P21).
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
+    /// Returns whether a cluster recovery is running (docs/protocols.md#repository-owner).
     pub fn is_recovering(&self) -> Result<bool, StoreError> {
         Ok(self.record::<types::ImportLock>(types::ImportLock::RECOVERY)?.is_some())
     }
 
     /// Returns all snapshots, including those being deleted, oldest first.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn snapshots(&self) -> Result<Vec<Snapshot>, StoreError> {
         Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.snapshot).collect())
     }
@@ -245,27 +211,18 @@ impl View {
     }
 
     /// Returns a session, or `None` if it was closed. An expired session remains until it is closed.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn session(&self, id: SessionId) -> Result<Option<SessionState>, StoreError> {
         let row = self.rows.row::<Sessions>(&id)?;
         Ok(row.map(|row| SessionState::new(id, row, self.progress.ticks)))
     }
 
     /// Returns up to `limit` unclosed sessions, oldest first, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn sessions(&self, after: Option<SessionId>, limit: usize) -> Result<Vec<SessionState>, StoreError> {
         let rows = self.list::<Sessions>(KeyRange::all(), after.as_ref(), limit)?;
         Ok(rows.into_iter().map(|(id, row)| SessionState::new(id, row, self.progress.ticks)).collect())
     }
 
     /// Returns the number of live sessions that pin each pinned snapshot.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn pin_counts(&self) -> Result<BTreeMap<SnapshotId, u32>, StoreError> {
         let mut pin_counts = BTreeMap::new();
         for row in self.rows.rows::<Pins>(KeyRange::all()) {
@@ -279,9 +236,6 @@ impl View {
     }
 
     /// Returns a closed session that still has handles or locks, if any.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn session_pending_cleanup(&self) -> Result<Option<SessionId>, StoreError> {
         match self.first_ended::<SessionHandle>(|held| held.session)? {
             Some(session) => Ok(Some(session)),

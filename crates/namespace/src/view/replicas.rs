@@ -41,9 +41,6 @@ pub struct Backlog {
 
 impl View {
     /// Returns up to `limit` replicas that a node must delete, oldest first, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn freed(
         &self,
         node: NodeId,
@@ -57,9 +54,6 @@ impl View {
 
     /// Returns a drained or removed node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
     /// acknowledge them; if it returns, it collects the blocks as orphans.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn freed_on_replaced_node(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedReplica>)>, StoreError> {
         // Skip group members: scanning their queues would step over the tombstones of all acknowledged entries.
         let groups = self.placement_groups()?;
@@ -75,9 +69,6 @@ impl View {
     }
 
     /// Returns up to `limit` entries of a node's repair queue, most urgent first, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn repairs(&self, node: NodeId, after: Option<Repair>, limit: usize) -> Result<Vec<Repair>, StoreError> {
         let after = after.map(|Repair { replicas_left, pg, block }| RepairKey { node, replicas_left, pg, block });
         let rows = self.list::<Repairs>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
@@ -89,9 +80,6 @@ impl View {
 
     /// Returns the given blocks that the state expects on a node's volume. Replicas on a volume other than the assigned
     /// one are leftovers and do not count.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn expected_replicas(
         &self,
         node: NodeId,
@@ -107,9 +95,6 @@ impl View {
 
     /// Like [`View::expected_replicas`], for the next `limit` live blocks after `after`. Also returns the cursor if
     /// more may follow.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn next_expected_replicas(
         &self,
         node: NodeId,
@@ -152,11 +137,9 @@ impl View {
 
     /// Counts, up to `limit`, the blocks whose only replica is on `node`. A backfilling replica counts as empty until
     /// its scan completes.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn sole_replicas(&self, node: NodeId, limit: usize) -> Result<u64, StoreError> {
-        let (mut all, mut count) = (self.group_usage()?, 0);
+        let mut all = self.group_usage()?;
+        let mut count = 0;
         for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
             let usage = all.remove(&group.id).unwrap_or_default();
             let is_scanned = |node: &NodeId| {
@@ -184,9 +167,6 @@ impl View {
 
     /// Returns whether some block of a placement group is missing on all of `nodes`, judging by at most `limit` of the
     /// most urgent repairs. A backfilling replica counts as empty until its scan completes.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn all_lack_a_block(&self, pg: PgId, nodes: &[NodeId], limit: usize) -> Result<bool, StoreError> {
         let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
         let mut scanned = nodes.to_vec();
@@ -215,17 +195,11 @@ impl View {
     }
 
     /// Returns the usage of each placement group that has blocks or a backfill.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn group_usage(&self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
         self.rows.rows::<GroupUsages>(KeyRange::all()).collect()
     }
 
     /// Returns up to `limit` live blocks of a placement group with their lengths in bytes, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn group_blocks(
         &self,
         pg: PgId,
@@ -237,46 +211,32 @@ impl View {
     }
 
     /// Returns the length in bytes of a block before compression, or `None` if it is not a live block of the group.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn block_length(&self, pg: PgId, block: BlockId) -> Result<Option<u32>, StoreError> {
         self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })
     }
 
     /// Returns the volumes that hold a replica, or whose replica is still being copied to another volume.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn volumes_in_use(&self) -> Result<BTreeSet<VolumeId>, StoreError> {
-        let (groups, usage) = (self.placement_groups()?, self.group_usage()?);
+        let groups = self.placement_groups()?;
+        let usage = self.group_usage()?;
         let assigned = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume);
         let backfills = usage.values().flat_map(|usage| usage.backfills.values());
         Ok(assigned.chain(backfills.filter_map(|backfill| backfill.replaces)).collect())
     }
 
     /// Returns the backlog of each node that has missing replicas.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn backlogs(&self) -> Result<Vec<Backlog>, StoreError> {
         let rows = self.rows.rows::<Backlogs>(KeyRange::all());
         rows.map(|row| row.map(|(node, row)| Backlog { node, replicas: row.replicas, since: row.since })).collect()
     }
 
     /// Returns the number of replicas missing on a node.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn missing_replicas(&self, node: NodeId) -> Result<u64, StoreError> {
         Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.replicas))
     }
 
     /// Returns placement groups whose backfill can advance: a scan can continue because its node has fewer than
     /// `backlog_max` repairs queued, a replica can be activated, or a former member has rows left.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn next_backfills(&self, backlog_max: u64) -> Result<Vec<PgId>, StoreError> {
         let mut ready = Vec::new();
         for (pg, usage) in self.group_usage()? {
@@ -302,9 +262,6 @@ impl View {
     }
 
     /// Returns up to `limit` missing replicas of a placement group, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn under_replicated(
         &self,
         pg: PgId,
@@ -319,9 +276,6 @@ impl View {
     }
 
     /// Returns the nodes that are missing their replica of a block.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn nodes_missing(&self, pg: PgId, block: BlockId) -> Result<Vec<NodeId>, StoreError> {
         let rows = self.rows.rows::<UnderReplicated>(KeyRange::prefix(under_replicated_prefix(pg, block)));
         rows.map(|row| row.map(|(key, _)| key.node)).collect()

@@ -55,7 +55,6 @@ struct PendingRows {
 
 impl PlacementWalk {
     /// Starts at a file or directory, which need not exist any more.
-    #[must_use]
     pub fn new(root: Lin) -> Self {
         let mut walk = Self { root, pending: Vec::new() };
         walk.push(root, FILE);
@@ -64,7 +63,6 @@ impl PlacementWalk {
     }
 
     /// Returns whether the whole tree has been visited.
-    #[must_use]
     pub const fn is_finished(&self) -> bool {
         self.pending.is_empty()
     }
@@ -77,35 +75,24 @@ impl PlacementWalk {
 /// Rules are always read at the head.
 impl View {
     /// Returns the rule that governs a file or directory, if any.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn rule_for(&self, lin: Lin) -> Result<Option<InheritedRule>, StoreError> {
         Ancestry::of(&*self.rows, lin)?.rule(&*self.rows)
     }
 
     /// Returns the pool for the blocks of a file, or of the new files of a directory.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn pool_for(&self, lin: Lin) -> Result<PoolId, StoreError> {
         self.rule_for(lin).map(pool_of)
     }
 
     /// Returns whether an inode has a name, now or in a snapshot.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn is_named(&self, lin: Lin) -> Result<bool, StoreError> {
         Ok(lin == Lin::ROOT || !parents(&*self.rows, lin)?.is_empty() || last_parent(&*self.rows, lin)?.is_some())
     }
 
     /// Advances a walk by a bounded number of rows, and returns the misplaced blocks among them, possibly repeated.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn misplaced_blocks(&self, walk: &mut PlacementWalk) -> Result<Vec<MisplacedBlock>, StoreError> {
-        let (mut misplaced, mut spent) = (Vec::new(), 0);
+        let mut misplaced = Vec::new();
+        let mut spent = 0;
         while spent < STEP_ROWS
             && let Some(PendingRows { lin, family, range }) = walk.pending.pop()
         {
@@ -138,13 +125,16 @@ impl View {
     }
 
     fn misplaced_among(&self, lin: Lin, family: Family, page: Vec<Pair>) -> Result<Vec<MisplacedBlock>, StoreError> {
-        let (rule, mut misplaced) = (self.rule_for(lin)?, Vec::new());
+        let rule = self.rule_for(lin)?;
+        let mut misplaced = Vec::new();
         for pair in page {
             let Some(Use { mapping, row, .. }) = decoded(family, Ok(pair))? else { continue };
             let Some(pg) = self.group_of_block(row.block)? else { continue };
             let pool = pool_of(self.rule_of_sharers(row.block)?.or(rule));
             if self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.pool != pool) {
-                let (offset, block, length) = (mapping.start, row.block, row.block_length);
+                let offset = mapping.start;
+                let block = row.block;
+                let length = row.block_length;
                 misplaced.push(MisplacedBlock { lin, offset, block, length, pool });
             }
         }

@@ -32,12 +32,11 @@ pub struct Scan {
 
 impl View {
     /// Hashes a bounded number of rows. `from` is a family tag followed by a key, or empty for the first row.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn scan(&self, from: &[u8]) -> Result<Scan, StoreError> {
         let mut hasher = Hasher::new();
-        let (mut rows, mut bytes, mut next) = (0, 0, Bytes::new());
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut next = Bytes::new();
         for row in self.rows_from(from) {
             let (family, (key, value)) = row?;
             if family == Family::Meta && key == CONSISTENCY_CHECK_KEY {
@@ -56,9 +55,6 @@ impl View {
     }
 
     /// Returns the most recently requested consistency check.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn last_consistency_check(&self) -> Result<LastConsistencyCheck, StoreError> {
         meta::last_consistency_check(&*self.rows)
     }

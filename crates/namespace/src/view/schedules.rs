@@ -12,9 +12,6 @@ use crate::storage::read::Read as _;
 
 impl View {
     /// Returns the schedules of all policies, including on-demand ones, followed by all snapshot schedules.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn schedules(&self) -> Result<Vec<Schedule>, StoreError> {
         let with_state = |id, name, spec, task| {
             let state = self.rows.row::<ScheduleStates>(&id)?.unwrap_or_default();
@@ -43,17 +40,11 @@ impl View {
     }
 
     /// Returns the settings of all snapshot schedules.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, StoreError> {
         self.all::<SnapshotSchedules>()
     }
 
     /// Returns the snapshots that a schedule still retains, newest first.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn scheduled_snapshots(&self, schedule: ScheduleId) -> Result<Vec<Snapshot>, StoreError> {
         let is_retained = |row: &SnapshotRow| {
             row.schedule == Some(schedule) && !row.is_released && row.snapshot.state == SnapshotState::Live
@@ -62,9 +53,6 @@ impl View {
     }
 
     /// Returns the newest of a policy's last 100 jobs that satisfies `predicate`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn last_job(&self, policy: PolicyId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
         let rows: Vec<_> = self.rows.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).collect::<Result<_, _>>()?;
         let job = |id| Ok(self.rows.row::<Jobs>(id)?.filter(&predicate));

@@ -121,9 +121,6 @@ impl View {
     }
 
     /// Returns when a file was last read, accurate to an hour, or `None` if no client has reported a read.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn last_access(&self, lin: Lin) -> Result<Option<Timestamp>, StoreError> {
         self.rows.row::<Accesses>(&lin)
     }
@@ -184,7 +181,8 @@ impl View {
         let mut page = FileExtents { extents: Vec::new(), next: None, changed, size: row.size, since: None };
         let Body::Extents(since) = row.expect_file(lin)?.body else { return Ok(page) };
         page.since = Some(since);
-        let (content, mut tails) = (ContentKey { lin, since }, 0);
+        let content = ContentKey { lin, since };
+        let mut tails = 0;
         let truncations = Truncations::of(&*self.rows, content)?;
         let stored = tree::stored_extents(&*self.rows, self.point, ExtentKey { content, offset }, page.size)?;
         for (searched, found) in stored.enumerate() {
@@ -291,7 +289,8 @@ impl View {
         if let Some(name) = after {
             range = range.after(&XattrKey { lin, name: name.clone() });
         }
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for row in versions::<Xattrs>(&*self.rows, self.point, range) {
             let (XattrKey { name, .. }, version) = row?;
             bytes += name.len() + version.row.len();
@@ -324,9 +323,6 @@ impl View {
     }
 
     /// Returns the sessions that have an inode open. Always read at the head.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn sessions_with_handle(&self, lin: Lin) -> Result<Vec<SessionId>, StoreError> {
         let handles = self.rows.rows::<Opens>(KeyRange::prefix(lin.encode()));
         handles.map(|row| row.map(|(open, _)| open.session)).collect()
@@ -347,9 +343,6 @@ impl View {
     }
 
     /// Returns up to `limit` existing LINs in ascending order, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn lins(&self, after: Option<Lin>, limit: usize) -> Result<Vec<Lin>, Failure> {
         let range = after.map_or_else(KeyRange::all, |lin| KeyRange::all().after(&lin));
         let lins = versions::<Inodes>(&*self.rows, self.point, range).take(limit);

@@ -29,13 +29,11 @@ pub struct UsageWalk {
 
 impl UsageWalk {
     /// Starts at the directory of a rule, which need not exist any more.
-    #[must_use]
     pub fn new(root: Lin) -> Self {
         Self { root, pending: vec![KeyRange::prefix(root.encode())], bytes: BTreeMap::new() }
     }
 
     /// Returns whether the whole tree has been visited.
-    #[must_use]
     pub const fn is_finished(&self) -> bool {
         self.pending.is_empty()
     }
@@ -44,9 +42,6 @@ impl UsageWalk {
 /// Usage is always read at the head.
 impl View {
     /// Returns the total file size of every UID that owns an inode, from the counters that quotas use.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn bytes_by_owner(&self) -> Result<BTreeMap<u32, u64>, StoreError> {
         let mut owners = BTreeMap::new();
         for row in self.rows.rows::<Usages>(KeyRange::all().from(&Account::User(0))) {
@@ -58,9 +53,6 @@ impl View {
     }
 
     /// Advances a walk by about `entries` directory entries.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn advance_usage_walk(&self, walk: &mut UsageWalk, entries: usize) -> Result<(), Failure> {
         let mut spent = 0;
         while spent < entries

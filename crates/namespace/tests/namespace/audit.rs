@@ -33,7 +33,8 @@ impl Fixture {
 
     /// Sends a request twice with one id, through different nodes, and asserts that it runs once.
     fn run_twice(&mut self, request: &str, operation: Operation) -> Outcome {
-        let (ada, records) = (admin("ada", request), self.log().len());
+        let ada = admin("ada", request);
+        let records = self.log().len();
         let first = self.run_for(&ada, operation.clone());
         assert_eq!(self.run_for(&Author { node: NodeId(7), ..ada }, operation), first);
         assert_eq!(self.log().len(), records + 1);
@@ -53,7 +54,8 @@ impl Fixture {
 #[test]
 fn records_principal_node_time_and_result() {
     let mut fixture = Fixture::new();
-    let (ada, bob) = (admin("ada", "1"), Author { node: NodeId(7), ..admin("bob", "2") });
+    let ada = admin("ada", "1");
+    let bob = Author { node: NodeId(7), ..admin("bob", "2") };
     fixture.run_for(&ada, take("monday")).unwrap();
     let taken = fixture.view().revision();
     let rejected = fixture.run_for(&bob, take("monday")).unwrap_err();
@@ -72,9 +74,11 @@ fn records_principal_node_time_and_result() {
 #[test]
 fn deleted_resource_is_recorded_by_name() {
     let mut fixture = Fixture::new();
-    let (home, snapshot) = (fixture.directory(Lin::ROOT, "home"), fixture.snapshot("monday").id);
+    let home = fixture.directory(Lin::ROOT, "home");
+    let snapshot = fixture.snapshot("monday").id;
     let ada = fixture.directory(home, "ada");
-    let (account, limits) = (Account::Directory(ada), Limits { bytes: Some(10), inodes: None });
+    let account = Account::Directory(ada);
+    let limits = Limits { bytes: Some(10), inodes: None };
     fixture.run(Operation::Quota(QuotaOperation::Set { account, limits })).unwrap();
     fixture.run(Operation::Quota(QuotaOperation::Remove { account })).unwrap();
     fixture.run(Operation::Change(Change::DeleteSnapshot { snapshot })).unwrap();
@@ -139,7 +143,8 @@ fn retry_returns_original_result_and_one_record() {
     let mut fixture = Fixture::new();
     let snapshot = fixture.snapshot("monday").id;
     let delete = || Operation::Change(Change::DeleteSnapshot { snapshot });
-    let (ada, later) = (admin("ada", "1"), Author { node: NodeId(7), ..admin("ada", "1") });
+    let later = Author { node: NodeId(7), ..admin("ada", "1") };
+    let ada = admin("ada", "1");
     assert_eq!(fixture.run_for(&ada, delete()), Ok(Outcome::Done));
     while fixture.run(Operation::Change(Change::DropStep { snapshot, rows_max: 9 })) != Ok(Outcome::Remaining(0)) {}
     assert_eq!(fixture.run_for(&later, delete()), Ok(Outcome::Done), "even though the snapshot is gone");

@@ -93,7 +93,8 @@ fn strays(fixture: &Fixture, volume: VolumeId) -> Vec<BlockId> {
 #[test]
 fn move_keeps_its_source_until_backfill_ends() {
     let (mut fixture, session, new) = with_files();
-    let (before, old) = (blocks(&fixture), fixture.volume(OLD));
+    let before = blocks(&fixture);
+    let old = fixture.volume(OLD);
     assert_eq!(before.iter().map(|block| block.sequence).collect::<Vec<_>>(), [4, 8, 12, 16]);
     change_group(&mut fixture, PG, ReplicaChange::Add { to: new, replaces: Some(OLD) }).unwrap();
     let rejected = write(&mut fixture, session, 20, 0b1001);
@@ -139,7 +140,8 @@ fn rebuilding_replica_counts_for_writes_but_not_for_old_blocks() {
 #[test]
 fn move_between_volumes_of_a_node_ignores_repairs_on_the_old_one() {
     let (mut fixture, _, _) = with_files();
-    let (old, new) = (fixture.volume(OLD), NodeVolume { node: OLD, volume: VolumeId(Uuid::from_u128(77)) });
+    let old = fixture.volume(OLD);
+    let new = NodeVolume { node: OLD, volume: VolumeId(Uuid::from_u128(77)) };
     fixture.run(Operation::Register(Registration::AddVolume { node: OLD, volume: new.volume })).unwrap();
     for pg in (1..=4).map(PgId) {
         change_group(&mut fixture, pg, ReplicaChange::Replace { from: OLD, to: new }).unwrap();
@@ -155,7 +157,8 @@ fn move_between_volumes_of_a_node_ignores_repairs_on_the_old_one() {
 #[test]
 fn interrupted_move_between_volumes_keeps_its_first_source() {
     let (mut fixture, _, substitute) = with_files();
-    let (old, new) = (fixture.volume(OLD), NodeVolume { node: OLD, volume: VolumeId(Uuid::from_u128(77)) });
+    let old = fixture.volume(OLD);
+    let new = NodeVolume { node: OLD, volume: VolumeId(Uuid::from_u128(77)) };
     fixture.run(Operation::Register(Registration::AddVolume { node: OLD, volume: new.volume })).unwrap();
     for to in [new, substitute] {
         change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to }).unwrap();

@@ -94,7 +94,8 @@ fn write_needs_quorum_at_current_version() {
 #[test]
 fn block_is_published_once_by_live_session_above_mark() {
     let (mut fixture, session) = Fixture::with_pool();
-    let (f, g) = (fixture.file(Lin::ROOT, "f"), fixture.file(Lin::ROOT, "g"));
+    let f = fixture.file(Lin::ROOT, "f");
+    let g = fixture.file(Lin::ROOT, "g");
     let stale = |session: SessionId, sequence| OperationError::StaleBlock { block: BlockId { session, sequence } };
     write(&mut fixture, f, &[extent(session, 3, 0, 10)]).unwrap();
     assert_eq!(write(&mut fixture, g, &[extent(session, 3, 0, 10)]), Err(stale(session, 3)));
@@ -185,7 +186,8 @@ fn deleting_large_file_frees_blocks_in_steps() {
     fixture.remove(Lin::ROOT, "f").unwrap();
     assert!(fixture.view().attributes(f).is_err());
     fixture.check();
-    let (mut steps, mut before) = (0, count_freed(&fixture));
+    let mut steps = 0;
+    let mut before = count_freed(&fixture);
     assert!(before < 2500, "freeing must be deferred");
     while before < LONG {
         fixture.file(Lin::ROOT, &format!("other{steps}"));
@@ -330,7 +332,8 @@ fn clone_cancels_search_for_reused_block() {
     let g = fixture.file(Lin::ROOT, "g");
     let f = fragmented_file(&mut fixture, session);
     let clone = |from, to, offset, length| {
-        let (from_offset, to_offset) = (offset, offset);
+        let from_offset = offset;
+        let to_offset = offset;
         Change::Clone(CloneRange { from, snapshot: None, from_offset, to, to_offset, length, mtime: None })
     };
     // The remainder of the first block.

@@ -37,9 +37,12 @@ fn budget_never_causes_rejections() {
     fixture.write(short, Content::Extents(extents)).unwrap();
     fixture.append(tail, Content::Inline(vec![7; 20_000].into())).unwrap();
     let mut requests = vec![expensive(&mut fixture, session); TOO_MANY];
-    let (to, to_offset, mtime) = (clone, 0, None);
+    let to = clone;
+    let to_offset = 0;
+    let mtime = None;
     let range = CloneRange { from: tail, snapshot: None, from_offset: 0, to, to_offset, length: 8192, mtime };
-    let (as_of, extents) = (fixture.view().revision(), vec![extent(session, 101, 0, 20_000)]);
+    let as_of = fixture.view().revision();
+    let extents = vec![extent(session, 101, 0, 20_000)];
     requests.extend([
         change(Change::Write { lin: short, content: Content::Extents(vec![extent(session, 100, 0, 660)]), mtime }),
         change(Change::Clone(range)),
@@ -114,7 +117,8 @@ fn deferred_work_keeps_pace_with_operations() {
     const FILES: u64 = 40;
     let (mut fixture, session) = Fixture::with_pool();
     let removals = (0..FILES).map(|block| {
-        let (lin, name) = (fixture.file(Lin::ROOT, &block.to_string()), name(&block.to_string()));
+        let lin = fixture.file(Lin::ROOT, &block.to_string());
+        let name = name(&block.to_string());
         // A removal drops 1024 extents immediately.
         let fragments = (0..1100).map(|at| part(session, block, at.into(), (at, 1, BLOCK_LENGTH_MAX)));
         fixture.write(lin, Content::Extents(fragments.collect())).unwrap();
@@ -130,7 +134,9 @@ fn deferred_work_keeps_pace_with_operations() {
 fn lock_scans_count_toward_budget() {
     const LOCKS: u64 = 400;
     let (mut fixture, session) = Fixture::with_pool();
-    let (lin, kind, owner) = (fixture.file(Lin::ROOT, "locked"), LockKind::Range, 1);
+    let lin = fixture.file(Lin::ROOT, "locked");
+    let kind = LockKind::Range;
+    let owner = 1;
     let keyed =
         |sequence, what| Request { key: Some(RequestKey { session, sequence, low_water: sequence }), ..change(what) };
     let byte = |number: u64| LockRange { start: 2 * number, end: 2 * number + 1 };

@@ -7,7 +7,9 @@ use types::{AttributeChanges, Change, Content, Lin, RenameMode, Snapshot, Snapsh
 use crate::fixture::Fixture;
 
 fn all(view: &View, base: Option<SnapshotId>, to: &Snapshot, limit: usize) -> (Vec<(Lin, ChangeFlags)>, u64) {
-    let (mut changes, mut rows, mut after) = (Vec::new(), 0, None);
+    let mut changes = Vec::new();
+    let mut rows = 0;
+    let mut after = None;
     loop {
         let page: ChangePage = view.changed_since(base, to.id, after, limit).unwrap();
         changes.extend(page.changes.iter().map(|change| (change.lin, change.flags)));

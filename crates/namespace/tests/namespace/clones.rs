@@ -41,7 +41,8 @@ fn size(fixture: &Fixture, lin: Lin) -> u64 {
 /// Creates a file of two blocks separated by a hole, and an empty file.
 fn two_files() -> (Fixture, SessionId, Lin, Lin) {
     let (mut fixture, session) = Fixture::with_pool();
-    let (f, g) = (fixture.file(Lin::ROOT, "f"), fixture.file(Lin::ROOT, "g"));
+    let f = fixture.file(Lin::ROOT, "f");
+    let g = fixture.file(Lin::ROOT, "g");
     write(&mut fixture, f, vec![extent(session, 1, 0, 6000), extent(session, 2, 8000, 2000)]);
     (fixture, session, f, g)
 }
@@ -145,7 +146,9 @@ fn partial_clone_replaces_target_range() {
     assert_eq!(layout(&fixture, g), hole_and_rest, "the hole is cloned and the target's end is kept");
     assert_eq!(size(&fixture, g), 9000);
     let time = Timestamp { seconds: 5, nanoseconds: 6 };
-    let (from_offset, to_offset, length) = (2 * UNIT, 5 * UNIT, 10_000 - 2 * UNIT);
+    let from_offset = 2 * UNIT;
+    let to_offset = 5 * UNIT;
+    let length = 10_000 - 2 * UNIT;
     let end = CloneRange { from_offset, to_offset, length, mtime: Some(time), ..whole(&fixture, f, g) };
     assert_eq!(clone(&mut fixture, end), Ok(Outcome::Remaining(0)));
     assert_eq!(layout(&fixture, g)[3], (5 * UNIT, 1808, 2, 192), "length may be unaligned at the end of the source");
@@ -158,7 +161,8 @@ fn partial_clone_replaces_target_range() {
 #[test]
 fn large_clone_proceeds_in_steps() {
     let (mut fixture, session) = Fixture::with_pool();
-    let (f, g) = (fixture.file(Lin::ROOT, "f"), fixture.file(Lin::ROOT, "g"));
+    let f = fixture.file(Lin::ROOT, "f");
+    let g = fixture.file(Lin::ROOT, "g");
     write(&mut fixture, f, (0..5000).map(|number| extent(session, number + 1, number * 10, 10)).collect());
     write(&mut fixture, g, (0..5000).map(|number| extent(session, number + 9000, number * 5, 5)).collect());
     let mut step = whole(&fixture, f, g);

@@ -26,7 +26,8 @@ fn check_captures_state_at_its_entry() {
     let results = other.apply(&entries).unwrap();
     assert_eq!(results.iter().map(Vec::len).collect::<Vec<_>>(), [1, 3, 1]);
 
-    let (one, two) = (fixture.store.take_pending_check().unwrap().view, other.take_pending_check().unwrap().view);
+    let one = fixture.store.take_pending_check().unwrap().view;
+    let two = other.take_pending_check().unwrap().view;
     for view in [&one, &two] {
         assert_eq!(view.applied_index(), 2);
         assert_eq!(fixture.names(view, Lin::ROOT), ["a", "b", "c"]);
@@ -85,7 +86,8 @@ fn last_check_row_is_excluded_from_hashes() {
     without.batch.as_mut().unwrap().requests = vec![request(Operation::Tick { after: 7 })];
     fixture.store.apply(&[entry]).unwrap();
     other.apply(&[without]).unwrap();
-    let (one, two) = (fixture.view(), other.view().unwrap());
+    let one = fixture.view();
+    let two = other.view().unwrap();
     assert_ne!(one.dump_digest().unwrap(), two.dump_digest().unwrap(), "one of them has the row");
     assert_eq!((one.digest(), one.scan(&[]).unwrap()), (two.digest(), two.scan(&[]).unwrap()));
 }
@@ -110,10 +112,13 @@ fn full_scan_detects_planted_row() {
     let copy = fixture.dir.path().join("copy");
     fixture.store.checkpoint(&copy).unwrap();
     damage::put_row(&copy, Family::Xattr, b"a key", b"a value").unwrap();
-    let (good, bad) = (fixture.view(), Store::open(&copy).unwrap().view().unwrap());
+    let good = fixture.view();
+    let bad = Store::open(&copy).unwrap().view().unwrap();
     assert_eq!(good.digest(), bad.digest(), "the write history is identical");
 
-    let (mut from, mut rows, mut differences) = (Bytes::new(), 0, Vec::new());
+    let mut from = Bytes::new();
+    let mut rows = 0;
+    let mut differences = Vec::new();
     loop {
         let scan = good.scan(&from).unwrap();
         differences.push(bad.scan(&from).unwrap() != scan);

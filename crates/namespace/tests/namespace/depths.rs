@@ -29,7 +29,8 @@ fn directory_depth_is_limited() {
     fixture.directory(moved, "inner");
     let chain = chain(&mut fixture, 4097);
     assert_eq!(chain.len(), 4098);
-    let (deepest, too_deep) = (chain[4096], chain[4097]);
+    let deepest = chain[4096];
+    let too_deep = chain[4097];
     let rejected = OperationError::TooDeep { lin: too_deep, limit: 4096 };
     assert_eq!(fixture.change(create(too_deep, "made", FileKind::Directory)), Err(rejected.clone()));
     fixture.directory(deepest, "made");
@@ -65,7 +66,8 @@ fn directory_depth_is_limited() {
 fn ancestors_are_looked_up_once_per_entry() {
     let mut fixture = Fixture::new();
     let chain = chain(&mut fixture, 1000);
-    let (end, other_end) = (chain[1000], chain[999]);
+    let end = chain[1000];
+    let other_end = chain[999];
     fixture.directory(end, "moved");
     let changes = (0..100).flat_map(|number| {
         let made = create(end, &number.to_string(), FileKind::Directory);
@@ -81,8 +83,10 @@ fn ancestors_are_looked_up_once_per_entry() {
 /// Returns a random change to existing or removed directories.
 fn any_change(seed: &Seed, lins: &[Lin]) -> Change {
     let below = |bound: usize| usize::try_from(seed.below(bound as u64)).unwrap();
-    let (from, to) = (lins[below(lins.len())], lins[below(lins.len())]);
-    let (from_name, to_name) = (["a", "b", "c"][below(3)], ["a", "b", "c"][below(3)]);
+    let from = lins[below(lins.len())];
+    let to = lins[below(lins.len())];
+    let from_name = ["a", "b", "c"][below(3)];
+    let to_name = ["a", "b", "c"][below(3)];
     match below(8) {
         0..=2 => create(from, from_name, FileKind::Directory),
         3 => Change::Remove { parent: from, name: name(from_name), expect: Removal::Directory },
@@ -94,8 +98,10 @@ fn any_change(seed: &Seed, lins: &[Lin]) -> Change {
 #[test]
 fn batched_and_separate_directory_changes_agree() {
     let seed = Seed::fixed(1);
-    let (mut together, mut apart) = (Fixture::new(), Fixture::new());
-    let (mut lins, mut rejections) = (vec![Lin::ROOT], BTreeSet::new());
+    let mut together = Fixture::new();
+    let mut apart = Fixture::new();
+    let mut lins = vec![Lin::ROOT];
+    let mut rejections = BTreeSet::new();
     for _ in 0..60 {
         let changes: Vec<_> = (0..20).map(|_| any_change(&seed, &lins)).collect();
         let one_by_one: Vec<_> = changes.iter().map(|change| apart.change(change.clone())).collect();

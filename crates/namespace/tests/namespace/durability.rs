@@ -27,7 +27,8 @@ fn state_is_independent_of_batching() {
     for batch in entries.chunks(7) {
         other.apply(batch).unwrap();
     }
-    let (one, two) = (fixture.view(), other.view().unwrap());
+    let one = fixture.view();
+    let two = other.view().unwrap();
     assert_eq!(one.digest(), two.digest());
     assert_eq!(one.dump_digest().unwrap(), two.dump_digest().unwrap());
     let more = fixture.entry(make("g"));
@@ -133,7 +134,8 @@ fn crash_loses_only_unflushed_entries() {
     assert_eq!(recovered.view().unwrap().check().unwrap(), []);
     recovered.apply(&entries[25..]).unwrap();
     fixture.store.apply(&entries).unwrap();
-    let (reference, recovered) = (fixture.view(), recovered.view().unwrap());
+    let reference = fixture.view();
+    let recovered = recovered.view().unwrap();
     assert_eq!(reference.digest(), recovered.digest());
     assert_eq!(reference.dump_digest().unwrap(), recovered.dump_digest().unwrap());
 }
@@ -176,7 +178,8 @@ fn missing_or_overwritten_file_is_reported_with_remedy() {
     fixture.file(Lin::ROOT, "file");
     let Fixture { store, dir, .. } = fixture;
     drop(store);
-    let (files, dir) = (Files::real(), dir.path().join("state"));
+    let files = Files::real();
+    let dir = dir.path().join("state");
     let manifest = String::from_utf8(files.read(&dir.join("CURRENT")).unwrap()).unwrap();
     let names = files.list(&dir).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
     let needed: Vec<_> = names.filter(|name| name.ends_with(".sst") || name == manifest.trim()).collect();

@@ -212,8 +212,10 @@ pub fn create(parent: Lin, name: &str, kind: FileKind) -> Change {
 }
 
 pub fn rename(from: (Lin, &str), to: (Lin, &str), mode: RenameMode) -> Change {
-    let (from_parent, from_name) = (from.0, name(from.1));
-    let (to_parent, to_name) = (to.0, name(to.1));
+    let from_parent = from.0;
+    let from_name = name(from.1);
+    let to_parent = to.0;
+    let to_name = name(to.1);
     Change::Rename(Rename { from_parent, from_name, to_parent, to_name, mode })
 }
 

@@ -156,7 +156,8 @@ fn removed_open_directory_stays_empty() {
     clients.fixture.remove_directory(Lin::ROOT, "d").unwrap();
     clients.fixture.check();
     let view = clients.fixture.view();
-    let (root, found) = (view.attributes(Lin::ROOT).unwrap(), view.attributes(directory).unwrap());
+    let root = view.attributes(Lin::ROOT).unwrap();
+    let found = view.attributes(directory).unwrap();
     assert_eq!((root.nlink, found.nlink, found.size), (2, 0, 0));
     assert!(view.read_directory(directory, None, 10).unwrap().is_empty());
     assert!(view.links(directory).unwrap().is_empty(), "it has no `..`");
@@ -315,7 +316,8 @@ fn snapshot_retains_unlinked_file() {
 fn unlinked_file_counts_only_toward_user_quota() {
     let (mut clients, session) = Clients::new();
     let directory = clients.fixture.directory(Lin::ROOT, "d");
-    let (directory_account, owner) = (Account::Directory(directory), Account::User(1));
+    let directory_account = Account::Directory(directory);
+    let owner = Account::User(1);
     for account in [directory_account, owner] {
         let limits = Limits { bytes: Some(100), inodes: None };
         clients.fixture.run(Operation::Quota(QuotaOperation::Set { account, limits })).unwrap();

@@ -69,7 +69,8 @@ fn large_range_is_cleared_in_steps() {
     let (mut fixture, session) = Fixture::with_pool();
     let f = fixture.file(Lin::ROOT, "f");
     write(&mut fixture, f, many(session, 10_000));
-    let (mut offset, end) = (5, 99_995);
+    let mut offset = 5;
+    let end = 99_995;
     let mut steps = Vec::new();
     while offset < end {
         match clear(&mut fixture, f, offset, end - offset).unwrap() {

@@ -59,7 +59,8 @@ fn expect_conflict(result: OperationResult) -> HeldLock {
 #[test]
 fn only_shared_locks_are_compatible() {
     let (mut clients, session) = Clients::new();
-    let (other, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
+    let other = clients.fixture.open_session();
+    let lin = clients.fixture.file(Lin::ROOT, "a");
     clients.lock(session, lin, shared(1, range(0, 10))).unwrap();
     clients.lock(other, lin, shared(1, range(5, 15))).unwrap();
     let rejected = clients.lock(other, lin, exclusive(2, range(7, 8)));
@@ -81,7 +82,8 @@ fn only_shared_locks_are_compatible() {
 #[test]
 fn owner_can_convert_uncontended_ranges() {
     let (mut clients, session) = Clients::new();
-    let (other, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
+    let other = clients.fixture.open_session();
+    let lin = clients.fixture.file(Lin::ROOT, "a");
     clients.lock(session, lin, shared(1, range(0, 10))).unwrap();
     clients.lock(other, lin, shared(1, range(8, 12))).unwrap();
     expect_conflict(clients.lock(session, lin, exclusive(1, range(0, 9))));
@@ -118,7 +120,8 @@ fn range_and_whole_file_locks_are_independent() {
 #[test]
 fn session_close_or_expiry_releases_locks() {
     let (mut clients, session) = Clients::new();
-    let (other, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
+    let other = clients.fixture.open_session();
+    let lin = clients.fixture.file(Lin::ROOT, "a");
     clients.lock(session, lin, exclusive(1, range(0, 10))).unwrap();
     clients.lock(session, lin, whole(1, LockMode::Exclusive)).unwrap();
     clients.fixture.run(Operation::CloseSession { session }).unwrap();
@@ -141,7 +144,8 @@ fn session_close_or_expiry_releases_locks() {
 #[test]
 fn locks_are_deleted_with_inode_not_link() {
     let (mut clients, session) = Clients::new();
-    let (other, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
+    let other = clients.fixture.open_session();
+    let lin = clients.fixture.file(Lin::ROOT, "a");
     clients.lock(session, lin, shared(1, range(0, 10))).unwrap();
     clients.lock(other, lin, shared(1, range(3, 4))).unwrap();
     clients.call(session, Change::OpenHandle { lin }).unwrap();
@@ -162,7 +166,8 @@ fn locks_are_deleted_with_inode_not_link() {
 #[test]
 fn expired_locks_do_not_exhaust_limit() {
     let (mut clients, session) = Clients::new();
-    let (long_lived, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
+    let long_lived = clients.fixture.open_session();
+    let lin = clients.fixture.file(Lin::ROOT, "a");
     clients.lock(long_lived, lin, shared(1, range(0, 1))).unwrap();
     clients.lock(session, lin, exclusive(1, range(2, 1 << 20))).unwrap();
     // Each lock splits another in two, adding two rows.
@@ -222,9 +227,11 @@ impl History {
     }
 
     fn step(&mut self) {
-        let (session, lin) = (self.sessions[self.below(2) as usize], self.files[self.below(2) as usize]);
+        let session = self.sessions[self.below(2) as usize];
+        let lin = self.files[self.below(2) as usize];
         let start = self.below(BYTES);
-        let (owner, range) = (self.below(2), range(start, start + 1 + self.below(BYTES - start)));
+        let owner = self.below(2);
+        let range = range(start, start + 1 + self.below(BYTES - start));
         match self.below(60) {
             0 => self.end_session(),
             1 => self.expire_sessions(),
@@ -281,7 +288,8 @@ impl History {
 
     fn replace_file(&mut self) {
         let index = self.below(2) as usize;
-        let (lin, name) = (self.files[index], ["a", "b"][index]);
+        let lin = self.files[index];
+        let name = ["a", "b"][index];
         self.clients.fixture.remove(Lin::ROOT, name).unwrap();
         self.model.retain(|(of, _, _), _| *of != lin);
         self.files[index] = self.clients.fixture.file(Lin::ROOT, name);

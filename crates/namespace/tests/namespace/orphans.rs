@@ -115,7 +115,8 @@ impl Simulation {
             13 => drop(self.fixture.change(Change::CreateSnapshot { name: format!("s{}", self.below(3)) })),
             14 => self.drop_snapshot(),
             15 => {
-                let (session, mark) = (self.session(), self.below(self.blocks + 1));
+                let session = self.session();
+                let mark = self.below(self.blocks + 1);
                 drop(self.fixture.run(Operation::RaiseBlockMark { session, mark }));
             }
             16 => drop(self.fixture.run(Operation::CloseSession { session: self.session() })),
@@ -164,7 +165,8 @@ impl Simulation {
             }
             _ => {
                 let inode = NewInode { content: Content::Extents(vec![new]), size: 100, ..new_inode(FileKind::File) };
-                let (parent, name) = (Lin::ROOT, name(&self.file()));
+                let parent = Lin::ROOT;
+                let name = name(&self.file());
                 Change::Create(Create { replace: true, ..Create::new(parent, name, inode) })
             }
         };

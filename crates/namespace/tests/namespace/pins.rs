@@ -27,7 +27,8 @@ fn pinned(session: SessionId) -> OperationResult {
 #[test]
 fn pinned_snapshot_cannot_be_deleted() {
     let (mut clients, first) = Clients::new();
-    let (second, snapshot) = (clients.fixture.open_session(), clients.fixture.snapshot("s").id);
+    let second = clients.fixture.open_session();
+    let snapshot = clients.fixture.snapshot("s").id;
     for session in [first, first, second] {
         assert!(matches!(clients.pin(session, snapshot), Ok(Outcome::Snapshot(pinned)) if pinned.id == snapshot));
     }

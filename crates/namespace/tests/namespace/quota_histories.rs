@@ -163,7 +163,9 @@ impl History {
     fn change(&mut self) {
         let change = self.random_change();
         let is_certain = !self.fixture.view().has_pending_recount() && !self.has_spanning_file();
-        let (before, holds, sums) = (self.model.head.clone(), self.model.handles.clone(), self.sums());
+        let before = self.model.head.clone();
+        let holds = self.model.handles.clone();
+        let sums = self.sums();
         let operation = Operation::Change(change.clone());
         let key = self.key();
         let mut expected = self.expect(Some(key), &operation);
@@ -215,7 +217,8 @@ impl History {
         let now = self.sums();
         let has = |sums: &Sums, account| sums.get(account).copied().unwrap_or_default();
         self.quotas.iter().find_map(|(account, limits)| {
-            let ((inodes, bytes), (more_inodes, more_bytes)) = (has(sums, account), has(&now, account));
+            let (inodes, bytes) = has(sums, account);
+            let (more_inodes, more_bytes) = has(&now, account);
             let exceeded = |resource, limit: Option<u64>, used: u64, now: u64| {
                 let limit = limit.filter(|limit| now > used && now > *limit)?;
                 Some(OperationError::OverQuota { account: *account, resource, used, needed: now - used, limit })
@@ -241,7 +244,8 @@ impl History {
                 (self.scope_in(before, other) != self.scope_in(before, *parent)).then_some(*lin)
             }
             Change::Rename(rename) => {
-                let (from, to) = (rename.from_parent, rename.to_parent);
+                let from = rename.from_parent;
+                let to = rename.to_parent;
                 let moved = before.entry(from, &rename.from_name).unwrap();
                 let back = before.entry(to, &rename.to_name).filter(|_| rename.mode == RenameMode::Exchange);
                 let is_refused = |(lin, from, to): &(Lin, Lin, Lin)| !moves(*lin, *from, *to);
@@ -338,13 +342,15 @@ impl History {
 
     fn random_change(&mut self) -> Change {
         let directory = |inode: &Inode| inode.kind == FileKind::Directory;
-        let (parent, name) = (self.some(directory), self.name());
+        let parent = self.some(directory);
+        let name = self.name();
         match self.below(17) {
             0..=4 => {
                 let kind = [FileKind::File, FileKind::Directory][self.below(2) as usize];
                 let size = if kind == FileKind::File { self.below(200) } else { 0 };
                 let inode = NewInode { size, uid: self.user(), ..new_inode(kind) };
-                let (replace, open) = (self.below(3) == 0, self.below(8) == 0);
+                let replace = self.below(3) == 0;
+                let open = self.below(8) == 0;
                 Change::Create(Create { replace, open, ..Create::new(parent, name, inode) })
             }
             5 => Change::Link { lin: self.some(|inode| !directory(inode)), parent, name },
@@ -371,7 +377,8 @@ impl History {
                 Change::CloseHandle { lin: held.get(index).copied().unwrap_or(Lin::ROOT) }
             }
             _ => {
-                let (size, uid) = ((self.below(2) == 0).then(|| self.below(200)), Some(self.user()));
+                let size = (self.below(2) == 0).then(|| self.below(200));
+                let uid = Some(self.user());
                 let uid = uid.filter(|_| self.below(2) == 0);
                 let changes = AttributeChanges { size, uid, ..AttributeChanges::default() };
                 Change::SetAttributes { lin: self.some(|_| true), changes }

@@ -334,7 +334,8 @@ fn rmdir_removes_quota() {
 #[test]
 fn file_linked_in_two_scopes_counts_in_one() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.directory(Lin::ROOT, "in"), fixture.directory(Lin::ROOT, "out"));
+    let inside = fixture.directory(Lin::ROOT, "in");
+    let outside = fixture.directory(Lin::ROOT, "out");
     let file = sized(&mut fixture, inside, "a", 10);
     fixture.change(Change::Link { lin: file, parent: outside, name: name("b") }).unwrap();
     for (directory, limit) in [(inside, 5), (outside, 5)] {

@@ -53,7 +53,8 @@ impl History {
         for number in 0..SPARE_NODES {
             fixture.add_node(10 + number);
         }
-        let (blocks, disks) = (Vec::new(), BTreeSet::new());
+        let blocks = Vec::new();
+        let disks = BTreeSet::new();
         Self { seed, fixture, session, sequence: 0, blocks, disks, reassigned: 0 }
     }
 
@@ -74,7 +75,9 @@ impl History {
     fn write(&mut self) {
         self.sequence += 1;
         let mut new = extent(self.session, self.sequence, 0, 10);
-        let (block, pg, name) = (new.extent.block, new.extent.pg, self.sequence.to_string());
+        let block = new.extent.block;
+        let pg = new.extent.pg;
+        let name = self.sequence.to_string();
         let group = self.fixture.view().placement_group(pg).unwrap();
         let put: Vec<usize> = (0..group.replicas.len()).filter(|_| self.below(4) > 0).collect();
         let active = put.iter().filter(|replica| group.replicas[**replica].state.counts_towards_quorum()).count();
@@ -118,7 +121,8 @@ impl History {
 
     /// Makes a node repair some of its missing replicas.
     fn fetch(&mut self) {
-        let (node, limit) = (self.node().id, 1 + self.below(8) as usize);
+        let node = self.node().id;
+        let limit = 1 + self.below(8) as usize;
         self.fetch_some(node, limit);
     }
 

@@ -99,7 +99,8 @@ fn expected_replicas_are_paged() {
     let blocks: Vec<_> =
         (1..).zip(replicas).map(|(sequence, replicas)| write(&mut fixture, session, sequence, replicas)).collect();
     let lacking = fixture.view().placement_group(blocks[1].0).unwrap().replicas.remove(0);
-    let (mut pages, mut after) = (Vec::new(), None);
+    let mut pages = Vec::new();
+    let mut after = None;
     for _ in 0..2 {
         let (page, last) = fixture.view().next_expected_replicas(lacking.node, lacking.volume, after, 3).unwrap();
         pages.push(page);

@@ -22,7 +22,8 @@ fn set_rule(fixture: &mut Fixture, directory: Lin) -> PoolId {
 
 /// Returns the sequence numbers of the misplaced blocks below `root`.
 fn misplaced(fixture: &Fixture, root: Lin) -> BTreeSet<u64> {
-    let (mut walk, mut found) = (PlacementWalk::new(root), BTreeSet::new());
+    let mut walk = PlacementWalk::new(root);
+    let mut found = BTreeSet::new();
     while !walk.is_finished() {
         found.extend(fixture.view().misplaced_blocks(&mut walk).unwrap().iter().map(|found| found.block.sequence));
     }
@@ -71,8 +72,10 @@ fn walk_finds_every_block_that_the_head_or_a_snapshot_has_in_the_tree() {
 #[test]
 fn operations_that_may_change_the_pool_request_a_check() {
     let (mut fixture, session) = Fixture::with_pool();
-    let (ruled, other) = (fixture.directory(Lin::ROOT, "ruled"), fixture.directory(Lin::ROOT, "other"));
-    let (file, clone) = (fixture.file(Lin::ROOT, "z"), fixture.file(other, "clone"));
+    let ruled = fixture.directory(Lin::ROOT, "ruled");
+    let other = fixture.directory(Lin::ROOT, "other");
+    let file = fixture.file(Lin::ROOT, "z");
+    let clone = fixture.file(other, "clone");
     fixture.write(file, Content::Extents(vec![extent(session, 1, 0, 4096)])).unwrap();
     let pool = set_rule(&mut fixture, ruled);
     let rename = |fixture: &mut Fixture, from, to| {
@@ -104,7 +107,8 @@ fn operations_that_may_change_the_pool_request_a_check() {
 fn usage_walk_counts_each_file_once_under_the_rule_that_governs_it() {
     let (mut fixture, _) = Fixture::with_pool();
     let outer = fixture.directory(Lin::ROOT, "outer");
-    let (plain, inner) = (fixture.directory(outer, "plain"), fixture.directory(outer, "inner"));
+    let plain = fixture.directory(outer, "plain");
+    let inner = fixture.directory(outer, "inner");
     let store = |fixture: &mut Fixture, parent, file: &str, size| {
         let lin = fixture.file(parent, file);
         resize(fixture, lin, size);

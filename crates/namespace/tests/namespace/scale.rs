@@ -44,7 +44,8 @@ fn fill(fixture: &mut Fixture, inodes: u64) -> Vec<Lin> {
         let parent = fixture.directory(Lin::ROOT, &format!("d{directory}"));
         for entry in 0..PER_DIRECTORY / PER_ENTRY {
             let requests = (0..PER_ENTRY).map(|file| {
-                let (name, inode) = (name(&format!("f{}", entry * PER_ENTRY + file)), new_inode(FileKind::File));
+                let name = name(&format!("f{}", entry * PER_ENTRY + file));
+                let inode = new_inode(FileKind::File);
                 let create = Change::Create(Create::new(parent, name, inode));
                 Request { key: None, author: None, operation: Operation::Change(create) }
             });

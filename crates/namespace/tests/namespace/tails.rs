@@ -87,7 +87,8 @@ fn full_tail_rejects_appends_until_flushed() {
     let full = OperationError::TailFull { lin, from: 0 };
     assert_eq!(fixture.append(lin, bytes(11)), Err(full));
     assert_eq!(attributes(fixture.append(lin, bytes(10))).size, TAIL_LENGTH_MAX as u64);
-    let (as_of, length) = (fixture.changed(lin), u32::try_from(TAIL_LENGTH_MAX).unwrap());
+    let as_of = fixture.changed(lin);
+    let length = u32::try_from(TAIL_LENGTH_MAX).unwrap();
     let before = fixture.view().attributes(lin).unwrap();
     fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, length)]).unwrap();
     assert_eq!(fixture.tails(lin), []);
@@ -227,11 +228,13 @@ fn truncate_punch_and_overwrite_trim_tails() {
 #[test]
 fn clone_stops_before_tails() {
     let (mut fixture, session) = Fixture::with_pool();
-    let (from, to) = (fixture.file(Lin::ROOT, "from"), fixture.file(Lin::ROOT, "to"));
+    let from = fixture.file(Lin::ROOT, "from");
+    let to = fixture.file(Lin::ROOT, "to");
     fixture.append(from, Content::Extents(vec![extent(session, 1, 0, 9000)])).unwrap();
     fixture.append_bytes(from, &[7; 5000]);
     let clone = |fixture: &mut Fixture, offset, length| {
-        let (from_offset, to_offset) = (offset, offset);
+        let from_offset = offset;
+        let to_offset = offset;
         let range = CloneRange { from, snapshot: None, from_offset, to, to_offset, length, mtime: None };
         fixture.change(Change::Clone(range))
     };

@@ -74,7 +74,9 @@ fn state_time_is_deterministic() {
     let random = testkit::seed();
     let mut fixture = Fixture::new();
     let follower = Store::open(fixture.dir.path().join("follower")).unwrap();
-    let (mut real_time, mut offset, mut entries) = (YEAR, 0, Vec::new());
+    let mut real_time = YEAR;
+    let mut offset = 0;
+    let mut entries = Vec::new();
     for number in 0..400 {
         real_time += random.below(30) as i64;
         if random.below(15) == 0 {
@@ -102,7 +104,8 @@ fn state_time_is_deterministic() {
         follower.apply(batch).unwrap();
         rest = after;
     }
-    let (one, two) = (fixture.view(), follower.view().unwrap());
+    let one = fixture.view();
+    let two = follower.view().unwrap();
     assert_eq!((one.state_time(), one.time_jump()), (two.state_time(), two.time_jump()));
     assert_eq!(one.dump_digest().unwrap(), two.dump_digest().unwrap());
 }

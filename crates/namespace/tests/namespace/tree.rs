@@ -146,7 +146,8 @@ fn rejects_content_of_wrong_kind() {
 #[test]
 fn rename_replaces_per_posix() {
     let mut fixture = Fixture::new();
-    let (a, b) = (fixture.directory(Lin::ROOT, "a"), fixture.directory(Lin::ROOT, "b"));
+    let a = fixture.directory(Lin::ROOT, "a");
+    let b = fixture.directory(Lin::ROOT, "b");
     let f = fixture.file(a, "f");
     let g = fixture.file(b, "g");
     let root = Lin::ROOT;
@@ -197,7 +198,8 @@ fn error_precedence_matches_linux() {
     let nowhere = NewInode { target: Bytes::new(), ..new_inode(FileKind::Symlink) };
     let nowhere = fixture.change(Change::Create(Create::new(d, name("f"), nowhere)));
     assert_eq!(nowhere, Err(NameError::Empty.into()));
-    let (name, value) = (Bytes::new(), Bytes::new());
+    let name = Bytes::new();
+    let value = Bytes::new();
     let unnamed = fixture.change(Change::SetXattr { lin: Lin(99), name, value, mode: XattrMode::Any });
     assert!(matches!(unnamed, Err(OperationError::OutOfRange { .. })), "{unnamed:?}");
     fixture.check();
@@ -278,7 +280,8 @@ fn write_and_chown_clear_setid_and_capabilities() {
         for (before, after) in [(0o7755, 0o1755), (0o6744, 0o2744)] {
             fixture.change(mode(before)).unwrap();
             for name in ["security.capability", "user.kept"] {
-                let (name, value) = (Bytes::from(name), Bytes::from_static(b"v"));
+                let name = Bytes::from(name);
+                let value = Bytes::from_static(b"v");
                 fixture.change(Change::SetXattr { lin, name, value, mode: XattrMode::Any }).unwrap();
             }
             // Only the superuser may give a file away; only it keeps the bits when it writes.
@@ -394,7 +397,8 @@ fn large_xattrs_are_dropped_in_steps() {
     let mut fixture = Fixture::new();
     let lin = fixture.file(Lin::ROOT, "f");
     for number in 0..80 {
-        let (name, value) = (Bytes::from(format!("user.{number:02}")), vec![7; 65_536].into());
+        let name = Bytes::from(format!("user.{number:02}"));
+        let value = vec![7; 65_536].into();
         fixture.change(Change::SetXattr { lin, name, value, mode: XattrMode::Any }).unwrap();
     }
     let snapshot = fixture.snapshot("before").id;

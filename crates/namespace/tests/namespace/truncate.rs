@@ -43,7 +43,8 @@ fn truncate_is_visible_immediately_and_cleaned_up_in_steps() {
         "the regrown range is a hole"
     );
     fixture.check();
-    let (mut steps, mut before) = (0, count_freed(&fixture));
+    let mut steps = 0;
+    let mut before = count_freed(&fixture);
     while rows_in(&fixture, "orphan") > 0 {
         // A rejected operation also drives deferred work.
         fixture.remove(Lin::ROOT, "nothing").unwrap_err();
@@ -125,7 +126,8 @@ fn oversized_rewrite_reports_limit_not_conflict() {
         let extents = vec![extent(session, length.into(), 0, length)];
         fixture.change(Change::Rewrite(Rewrite { lin, offset: 0, length: length.into(), as_of, extents }))
     };
-    let (value, limit) = (u64::from(MOST) + 1, MOST.into());
+    let value = u64::from(MOST) + 1;
+    let limit = MOST.into();
     assert_eq!(rewrite(MOST + 1), Err(OperationError::OutOfRange { what: Quantity::ReplacedExtents, value, limit }));
     rewrite(MOST).unwrap();
     assert_eq!(rows_in(&fixture, "extent"), 2);

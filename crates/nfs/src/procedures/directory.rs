@@ -27,7 +27,8 @@ impl Context<'_> {
         let directory = self.access.open_directory(node).await?;
         let (listed, is_last) = self.list(&directory, cookie, count / ENTRY_BYTES_MIN).await?;
         let (entries, eof) = fit(listed.into_iter().map(|(entry, _)| entry), is_last, count)?;
-        let (dir_attributes, cookieverf) = (self.post_op(&directory), cookieverf3::default());
+        let dir_attributes = self.post_op(&directory);
+        let cookieverf = cookieverf3::default();
         Ok(READDIR3resok { dir_attributes, cookieverf, reply: dirlist3 { entries, eof } })
     }
 
@@ -43,7 +44,8 @@ impl Context<'_> {
         let (listed, is_last) = self.list(&directory, cookie, count / PLUS_ENTRY_BYTES_MIN).await?;
         let mut entries = Vec::with_capacity(listed.len());
         for (entry3 { fileid, name, cookie }, origin) in listed {
-            let (mut name_attributes, mut name_handle) = (Nfs3Option::None, Nfs3Option::None);
+            let mut name_attributes = Nfs3Option::None;
+            let mut name_handle = Nfs3Option::None;
             if let Some(origin) = origin.filter(|_| may_search)
                 && let Ok(stat) = self.access.vfs().stat_entry(&origin).await
             {
@@ -52,7 +54,8 @@ impl Context<'_> {
             entries.push(entryplus3 { fileid, name, cookie, name_attributes, name_handle });
         }
         let (entries, eof) = fit(entries, is_last, count)?;
-        let (dir_attributes, cookieverf) = (self.post_op(&directory), cookieverf3::default());
+        let dir_attributes = self.post_op(&directory);
+        let cookieverf = cookieverf3::default();
         Ok(READDIRPLUS3resok { dir_attributes, cookieverf, reply: dirlistplus3 { entries, eof } })
     }
 
@@ -92,7 +95,9 @@ impl Context<'_> {
     /// Returns the name after which a cookie resumes, or `None` to start over.
     async fn resolve_cookie(&self, directory: &Stat, cookie: u64) -> Result<Option<Name>> {
         let cookies = &self.server.cookies;
-        let (mut found, mut after, mut has_more) = (cookies.cached(cookie), None, true);
+        let mut found = cookies.cached(cookie);
+        let mut after = None;
+        let mut has_more = true;
         while found.is_none() && has_more {
             let mut page;
             (page, has_more) = self.access.list(directory, after.as_ref(), SCAN_ENTRIES).await?;

@@ -97,7 +97,8 @@ impl Context<'_> {
 
     /// Describes a new file. The client has already applied its umask. As in knfsd, only root may choose the owner.
     pub(super) fn new_file(&self, kind: FileKind, attributes: &sattr3) -> NewFile {
-        let (wanted, caller) = (attribute_changes(attributes, self.access.vfs().now()), self.access.credentials());
+        let wanted = attribute_changes(attributes, self.access.vfs().now());
+        let caller = self.access.credentials();
         let id = |wanted: Option<u32>, own| wanted.filter(|_| caller.is_root()).unwrap_or(own);
         let creator = Creator { uid: id(wanted.uid, caller.uid), gid: id(wanted.gid, caller.gid) };
         let mode = wanted.mode.unwrap_or(if kind == FileKind::Directory { 0o700 } else { 0o600 });
@@ -105,7 +106,8 @@ impl Context<'_> {
     }
 
     async fn created(&self, directory: Node, stat: &Stat) -> CREATE3resok {
-        let (obj, obj_attributes) = (Nfs3Option::Some(self.handle(stat.node)), self.post_op(stat));
+        let obj = Nfs3Option::Some(self.handle(stat.node));
+        let obj_attributes = self.post_op(stat);
         CREATE3resok { obj, obj_attributes, dir_wcc: self.directory_wcc(directory).await }
     }
 }

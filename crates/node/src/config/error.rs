@@ -37,7 +37,6 @@ pub enum ConfigError {
 
 impl ConfigError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
     }

@@ -275,14 +275,12 @@ impl Config {
     }
 
     /// Returns the configured labels.
-    #[must_use]
     pub fn labels(&self) -> Labels {
         let LabelsConfig { organization, location, rank, building, power } = self.labels.clone();
         Labels { organization, location, rank, building, power }
     }
 
     /// Returns the logging options.
-    #[must_use]
     pub fn telemetry(&self) -> TelemetryOptions {
         // The format has been validated.
         let format: LogFormat = self.log.format.parse().unwrap_or_default();
@@ -290,7 +288,6 @@ impl Config {
     }
 
     /// Returns the `host:port` at which clients reach the NFS server. A wildcard stands for the advertised host.
-    #[must_use]
     pub fn nfs_address(&self) -> Option<String> {
         let listen = self.nfs.as_ref()?.listen;
         let (host, _) = self.network.advertise.rsplit_once(':')?;
@@ -298,7 +295,6 @@ impl Config {
     }
 
     /// Returns the URL at which visitors reach the listener for share links.
-    #[must_use]
     pub fn share_url(&self) -> Option<String> {
         let (host, _) = self.network.advertise.rsplit_once(':')?;
         Some(self.share.as_ref()?.public_url(host))

@@ -78,7 +78,8 @@ enum Overlap {
 
 /// Compares paths lexically. Aliases through symlinks are caught by the directory locks.
 fn overlap(one: &Path, other: &Path) -> Option<Overlap> {
-    let (one, other) = (normalize(one), normalize(other));
+    let one = normalize(one);
+    let other = normalize(other);
     if one == other {
         return Some(Overlap::Same);
     }
@@ -130,7 +131,8 @@ fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
 }
 
 fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
-    let (volume_name, other_name) = (volume.display(), other.display());
+    let volume_name = volume.display();
+    let other_name = other.display();
     match overlap(volume, other) {
         None => Ok(()),
         Some(Overlap::Same) => require(false, "volumes", || format!("{volume_name} is listed twice")),

@@ -26,49 +26,41 @@ impl DataDir {
     }
 
     /// Returns the directory, which also holds the identity file.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the directory of the Raft log, vote and state store.
-    #[must_use]
     pub fn raft(&self) -> PathBuf {
         self.path.join("raft")
     }
 
     /// Returns the marker file that distinguishes a lost Raft log from a new one.
-    #[must_use]
     pub fn raft_marker(&self) -> PathBuf {
         self.path.join("raft.marker")
     }
 
     /// Returns the keystore directory.
-    #[must_use]
     pub fn keystore(&self) -> PathBuf {
         self.path.join("keystore")
     }
 
     /// Returns the file of issued join tokens.
-    #[must_use]
     pub fn tokens(&self) -> PathBuf {
         self.path.join("tokens.toml")
     }
 
     /// Returns the file that records when the clock last agreed with state time.
-    #[must_use]
     pub fn clock(&self) -> PathBuf {
         self.path.join("clock.toml")
     }
 
     /// Returns the file of the console's self-signed certificate and its key.
-    #[must_use]
     pub fn console_certificate(&self) -> PathBuf {
         self.path.join("console.pem")
     }
 
     /// Returns the directory for the temporary files of backup jobs.
-    #[must_use]
     pub fn scratch(&self) -> PathBuf {
         self.path.join("scratch")
     }

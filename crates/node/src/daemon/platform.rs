@@ -16,7 +16,6 @@ pub struct Platform {
 
 impl Platform {
     /// Returns the platform backed by the operating system.
-    #[must_use]
     pub fn real() -> Self {
         Self {
             clock: Clock::real(),
@@ -28,7 +27,6 @@ impl Platform {
     }
 
     /// Returns the wall clock time.
-    #[must_use]
     pub fn wall(&self) -> Timestamp {
         cluster::scheduler::wall_time(&self.clock)
     }

@@ -29,7 +29,8 @@ impl Member {
     }
 
     fn create_tokens(&self, count: u32) -> Result<Vec<Token>, NodeError> {
-        let (cluster, address) = (self.identity.cluster, &self.config.network.advertise);
+        let cluster = self.identity.cluster;
+        let address = &self.config.network.advertise;
         let authority = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
         let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
         let mut store = self.tokens.lock();

@@ -62,7 +62,8 @@ impl Reliability {
         let unplanned = state.outages.iter().filter(|outage| !outage.planned);
         let durations: Vec<u64> =
             unplanned.map(|outage| outage.end.unwrap_or(now).seconds_after(outage.start)).collect();
-        let (count, down) = (durations.len() as f64, durations.iter().sum::<u64>());
+        let count = durations.len() as f64;
+        let down = durations.iter().sum::<u64>();
         let up = now.seconds_after(state.observed_since?).saturating_sub(down);
         (!durations.is_empty()).then(|| Self { mtbf: up as f64 / count, mttr: down as f64 / count })
     }

@@ -31,9 +31,12 @@ pub async fn diagnose(
     target: peer::MeasureRequest,
     labels: Labels,
 ) -> Result<v1::DiagnosisReport, ClusterError> {
-    let (clock, id) = (&member.platform.clock, NodeId(target.node));
+    let clock = &member.platform.clock;
+    let id = NodeId(target.node);
     let started = clock.now();
-    let (mut names, mut measurements, mut failure) = (Vec::new(), Vec::new(), "no peer is online".to_owned());
+    let mut names = Vec::new();
+    let mut measurements = Vec::new();
+    let mut failure = "no peer is online".to_owned();
     for prober in probers(member, id) {
         let elapsed = clock.now() - started;
         if elapsed >= START_LIMIT {

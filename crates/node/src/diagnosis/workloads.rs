@@ -29,7 +29,8 @@ pub async fn run(daemon: &Daemon, request: ProbeRequest) -> Result<ProbeResponse
     if request.response_length > PADDING_MAX {
         return Err(InvalidMessage::Range { field: "response_length", value: request.response_length.into() }.into());
     }
-    let (seed, mut capacity_bytes) = (daemon.platform.seed.clone(), 0);
+    let seed = daemon.platform.seed.clone();
+    let mut capacity_bytes = 0;
     match request.workload() {
         Workload::Unspecified => {}
         Workload::Encode => blocking(move || encode(&seed)).await,
@@ -54,7 +55,8 @@ async fn on_each_volume<T: Send + 'static>(
     work: fn(&Files, &Path, &Seed) -> Result<T, FileError>,
 ) -> Result<Vec<T>, FileError> {
     let start = |dir: PathBuf| {
-        let (files, seed) = (daemon.platform.files.clone(), daemon.platform.seed.clone());
+        let files = daemon.platform.files.clone();
+        let seed = daemon.platform.seed.clone();
         blocking(move || work(&files, &dir, &seed))
     };
     let dirs = match daemon.member() {
@@ -81,13 +83,15 @@ fn encode(seed: &Seed) {
 }
 
 fn write(files: &Files, dir: &Path, seed: &Seed) -> Result<(), FileError> {
-    let (file, chunk) = (scratch_file(files, dir, seed)?, random(seed, CHUNK_BYTES));
+    let file = scratch_file(files, dir, seed)?;
+    let chunk = random(seed, CHUNK_BYTES);
     (0..WORK_BYTES).step_by(CHUNK_BYTES).try_for_each(|offset| file.write_all_at(offset as u64, &chunk))?;
     file.sync_data()
 }
 
 fn sync(files: &Files, dir: &Path, seed: &Seed) -> Result<(), FileError> {
-    let (file, page) = (scratch_file(files, dir, seed)?, random(seed, PAGE_BYTES));
+    let file = scratch_file(files, dir, seed)?;
+    let page = random(seed, PAGE_BYTES);
     (0..u64::from(SYNCS)).try_for_each(|index| {
         file.write_all_at(index * PAGE_BYTES as u64, &page)?;
         file.sync_data()

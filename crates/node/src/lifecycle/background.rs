@@ -38,7 +38,8 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     let restores = recovery::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
-    let (reads, survey) = (Arc::clone(&member.reads), member.survey.clone());
+    let reads = Arc::clone(&member.reads);
+    let survey = member.survey.clone();
     runner.spawn(
         "tiering",
         tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics),
@@ -61,7 +62,8 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
     runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
     runner.spawn("backfill", Backfiller { state: state.clone() });
-    let (identity, activity) = (member.identity.clone(), member.activity.clone());
+    let identity = member.identity.clone();
+    let activity = member.activity.clone();
     runner.spawn(
         "health",
         HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
@@ -77,8 +79,10 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
 }
 
 fn spawn_storage(runner: &TaskRunner, member: &Member) {
-    let (state, volumes) = (|| member.state.clone(), || Arc::clone(&member.volumes));
-    let (blocks, metrics) = (&member.config.blocks, &member.platform.metrics);
+    let state = || member.state.clone();
+    let volumes = || Arc::clone(&member.volumes);
+    let blocks = &member.config.blocks;
+    let metrics = &member.platform.metrics;
     let tick = tick_period(member.config.sessions.lease_seconds);
     let locks = Arc::new(RemovalLocks::default());
 
@@ -110,8 +114,10 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
 /// Starts the tasks that maintain one volume, in a group of their own.
 pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let runner = TaskRunner { tasks: member.background.child("volume"), clock: member.platform.clock.clone() };
-    let (state, volumes) = (|| member.state.clone(), || Arc::clone(&member.volumes));
-    let (blocks, losses) = (&member.config.blocks, &member.losses);
+    let state = || member.state.clone();
+    let volumes = || Arc::clone(&member.volumes);
+    let blocks = &member.config.blocks;
+    let losses = &member.losses;
     let pace = ScrubPace {
         period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,
         bytes_per_second: mebibytes(blocks.scrub_mib_per_second),

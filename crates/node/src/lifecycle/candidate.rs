@@ -37,7 +37,8 @@ pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Resu
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
     let issuer = connect_to_issuer(&token, &authority).await?;
-    let (files, volumes) = (daemon.platform.files.clone(), daemon.config.volumes.clone());
+    let files = daemon.platform.files.clone();
+    let volumes = daemon.config.volumes.clone();
     blocking(move || volumes.iter().try_for_each(|volume| files.create_dirs(volume))).await?;
 
     let (credentials, authority_pem) = temporary_credentials(daemon, &token)?;
@@ -62,8 +63,10 @@ pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Resu
 
 /// Returns a certificate for node 0, and the CA that signed it in PEM.
 fn temporary_credentials(daemon: &Daemon, token: &Token) -> Result<(Credentials, String), NodeError> {
-    let (now, serial) = (daemon.platform.wall(), daemon.platform.seed.bytes());
-    let (authority, key) = (Authority::create(token.cluster, now)?, NodeKey::generate()?);
+    let now = daemon.platform.wall();
+    let serial = daemon.platform.seed.bytes();
+    let authority = Authority::create(token.cluster, now)?;
+    let key = NodeKey::generate()?;
     let certificate = authority.sign_node(&key.signing_request()?, NodeId(0), serial, now)?;
     Ok((Credentials::new(&certificate, authority.certificate(), &key)?, authority.certificate().pem().to_owned()))
 }

@@ -54,7 +54,8 @@ impl CertificateRenewer {
     }
 
     async fn obtain(&self, request: String, lifetime: Duration) -> Result<String, NodeError> {
-        let (member, own_request) = (Arc::clone(&self.member), request.clone());
+        let member = Arc::clone(&self.member);
+        let own_request = request.clone();
         let mut result = blocking(move || member.certify(&own_request, member.node(), lifetime)).await;
         let request = peer::RenewRequest { certificate_request_pem: request, lifetime_seconds: lifetime.as_secs() };
         let mut peers = self.member.peers.others();

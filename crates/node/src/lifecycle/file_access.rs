@@ -43,7 +43,8 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         Some(config) => Some(share::Listener::bind(config, daemon.platform.files.clone()).await?),
         None => None,
     };
-    let (tasks, daemon) = (&daemon.platform.tasks, Arc::clone(daemon));
+    let tasks = &daemon.platform.tasks;
+    let daemon = Arc::clone(daemon);
     let shutdown = tasks.shutdown();
     let supervising =
         async move { shutdown.unless_cancelled(supervise(&daemon, listener, links)).await.unwrap_or(Ok(())) };
@@ -68,7 +69,8 @@ async fn supervise(
         tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, tasks.clone()));
     }
     if let Some(links) = links {
-        let (state, gateway) = (member.state.clone(), Arc::clone(&member.gateway));
+        let state = member.state.clone();
+        let gateway = Arc::clone(&member.gateway);
         let Platform { clock, seed, .. } = member.platform.clone();
         links.spawn(share::Context { state, gateway, clock, seed }, &member.file_servers);
     }

@@ -3,7 +3,7 @@
 //! The durable steps are: write the identity as *joining* and this node's key; enrol with the cluster; store the
 //! certificate and secrets; create the Raft log; write the identity as *member*. Raft starts only after that, because
 //! the node may be given a vote at any time. A member without a log has therefore lost it, and must not start with an
-//! empty one (rule P6).
+//! empty one (docs/protocols.md#node-identity).
 //!
 //! After a crash before the last step, a retry with the same token reuses the key and receives the same node ID.
 
@@ -95,7 +95,8 @@ pub struct PreviousAttempt {
 pub async fn clear_failed_attempt(daemon: &Arc<Daemon>) -> Result<Option<PreviousAttempt>, NodeError> {
     let daemon = Arc::clone(daemon);
     blocking(move || {
-        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let files = &daemon.platform.files;
+        let dir = &daemon.dir;
         let identity = IdentityFile::new(files.clone(), dir.path().to_owned()).read()?;
         let Some(identity) = identity else {
             return if files.exists(&dir.raft())? || files.exists(&dir.raft_marker())? {
@@ -133,7 +134,8 @@ async fn prepare(
 ) -> Result<NodeKey, NodeError> {
     let daemon = Arc::clone(daemon);
     blocking(move || {
-        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let files = &daemon.platform.files;
+        let dir = &daemon.dir;
         let identity = Identity::joining(cluster, NodeId(0), 0, volumes);
         IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
         let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
@@ -189,9 +191,11 @@ async fn store(
         return Err(invalid(format!("node belongs to cluster {}, expected {}", response.cluster, token.cluster)));
     }
     let bootstrap_expect = u16::try_from(response.bootstrap_expect).map_err(|error| invalid(error.to_string()))?;
-    let (daemon, cluster) = (Arc::clone(daemon), token.cluster);
+    let daemon = Arc::clone(daemon);
+    let cluster = token.cluster;
     blocking(move || {
-        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let files = &daemon.platform.files;
+        let dir = &daemon.dir;
         let keystore = Keystore::open(files.clone(), dir.keystore())?;
         keystore.put_authority_certificate(&authority)?;
         keystore.put_node(&Credentials::new(&response.certificate_pem, &authority, &key)?)?;

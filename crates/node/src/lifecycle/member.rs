@@ -40,11 +40,14 @@ struct Keys {
 /// A file is missing, corrupt, or belongs to another node.
 pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
-    let (config, node, volumes) = (&daemon.config, identity.node, Arc::new(volumes));
+    let config = &daemon.config;
+    let node = identity.node;
+    let volumes = Arc::new(volumes);
     let keys = open_keys(daemon, node).await?;
     let clock_tracker = open_clock_tracker(daemon).await;
 
-    let (channels, registry) = (Arc::new(channels(&identity, &keys)), Registry::default());
+    let channels = Arc::new(channels(&identity, &keys));
+    let registry = Registry::default();
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), Arc::clone(&channels), registry.clone()));
     let state = start_raft(daemon, node, transport).await?;
     registry.refresh(&state).await?;
@@ -67,7 +70,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
-    let (keystore, cache_bytes) = (keys.keystore.clone(), mebibytes(config.tiering.cache_mib));
+    let keystore = keys.keystore.clone();
+    let cache_bytes = mebibytes(config.tiering.cache_mib);
     let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), keystore };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
@@ -123,7 +127,8 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, daemon.dir.scratch(), daemon.work.clone());
-    let (cluster, address) = (member.identity.cluster, &member.config.network.advertise);
+    let cluster = member.identity.cluster;
+    let address = &member.config.network.advertise;
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
 }
 
@@ -138,7 +143,8 @@ pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
 fn raft_options(daemon: &Daemon, node: NodeId) -> Options {
     /// The typical size of an entry that batches a few clients' operations.
     const ENTRY_BYTES: u64 = 2 << 10;
-    let (dir, metadata) = (&daemon.dir, &daemon.config.metadata);
+    let dir = &daemon.dir;
+    let metadata = &daemon.config.metadata;
     let retention = Retention::of_entries(metadata.log_entries.into());
     let defaults = Options::new(node, daemon.config.network.advertise.clone(), dir.raft(), dir.raft_marker());
     // Space is freed a segment at a time, so a short log needs small segments.
@@ -147,13 +153,16 @@ fn raft_options(daemon: &Daemon, node: NodeId) -> Options {
 }
 
 async fn open_clock_tracker(daemon: &Daemon) -> Arc<ClockTracker> {
-    let (files, path, clock) = (daemon.platform.files.clone(), daemon.dir.clock(), daemon.platform.clock.clone());
+    let files = daemon.platform.files.clone();
+    let path = daemon.dir.clock();
+    let clock = daemon.platform.clock.clone();
     Arc::new(blocking(move || ClockTracker::open(files, path, clock)).await)
 }
 
 async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     let files = daemon.platform.files.clone();
-    let (keystore, tokens) = (daemon.dir.keystore(), daemon.dir.tokens());
+    let keystore = daemon.dir.keystore();
+    let tokens = daemon.dir.tokens();
     blocking(move || {
         let keystore = Keystore::open(files.clone(), keystore)?;
         let missing = |what| NodeError::MissingSecret { node, what };

@@ -24,7 +24,9 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
         member.background.shutdown().cancel();
         member.file_servers.shutdown().cancel();
     }
-    let (files, keystore, file) = (daemon.platform.files.clone(), daemon.dir.keystore(), daemon.identity_file());
+    let files = daemon.platform.files.clone();
+    let keystore = daemon.dir.keystore();
+    let file = daemon.identity_file();
     let mut removed = identity.clone();
     removed.state = MembershipState::Removed;
     let recorded = blocking(move || {

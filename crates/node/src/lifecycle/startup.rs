@@ -91,7 +91,8 @@ async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>)
 }
 
 async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, NodeError> {
-    let (files, path) = (platform.files.clone(), config.data_dir.clone());
+    let files = platform.files.clone();
+    let path = config.data_dir.clone();
     blocking(move || DataDir::open(&files, &path)).await
 }
 

@@ -54,7 +54,8 @@ async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Resu
     }
     dirs.push(dir.clone());
     daemon.config.check_volumes(dirs).map_err(|reason| refuse(&reason))?;
-    let (files, path) = (daemon.platform.files.clone(), dir.clone());
+    let files = daemon.platform.files.clone();
+    let path = dir.clone();
     let entries = blocking(move || files.list(&path)).await.map_err(|error| refuse(&error.to_string()))?;
     if entries.iter().all(|entry| entry.name == "lost+found") { Ok(()) } else { Err(refuse("it is not empty")) }
 }
@@ -85,7 +86,8 @@ async fn update_identity(
     daemon: &Daemon,
     change: impl FnOnce(&mut Identity) + Send + 'static,
 ) -> Result<(), NodeError> {
-    let (file, path) = (daemon.identity_file(), daemon.dir.raft());
+    let file = daemon.identity_file();
+    let path = daemon.dir.raft();
     blocking(move || {
         let mut identity = file.read()?.ok_or(NodeError::MissingIdentity { path })?;
         change(&mut identity);

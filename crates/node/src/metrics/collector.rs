@@ -100,7 +100,8 @@ impl Task for Collector {
         set(&gauges.volume_capacity, capacity.capacity_bytes);
         set(&gauges.volumes_failed, failed.len() as u64);
         set(&gauges.volumes_unreconciled, unreconciled.len() as u64);
-        let (node, gauges) = (state.node, gauges.clone());
+        let node = state.node;
+        let gauges = gauges.clone();
         state.read_local(move |view| gauges.sample_state(&view, node)).await?;
         Ok(INTERVAL)
     }

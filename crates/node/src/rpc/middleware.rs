@@ -60,7 +60,6 @@ pub struct TrackingLayer {
 
 impl TrackingLayer {
     /// Creates the layer for one listener, whose name labels the metric.
-    #[must_use]
     pub fn new(tracker: RequestTracker, listener: &'static str) -> Self {
         let gauge = tracker.gauge(listener);
         Self { tracker, gauge }

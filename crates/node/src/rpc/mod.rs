@@ -84,7 +84,8 @@ fn check_address(address: &str) -> Result<(), InvalidMessage> {
 fn existing<R: Record>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
     let found = if name.contains('\0') { None } else { view.record(name)? };
     found.ok_or_else(|| {
-        let (kind, name) = (R::KIND.to_owned(), name.chars().take(NAME_LENGTH_MAX).collect());
+        let kind = R::KIND.to_owned();
+        let name = name.chars().take(NAME_LENGTH_MAX).collect();
         OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into()
     })
 }

@@ -50,8 +50,10 @@ async fn request_retried_on_another_node_takes_effect_once() {
     let daemons = Daemons::start(3);
     daemons.form().await;
     // Simulates a client that lost the first node's response.
-    let (first, second) = (daemons.client(0).await, daemons.client(1).await);
-    let (taking, adding) = (RequestId::new(7 << 16, 1), RequestId::new(7 << 16, 2));
+    let first = daemons.client(0).await;
+    let second = daemons.client(1).await;
+    let taking = RequestId::new(7 << 16, 1);
+    let adding = RequestId::new(7 << 16, 2);
     let taken = taking.clone().scope(first.create_snapshot("monday")).await.unwrap();
     assert_eq!(taking.scope(second.create_snapshot("monday")).await.unwrap(), taken);
     let site = secrets::request(&daemons, "cloud", 7);

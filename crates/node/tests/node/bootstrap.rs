@@ -71,7 +71,8 @@ async fn state_time_follows_wall_clock() {
     daemons.client(0).await.open_session("any operation").await.unwrap();
     let status = client.status().await.unwrap();
     assert_eq!(status.time_jump, None);
-    let (state, clock) = (status.state_time.unwrap().seconds, Clock::real().wall().seconds);
+    let state = status.state_time.unwrap().seconds;
+    let clock = Clock::real().wall().seconds;
     assert!((clock - 600..=clock).contains(&state), "{state}, and it is {clock}");
     // Accepting a time is a no-op when there is no jump.
     let far = Timestamp { seconds: clock + 31_536_000, nanoseconds: 0 };

@@ -11,7 +11,8 @@ fn last_node(status: &v1::ClusterStatus) -> v1::NodeStatus {
 
 /// Flips a bit in a segment of a stopped node and forces a scrub at its next start.
 pub fn corrupt_block(daemons: &Daemons, number: usize) {
-    let (files, volume) = (Files::real(), daemons.home(number).join("disk/volume"));
+    let files = Files::real();
+    let volume = daemons.home(number).join("disk/volume");
     let segment = files.list(&volume.join("segments")).unwrap().remove(0).path;
     let file = files.open_update(&segment).unwrap();
     let middle = file.len().unwrap() / 2;
@@ -28,8 +29,10 @@ async fn node_with_unmounted_volume_keeps_serving_and_recovers() {
     let bytes = content(7, 2 << 20);
     put(&daemons.client(0).await.open_session("test").await.unwrap(), "before", &bytes).await;
     assert!(daemons.terminate(2).success(), "{}", daemons.logs());
-    let (files, home) = (Files::real(), daemons.home(2));
-    let (volume, mounted) = (home.join("disk/volume"), home.join("mounted"));
+    let files = Files::real();
+    let home = daemons.home(2);
+    let volume = home.join("disk/volume");
+    let mounted = home.join("mounted");
     files.rename(&volume, &mounted).unwrap();
     files.create_dirs(&volume).unwrap();
 

@@ -40,7 +40,8 @@ async fn large_fetch_is_paginated() {
     put(&client.open_session("test").await.unwrap(), "file", &bytes).await;
 
     let mut request = request_for(&client, "file").await;
-    let (wanted, mut fetched) = (request.ids.len(), 0);
+    let wanted = request.ids.len();
+    let mut fetched = 0;
     while !request.ids.is_empty() {
         let response = fetch(&daemons, request.clone()).await.unwrap();
         let length: usize = response.blocks.iter().map(|block| block.stored.len()).sum();
@@ -104,7 +105,7 @@ async fn deleted_block_is_not_found_despite_offline_replica() {
     daemons.until("the block is not found", is_deleted).await;
 }
 
-/// Rule P16: blocks consist of independently readable frames.
+/// Blocks consist of independently readable frames (docs/protocols.md#block-integrity).
 #[tokio::test(flavor = "multi_thread")]
 async fn small_read_transfers_one_frame_locally_and_remotely() {
     let mut daemons = Daemons::start(3);

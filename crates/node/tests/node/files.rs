@@ -68,7 +68,8 @@ async fn clones_share_data_and_outlive_their_source() {
     let bytes = content(3, (3 << 20) + 5);
     put(&session, "file", &bytes).await;
     put(&session, "short", b"short").await;
-    let (file, short) = (find(&client, "file").await, find(&client, "short").await);
+    let file = find(&client, "file").await;
+    let short = find(&client, "short").await;
 
     let created = session.clone_file(file, None, target("clone", false)).await.unwrap();
     assert_eq!((created.size, find(&client, "clone").await), (bytes.len() as u64, created.lin));
@@ -82,7 +83,9 @@ async fn clones_share_data_and_outlive_their_source() {
     let snapshot = client.create_snapshot("before").await.unwrap().id;
     session.clear_range(file, 1 << 20, 1 << 20, Clearing::KeepLength).await.unwrap();
     assert!(read(&client, created.lin).await == bytes, "changing the source does not affect the clone");
-    let (from_offset, to_offset, length) = (2 << 20, 0, 1 << 20);
+    let from_offset = 2 << 20;
+    let to_offset = 0;
+    let length = 1 << 20;
     let range = CloneRange { from: created.lin, snapshot: None, from_offset, to: file, to_offset, length, mtime: None };
     session.clone_range(range.clone()).await.unwrap();
     let changed = [&bytes[2 << 20..3 << 20], &vec![0; 1 << 20], &bytes[2 << 20..]].concat();
@@ -94,7 +97,9 @@ async fn clones_share_data_and_outlive_their_source() {
 
     let restored = session.clone_file(file, Some(snapshot), target("file", true)).await.unwrap();
     client.delete_snapshot(snapshot).await.unwrap();
-    let (parent, name, expect) = (Lin::ROOT, Name::new("clone").unwrap(), Removal::NotDirectory);
+    let parent = Lin::ROOT;
+    let name = Name::new("clone").unwrap();
+    let expect = Removal::NotDirectory;
     session.execute_one("remove", Change::Remove { parent, name, expect }).await.unwrap();
     assert!(read(&client, restored.lin).await == bytes, "the clone outlives the snapshot");
     assert_eq!(find(&client, "file").await, restored.lin);

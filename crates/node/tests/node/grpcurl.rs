@@ -70,7 +70,8 @@ async fn reflection_and_health_require_a_certificate_on_the_tls_listener() {
         std::fs::write(dir.path().join(name), pem).unwrap();
     }
     std::fs::write(dir.path().join("health.protoset"), tonic_health::pb::FILE_DESCRIPTOR_SET).unwrap();
-    let (name, address) = (format!("{}.holdfast", cluster.cluster), format!("127.0.0.1:{}", daemons.ports(0).network));
+    let name = format!("{}.holdfast", cluster.cluster);
+    let address = format!("127.0.0.1:{}", daemons.ports(0).network);
     let anonymous = |arguments: &[&str]| {
         run(&program, dir.path(), &[&["-cacert", "ca.pem", "-servername", &name], arguments].concat())
     };

@@ -101,7 +101,8 @@ impl Daemons {
 
     /// Edits a node's configuration, effective at its next start.
     pub fn reconfigure(&self, number: usize, from: &str, to: &str) {
-        let (files, path) = (Files::real(), self.configuration(number));
+        let files = Files::real();
+        let path = self.configuration(number);
         let text = String::from_utf8(files.read(&path).expect("the configuration")).expect("UTF-8");
         assert!(text.contains(from), "{text}");
         files.write_atomic(&path, text.replace(from, to).as_bytes(), 0o600).expect("the configuration");

@@ -1,4 +1,4 @@
-//! A data directory with a Raft log but no identity file must not be reused (rule P6).
+//! A data directory with a Raft log but no identity file must not be reused (docs/protocols.md#node-identity).
 
 use runtime::Files;
 use types::ErrorKind;
@@ -14,15 +14,18 @@ async fn missing_identity_blocks_bootstrap_and_join_until_restored() {
     let token = client.create_tokens(1).await.unwrap().remove(0);
     client.open_session("test").await.unwrap().create_small_files(vec![small("file", b"kept")]).await.unwrap();
     assert!(daemons.terminate(0).success(), "{}", daemons.logs());
-    let (files, home) = (Files::real(), daemons.home(0));
-    let (identity, log) = (home.join("disk/data/identity.toml"), home.join("disk/data/raft"));
+    let files = Files::real();
+    let home = daemons.home(0);
+    let identity = home.join("disk/data/identity.toml");
+    let log = home.join("disk/data/raft");
     files.rename(&identity, &home.join("identity")).unwrap();
 
     daemons.spawn(0);
     let client = daemons.client(0).await;
     let bootstrap =
         || client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned(), labels: None });
-    let (bootstrapping, joining) = (bootstrap().await.unwrap_err(), client.join(token, None).await.unwrap_err());
+    let bootstrapping = bootstrap().await.unwrap_err();
+    let joining = client.join(token, None).await.unwrap_err();
     // The marker file alone is enough to block it.
     files.rename(&log, &home.join("raft")).unwrap();
     for rejected in [bootstrapping, joining, bootstrap().await.unwrap_err()] {

@@ -9,7 +9,8 @@ async fn node_raises_open_file_limit_and_warns_if_low() {
     daemons.spawn(0);
     daemons.form().await;
 
-    let (client, bytes) = (daemons.client(0).await, content(7, 2 << 20));
+    let client = daemons.client(0).await;
+    let bytes = content(7, 2 << 20);
     put(&client.open_session("test").await.unwrap(), "file", &bytes).await;
     assert!(get(&client, "file").await.unwrap() == bytes);
     assert!(daemons.log(0).contains("open file limit is only 1000"), "{}", daemons.logs());

@@ -25,7 +25,8 @@ async fn blocks(session: &Session, lin: Lin) -> BTreeSet<BlockId> {
 async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) {
     let extents = extents(session, lin).await;
     for window in (0..length).step_by(MIB) {
-        let (begin, end) = (window as u64, (window + MIB) as u64);
+        let begin = window as u64;
+        let end = (window + MIB) as u64;
         let inside = extents.iter().filter(|piece| piece.clip(begin, end).is_some()).count();
         assert!(inside <= 128, "{inside} extents at {window} after {after}");
     }

@@ -16,7 +16,8 @@ async fn deposed_leader_serves_no_stale_reads() {
     let daemons = Daemons::start(3);
     daemons.form().await;
     let leader = daemons.leader().await;
-    let (at_old_leader, at_follower) = (daemons.client(leader).await, daemons.client((leader + 1) % 3).await);
+    let at_old_leader = daemons.client(leader).await;
+    let at_follower = daemons.client((leader + 1) % 3).await;
     let session = at_follower.open_session("test").await.unwrap();
     let write = async |bytes: &'static [u8]| {
         let file = SmallFile { replace: true, ..small("file", bytes) };

@@ -1,4 +1,4 @@
-//! Writes must name the current version of their placement group (rule P11).
+//! Writes must name the current version of their placement group (docs/protocols.md#group-versions).
 
 use bytes::Bytes;
 use types::{BlockId, SessionId};

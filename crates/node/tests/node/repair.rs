@@ -138,7 +138,8 @@ pub async fn drain_third(daemons: &Daemons) {
 async fn replace_third_by_fourth(daemons: &Daemons) {
     drain_third(daemons).await;
     let has_taken_over = || async {
-        let (old, new) = (node(daemons, 0, 2).await?, node(daemons, 0, 3).await?);
+        let old = node(daemons, 0, 2).await?;
+        let new = node(daemons, 0, 3).await?;
         let has_all = old.unused && new.backfilling_groups == 0 && new.missing_replicas == 0;
         let votes = (old.role(), new.role()) == (v1::NodeRole::Learner, v1::NodeRole::Voter);
         if has_all && votes { Ok(()) } else { Err(format!("{old:?} {new:?}")) }

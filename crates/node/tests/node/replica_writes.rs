@@ -1,4 +1,5 @@
-//! Replica nodes accept blocks only for the current version of their placement group (rule P11).
+//! Replica nodes accept blocks only for the current version of their placement group
+//! (docs/protocols.md#group-versions).
 
 use auth::Keystore;
 use bytes::Bytes;

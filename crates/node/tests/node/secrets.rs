@@ -1,4 +1,4 @@
-//! Shared secrets reach exactly the nodes that need them (rule P32).
+//! Shared secrets reach exactly the nodes that need them (docs/protocols.md#secrets).
 
 use repo::names::BOOTSTRAP_NAME;
 use repo::{Bootstrap, Secret, WriterKeys};

@@ -18,7 +18,8 @@ async fn unlinked_file_lives_until_last_handle_closes() {
     daemons.form().await;
     let client = daemons.client(0).await;
     let [opener, other] = ["holder", "other"].map(|label| client.open_session(label));
-    let (opener, other) = (opener.await.unwrap(), other.await.unwrap());
+    let opener = opener.await.unwrap();
+    let other = other.await.unwrap();
     let bytes = content(7, 3 << 20);
     put(&other, "large", &bytes).await;
     let large = lin(&client, "large").await;
@@ -61,7 +62,8 @@ async fn locks_and_pins_are_visible_and_end_with_session() {
     daemons.form().await;
     let client = daemons.client(0).await;
     let [one, other] = ["one", "other"].map(|label| client.open_session(label));
-    let (one, other) = (one.await.unwrap(), other.await.unwrap());
+    let one = one.await.unwrap();
+    let other = other.await.unwrap();
     let made = other.create_small_files(vec![small("file", b"small")]).await.unwrap();
     let Ok(Outcome::Inode(Attributes { lin, .. })) = made[0] else { panic!("{made:?}") };
     let range = LockRange { start: 10, end: 20 };

@@ -11,7 +11,8 @@ async fn site_test_reports_missing_mount_and_writes_nothing() {
     daemons.form().await;
     let client = daemons.client(0).await;
     let site = client.add_site(request(&daemons, "cloud", 7)).await.unwrap();
-    let (files, dir) = (Files::real(), daemons.home(0).with_file_name("cloud"));
+    let files = Files::real();
+    let dir = daemons.home(0).with_file_name("cloud");
     files.rename(&dir, &dir.with_file_name("elsewhere")).unwrap();
     files.create_dirs(&dir).unwrap();
     let tests = client.test_site(site.id).await.unwrap();

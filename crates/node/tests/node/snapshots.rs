@@ -25,7 +25,8 @@ async fn snapshot_is_readable_without_quorum() {
 
 /// Starts a cluster whose nodes reach each other through proxies.
 async fn start_with_proxies() -> (Daemons, Vec<Proxy>) {
-    let (mut daemons, mut proxies) = (Daemons::prepare(3, ""), Vec::new());
+    let mut daemons = Daemons::prepare(3, "");
+    let mut proxies = Vec::new();
     for number in 0..3 {
         let port = daemons.ports(number).network;
         let (proxy, front) = Proxy::to_port(port).await;
@@ -43,7 +44,8 @@ async fn lagging_node_serves_snapshot_after_catching_up() {
     let (daemons, proxies) = start_with_proxies().await;
     let leader = daemons.leader().await;
     let behind = (leader + 1) % 3;
-    let (lagging, at_leader) = (daemons.client(behind).await, daemons.client(leader).await);
+    let lagging = daemons.client(behind).await;
+    let at_leader = daemons.client(leader).await;
     let session = at_leader.open_session("test").await.unwrap();
 
     proxies[behind].stall();

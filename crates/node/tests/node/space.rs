@@ -45,7 +45,8 @@ async fn reader_finishes_file_removed_during_read() {
     put(&session, "file", &bytes).await;
     let mut reader = client.read_file(find(&client, "file").await, None).await.unwrap();
     let mut read = reader.next().await.unwrap().unwrap().bytes.to_vec();
-    let (clock, removed) = (Clock::real(), Clock::real().now());
+    let clock = Clock::real();
+    let removed = Clock::real().now();
     remove(&session, "file").await.unwrap();
 
     let is_gone = || async {

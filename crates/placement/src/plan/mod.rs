@@ -1,4 +1,4 @@
-//! The planner: computes the next changes to pools and placement groups (rule P37).
+//! The planner: computes the next changes to pools and placement groups (docs/protocols.md#move-planner).
 //!
 //! One mechanism serves growth, drain, failures and new settings. In order of priority, it
 //!
@@ -66,7 +66,6 @@ impl fmt::Display for DrainError {
 
 impl Topology {
     /// Returns the next changes. None of them lowers the number of replicas of a block below its pool's count.
-    #[must_use]
     pub fn plan(&self) -> Plan {
         let mut projection = Projection::new(self);
         pools::grow(&mut projection);
@@ -81,13 +80,11 @@ impl Topology {
     }
 
     /// Returns the placement groups to add to a pool, if it has too few and enough eligible nodes are online.
-    #[must_use]
     pub fn new_groups(&self, pool: &Pool) -> Option<PoolOperation> {
         pools::new_groups(&mut Projection::new(self), pool)
     }
 
     /// Returns the reason, if any, why some replica on `volumes` could not be moved elsewhere.
-    #[must_use]
     pub fn drain_error(&self, volumes: &[VolumeId]) -> Option<DrainError> {
         let mut drained = self.clone();
         for volume in drained.volumes.values_mut().filter(|volume| volumes.contains(&volume.id)) {

@@ -33,7 +33,8 @@ pub fn grow(projection: &mut Projection<'_>) {
 
 /// Returns the next groups to add to a pool. Each needs at least a write quorum of volumes.
 pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOperation> {
-    let (topology, replicas) = (projection.topology, usize::from(pool.replicas));
+    let topology = projection.topology;
+    let replicas = usize::from(pool.replicas);
     let volumes =
         topology.volumes.values().filter(|volume| volume.stays() && projection.is_eligible(pool, volume.node));
     let wanted = (volumes.count() * REPLICAS_PER_VOLUME / replicas.max(1)).min(GROUPS_MAX);

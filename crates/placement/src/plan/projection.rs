@@ -81,13 +81,15 @@ pub struct Projection<'a> {
 impl<'a> Projection<'a> {
     pub fn new(topology: &'a Topology) -> Self {
         let mut loads: BTreeMap<VolumeId, Load> = BTreeMap::new();
-        let (mut groups, mut plain_bytes) = (Vec::new(), 0);
+        let mut groups = Vec::new();
+        let mut plain_bytes = 0;
         for pool in &topology.pools {
             for group in topology.groups_of(pool) {
                 let usage = topology.usage_of(group.id);
                 let replicas = remaining_replicas(group, usage);
                 for replica in &replicas {
-                    let (load, lacking) = (loads.entry(replica.volume).or_default(), usage.lacking_bytes(replica.node));
+                    let load = loads.entry(replica.volume).or_default();
+                    let lacking = usage.lacking_bytes(replica.node);
                     load.bytes += usage.live.bytes;
                     load.groups += 1;
                     load.incoming_bytes += lacking;

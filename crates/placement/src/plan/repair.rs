@@ -78,7 +78,8 @@ fn add_missing(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> O
 /// Removes the least desirable replica of a group that has too many.
 fn remove_surplus(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
     let worst = group.replicas.iter().copied().max_by_key(|&replica| {
-        let (load, volume) = (projection.load(replica.volume), projection.topology.volumes.get(&replica.volume));
+        let load = projection.load(replica.volume);
+        let volume = projection.topology.volumes.get(&replica.volume);
         let weight = if group.usage.live.bytes == 0 { load.groups } else { load.bytes };
         (
             !belongs(projection, group.pool, replica),
@@ -93,7 +94,8 @@ fn remove_surplus(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
 
 /// Moves a replica off a volume that is being drained or violates the pool's constraint.
 fn move_misplaced(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
-    let (topology, pool) = (projection.topology, group.pool);
+    let topology = projection.topology;
+    let pool = group.pool;
     if !is_settled(group) || sources(projection, group).is_empty() {
         return None;
     }

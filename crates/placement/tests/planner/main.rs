@@ -43,11 +43,13 @@ fn changes(cluster: &Simulation) -> Vec<ReplicaChange> {
 #[test]
 fn new_node_takes_its_share_and_little_else_moves() {
     for mut cluster in simulations(&[1000; 3]) {
-        let (total, mut capacity) = (cluster.bytes_on(volume(1)) * 3, 3000);
+        let total = cluster.bytes_on(volume(1)) * 3;
+        let mut capacity = 3000;
         for size in [1000, 1500, 1000, 750] {
             let new = cluster.add_node(size, "");
             capacity += size;
-            let (copied, share) = (cluster.settle() as f64, (total / capacity * size) as f64);
+            let copied = cluster.settle() as f64;
+            let share = (total / capacity * size) as f64;
             let held = cluster.bytes_on(new) as f64;
             assert!((held / share - 1.0).abs() <= 0.15, "holds {held} of {share} at a capacity of {capacity}");
             assert!(copied <= 1.3 * share, "copied {copied} for {share} at a capacity of {capacity}");
@@ -85,7 +87,8 @@ fn lost_node_is_rebuilt_on_several_and_a_restart_moves_nothing() {
     for mut cluster in simulations(&[1000; 7]) {
         cluster.set(volume(1), Disposition::Keep);
         assert_eq!(cluster.settle(), 0);
-        let (lost, before) = (cluster.bytes_on(volume(1)), cluster.bytes_on(volume(2)));
+        let lost = cluster.bytes_on(volume(1));
+        let before = cluster.bytes_on(volume(2));
         assert_eq!(cluster.topology.redundancy(&cluster.topology.pools).under_replicated_bytes, lost);
         cluster.set(volume(1), Disposition::Lost);
         assert!(cluster.settle() <= lost * 3 / 2);

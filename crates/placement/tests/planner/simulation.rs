@@ -165,7 +165,8 @@ impl Simulation {
 
     /// Finishes each backfill on an online volume with a probability of one half. Returns whether there was one.
     fn advance_backfills(&mut self) -> bool {
-        let (Topology { groups, usage, volumes, .. }, mut has_work) = (&mut self.topology, false);
+        let Topology { groups, usage, volumes, .. } = &mut self.topology;
+        let mut has_work = false;
         for group in groups {
             let backfills = &mut usage.entry(group.id).or_default().backfills;
             let is_online = |id| volumes.get(&id).is_some_and(|volume| volume.space.is_some());

@@ -50,7 +50,8 @@ pub async fn fetch(backup: &Backup, wanted: Vec<Wanted>) -> Result<Vec<Fetched>,
 /// Sorts extents by their position and groups them into reads of about `length_max` bytes, or of one slot.
 fn merge(mut wanted: Vec<(usize, Wanted)>, length_max: u64) -> Vec<Read> {
     wanted.sort_by_key(|(_, wanted)| (wanted.extent.location.object, wanted.extent.location.slot_offset));
-    let (mut reads, mut object) = (Vec::<Read>::new(), None);
+    let mut reads = Vec::<Read>::new();
+    let mut object = None;
     for member in wanted {
         let location = member.1.extent.location;
         let slot = slot_range(&location);
@@ -100,7 +101,8 @@ async fn download(backup: &Backup, read: Read) -> Result<Vec<(usize, Fetched)>, 
     if !first.is_within_limits() {
         return Err(damaged(&first, "a row references a block larger than the format allows"));
     }
-    let (bytes, backup) = (backup.fetch(first.object, read.range.clone()).await?, backup.clone());
+    let bytes = backup.fetch(first.object, read.range.clone()).await?;
+    let backup = backup.clone();
     // CPU-bound: the futures only look up the object's key, which the download has cached.
     runtime::blocking(move || futures::executor::block_on(decode(&backup, &read, &bytes))).await
 }

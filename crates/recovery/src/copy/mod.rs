@@ -24,7 +24,7 @@ use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
 use crate::{RecoveryContext, RecoveryError};
 
-/// Smaller files use the placement group of their directory (P16).
+/// Smaller files use the placement group of their directory (docs/protocols.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
 /// Extended attributes per operation: at most 1 MiB.
 pub const XATTRS_PER_STEP: usize = 16;
@@ -76,7 +76,8 @@ impl Copier<'_> {
             parts.push((item, if *found == Found::Complete { &[][..] } else { item.extents() }));
         }
         let contents = self.store(&parts).await?;
-        let (mut steps, mut failures) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut failures = Vec::new();
         for ((item, found), content) in items.iter().zip(found).zip(contents) {
             let created = match (&item.data, found) {
                 (_, Found::Complete) => Ok(None),
@@ -111,7 +112,8 @@ impl Copier<'_> {
     /// Copies data from the repository into blocks, and returns the content of each part.
     async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, RecoveryError> {
         let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
-        let (mut wanted, mut contents) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut contents = Vec::new();
         for (item, extents) in parts {
             let is_inline = matches!(item.extents(), [(0, only)] if only.length as usize <= INLINE_LENGTH_MAX);
             wanted.extend(extents.iter().filter(is_wanted).map(|&(_, extent)| Wanted { extent, is_inline }));
@@ -121,7 +123,8 @@ impl Copier<'_> {
             });
         }
         let mut fetched = fetch(self.backup, wanted).await?.into_iter();
-        let (mut blocks, mut owners) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut owners = Vec::new();
         for (index, ((item, extents), content)) in parts.iter().zip(&mut contents).enumerate() {
             let offsets: Vec<_> = extents.iter().filter(is_wanted).map(|(offset, _)| *offset).collect();
             let payloads: Vec<_> = fetched.by_ref().take(offsets.len()).collect();
@@ -129,7 +132,8 @@ impl Copier<'_> {
                 *content = Err(failure);
                 Vec::new()
             });
-            let (lin, parent) = (self.lin(item.lin), item.links.first().map(|(parent, _)| self.lin(*parent)));
+            let lin = self.lin(item.lin);
+            let parent = item.links.first().map(|(parent, _)| self.lin(*parent));
             for (offset, payload) in offsets.into_iter().zip(payloads) {
                 match payload {
                     Payload::Inline(bytes) => *content = Ok(Content::Inline(bytes)),
@@ -158,8 +162,11 @@ impl Copier<'_> {
         if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
             return Ok(Err(rejection));
         }
-        let (lin, start, mut bytes) = (self.lin(item.lin), written, 0);
-        let (mut rows, mut parts) = (self.backup.extents_of(source).await?, FuturesOrdered::new());
+        let lin = self.lin(item.lin);
+        let start = written;
+        let mut bytes = 0;
+        let mut rows = self.backup.extents_of(source).await?;
+        let mut parts = FuturesOrdered::new();
         loop {
             while parts.len() < PARTS_IN_FLIGHT
                 && let Some(extents) = next_part(&mut rows, start, &self.job.scope).await?
@@ -214,7 +221,8 @@ impl Copier<'_> {
 
     /// Returns `create`, if given, and the steps that add the remaining attributes and names.
     fn steps(&self, item: &Item, create: Option<ImportStep>) -> Vec<ImportStep> {
-        let (lin, size) = (self.lin(item.lin), item.inode.size);
+        let lin = self.lin(item.lin);
+        let size = item.inode.size;
         let named = usize::from(create.is_some() || item.inode.kind == FileKind::Directory);
         let mut steps = Vec::from_iter(create);
         for xattrs in item.inode.xattrs.chunks(XATTRS_PER_STEP).skip(1) {
@@ -302,7 +310,8 @@ async fn next_part(
     start: u64,
     scope: &Scope,
 ) -> Result<Option<Vec<(u64, ExtentRecord)>>, RecoveryError> {
-    let (mut extents, mut bytes) = (Vec::new(), 0);
+    let mut extents = Vec::new();
+    let mut bytes = 0;
     while bytes < UNIT_BYTES
         && extents.len() < UNIT_ROWS
         && let Some(row) = rows.next().await?

@@ -1,4 +1,5 @@
-//! Data that a unit does not download: the tiered blocks of an instant recovery (P42), and archived objects.
+//! Data that a unit does not download: the tiered blocks of an instant recovery (docs/protocols.md#instant-recovery),
+//! and archived objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +15,22 @@ const PROBES_IN_FLIGHT: usize = 8;
 impl Copier<'_> {
     /// Returns those of a file's extents that the job defers, with tiered blocks. Reads only the table of objects.
     pub(super) async fn defer(&self, extents: &[(u64, ExtentRecord)]) -> Result<Vec<NewExtent>, RepoError> {
-        let (mut blocks, mut deferred) = (BTreeMap::new(), Vec::new());
+        let mut blocks = BTreeMap::new();
+        let mut deferred = Vec::new();
         for &(offset, record) in extents {
             if !self.job.scope.defers(&record) {
                 continue;
             }
             let ExtentRecord { length, digest, block_offset, location } = record;
-            let (digest, block_length) = (self.backup.keys().unkeyed(&digest), location.plain_length);
+            let digest = self.backup.keys().unkeyed(&digest);
+            let block_length = location.plain_length;
             // The extents of a packed or partly overwritten block keep sharing it, so that it is recalled once.
             let block = match blocks.get(&digest).copied() {
                 Some(block) => block,
                 None => {
                     let object = ObjectRow::clone(&*self.backup.object(location.object).await?);
-                    let (site, address) = (self.job.site.id, BlockAddress { location, object }.encode());
+                    let site = self.job.site.id;
+                    let address = BlockAddress { location, object }.encode();
                     self.session.add_tiered(CloudCopy { site, digest, length: block_length, address })
                 }
             };

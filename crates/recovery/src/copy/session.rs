@@ -34,7 +34,8 @@ pub struct NewBlock {
     pub encoded: Encoded,
 }
 
-/// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends (P10).
+/// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends
+/// (docs/protocols.md#orphans).
 pub struct Session<'a> {
     context: &'a RecoveryContext,
     job: &'a Job,
@@ -87,7 +88,8 @@ impl<'a> Session<'a> {
         }
         let owners = blocks.iter().map(|block| block.key.owner).collect();
         let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
-        let (mut requests, mut open) = (Vec::new(), BTreeMap::<_, (usize, Vec<_>)>::new());
+        let mut requests = Vec::new();
+        let mut open = BTreeMap::<_, (usize, Vec<_>)>::new();
         for (index, block) in blocks.into_iter().enumerate() {
             let (bytes, request) = open.entry(targets.choose(block.key, 0).map(|group| group.id)).or_default();
             *bytes += block.encoded.stored.len();
@@ -122,19 +124,23 @@ impl<'a> Session<'a> {
         result
     }
 
-    /// Each attempt uses new block IDs, so that an ID never refers to two placements (P11).
+    /// Each attempt uses new block IDs, so that an ID never refers to two placements
+    /// (docs/protocols.md#group-versions).
     async fn put_in(
         &self,
         group: &PlacementGroup,
         blocks: &[(usize, NewBlock)],
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
         let first = self.next_block.fetch_add(blocks.len() as u64, Ordering::Relaxed);
-        let (mut stored, mut extents) = (Vec::new(), Vec::new());
+        let mut stored = Vec::new();
+        let mut extents = Vec::new();
         for (sequence, (index, NewBlock { offset, encoded, .. })) in (first..).zip(blocks) {
-            let (block, digest, length) =
-                (BlockId { session: self.id, sequence }, encoded.digest, encoded.plain_length);
+            let block = BlockId { session: self.id, sequence };
+            let digest = encoded.digest;
+            let length = encoded.plain_length;
             stored.push(StoredBlock { id: block, digest, stored: encoded.stored.clone() });
-            let (offset, pg) = (*offset, group.id);
+            let offset = *offset;
+            let pg = group.id;
             extents.push((*index, Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg }));
         }
         let acknowledged = self.context.writer.replicate(Put { group: group.clone(), blocks: stored }).await?;
@@ -147,7 +153,8 @@ impl<'a> Session<'a> {
     pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, RecoveryError> {
         self.context.metadata_space.check_growth()?;
         let mut rejections = vec![None; inodes.len()];
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for (index, steps) in inodes.into_iter().enumerate() {
             for step in steps {
                 let import = self.import(step);

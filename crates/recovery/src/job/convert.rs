@@ -84,8 +84,10 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
 
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
-        let (incomplete, waiting) = (job.is_incomplete(), job.problem.clone().or_else(|| thaw_advice(&job)));
-        let (mut total, mut report) = (job.report.restored, job.report);
+        let incomplete = job.is_incomplete();
+        let waiting = job.problem.clone().or_else(|| thaw_advice(&job));
+        let mut total = job.report.restored;
+        let mut report = job.report;
         total.add(job.queue.plan.unwrap_or_default().counts);
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());

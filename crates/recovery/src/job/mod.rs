@@ -31,7 +31,8 @@ pub struct Job {
     pub scope: Scope,
     /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
     pub site: types::Site,
-    /// The commit that adopts the repository. It is recorded here before it is uploaded (P22).
+    /// The commit that adopts the repository. It is recorded here before it is uploaded
+    /// (docs/protocols.md#commit-protocol).
     pub adoption: Option<CommitTicket>,
     /// The backups to restore, in order.
     pub sources: Vec<Source>,

@@ -60,13 +60,17 @@ impl Plan {
         repository: &Repository<Listed>,
     ) -> Result<Self, RecoveryError> {
         let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
-        let (backup, mut coverage) = (repository.at(source.set, source.epoch)?, Vec::new());
+        let backup = repository.at(source.set, source.epoch)?;
+        let mut coverage = Vec::new();
         for newer in restored.iter().filter(|newer| !newer.is_skipped) {
             coverage.push(Coverage::new(repository.at(newer.set, newer.epoch)?.info(), newer.definition.clone())?);
         }
         let snapshot = restored.last().and_then(|previous| previous.snapshot);
-        let (view, scope, files) = (context.view().await?, job.scope.clone(), context.files.clone());
-        let (name, spare_lins) = (context.seed.uuid().to_string(), job.spare_lins(index));
+        let view = context.view().await?;
+        let scope = job.scope.clone();
+        let files = context.files.clone();
+        let name = context.seed.uuid().to_string();
+        let spare_lins = job.spare_lins(index);
         let stop = StopOnDrop(Shutdown::new());
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
@@ -89,7 +93,8 @@ impl Plan {
     pub async fn read(&self, unit: u64) -> Result<Vec<Item>, RecoveryError> {
         let corrupt = move || RecoveryError::rejected(ErrorKind::Internal, format!("work unit {unit} is unreadable"));
         let range = usize::try_from(unit).ok().and_then(|unit| self.units.get(unit)).cloned().ok_or_else(corrupt)?;
-        let (file, length) = (self.file.clone(), usize::try_from(range.end - range.start).map_err(|_| corrupt())?);
+        let file = self.file.clone();
+        let length = usize::try_from(range.end - range.start).map_err(|_| corrupt())?;
         blocking(move || postcard::from_bytes(&file.read_exact_at(range.start, length)?).map_err(|_| corrupt())).await
     }
 }

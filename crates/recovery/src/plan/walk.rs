@@ -110,7 +110,8 @@ impl Walk {
             Target::Nowhere => return Ok(()),
             Target::Existing(lin, origin) => (lin, Some(origin), false),
             Target::New => {
-                let (inode, links) = (self.inode(source).await?, link.entry.iter().cloned().collect());
+                let inode = self.inode(source).await?;
+                let links = link.entry.iter().cloned().collect();
                 let item = self.item(source, links, inode, true)?;
                 let lin = item.lin;
                 self.units.push(item)?;
@@ -154,7 +155,8 @@ impl Walk {
         }
         let path = [newer.path(directory)?.as_slice(), name.as_bytes()].join(&b'/');
         let tag = Name::new("CACHEDIR.TAG").expect("the constant is a valid name");
-        let (size, is_in_cache) = (self.inode(entry.lin).await?.size, newer.entry(directory, &tag)?.is_some());
+        let size = self.inode(entry.lin).await?.size;
+        let is_in_cache = newer.entry(directory, &tag)?.is_some();
         Ok(newer.selects(&Candidate { path: &path, kind: entry.kind, size, is_in_cache }))
     }
 
@@ -164,7 +166,8 @@ impl Walk {
         if newer.has_inode(entry.lin)? {
             return Ok(false);
         }
-        let (path, size) = (origin.path_of(name), self.inode(entry.lin).await?.size);
+        let path = origin.path_of(name);
+        let size = self.inode(entry.lin).await?.size;
         Ok(!newer.selects(&Candidate { path: &path, kind: entry.kind, size, is_in_cache: false }))
     }
 
@@ -206,7 +209,8 @@ impl Walk {
             None => Origin::ROOT,
         };
         let is_complete = newer.selects_all(&newer.path(lin)?);
-        let (saved, found) = (self.inode(link.source).await?, newer.view.attributes(lin)?);
+        let saved = self.inode(link.source).await?;
+        let found = newer.view.attributes(lin)?;
         let has_same_access = (saved.mode, saved.uid, saved.gid) == (found.mode, found.uid, found.gid)
             && saved.xattrs == newer.view.xattrs(lin)?;
         // Sets may share the ancestors of their roots, whose other entries are in neither.
@@ -217,7 +221,8 @@ impl Walk {
 
     async fn plan_files(&mut self) -> Result<(), RecoveryError> {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
-        let (mut reader, mut items) = (links.read().await?, Sorter::new(&self.spill, SORT_BYTES));
+        let mut reader = links.read().await?;
+        let mut items = Sorter::new(&self.spill, SORT_BYTES);
         let mut tables = None;
         if matches!(self.scope, Scope::Cluster { .. }) {
             tables =

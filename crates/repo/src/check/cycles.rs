@@ -87,7 +87,8 @@ struct Pass<'a> {
 
 impl Pass<'_> {
     async fn run(mut self, walks: &Sorted<Walk>, edges: &Sorted<ParentEdge>) -> Result<Sorter<Walk>, RepoError> {
-        let (mut walks, mut edges) = (walks.read().await?, edges.read().await?);
+        let mut walks = walks.read().await?;
+        let mut edges = edges.read().await?;
         while let Some(at) = walks.peek().map(|walk| walk.at) {
             while edges.next_if(|edge| edge.inode_key < at).await?.is_some() {}
             let mut parents = Vec::new();

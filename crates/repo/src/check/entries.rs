@@ -106,7 +106,8 @@ pub(super) struct Entries {
 impl Entries {
     /// Reads all entries, which arrive grouped by parent directory.
     pub(super) async fn read(entries: &mut Versions<'_, EntryRow>, space: &Workspace) -> Result<Self, RepoError> {
-        let (mut links, mut changes) = (space.sorter(), space.sorter());
+        let mut links = space.sorter();
+        let mut changes = space.sorter();
         let mut edges = space.sorter();
         while let Some(directory) = entries.peek().map(|row| (row.set, row.parent)) {
             let mut deltas = CountDeltas::default();

@@ -40,7 +40,8 @@ impl ExtentEnds {
     /// Sets the end offset for a span. Returns the largest previous value in it.
     fn advance(&mut self, span: Span, end: u64) -> u64 {
         let before = |ends: &Self, index| ends.0.range(..=index).next_back().map_or(0, |(_, end)| *end);
-        let (first, after) = (before(self, span.start), before(self, span.end));
+        let first = before(self, span.start);
+        let after = before(self, span.end);
         let inside: Vec<u32> = self.0.range(span.start..span.end).map(|(index, _)| *index).collect();
         let inside = inside.into_iter().filter_map(|index| self.0.remove(&index)).max();
         self.0.insert(span.start, end);

@@ -50,7 +50,8 @@ impl Findings {
 
     /// Records an inconsistency in a directory entry.
     pub(super) fn entry(&mut self, set: SetId, span: Span, link: &Link, inconsistency: Inconsistency) {
-        let (lin, name) = (link.parent, Some(link.name.clone()));
+        let lin = link.parent;
+        let name = Some(link.name.clone());
         self.add(Record { set, span, table: Table::Entries, lin, name, inconsistency });
     }
 

@@ -23,7 +23,8 @@ impl Check<'_> {
     }
 
     async fn journal_objects(&mut self, objects: &[(u64, JournalObject)]) -> Result<(), RepoError> {
-        let (site, id) = (self.repository.site(), self.repository.id());
+        let site = self.repository.site();
+        let id = self.repository.id();
         let open = |object: JournalObject| async move {
             Ok::<_, RepoError>((object, ObjectReader::open_sized(site, object.writer, id, object.size, 0).await))
         };

@@ -60,7 +60,6 @@ pub struct CheckOptions {
 
 impl CheckOptions {
     /// Creates options with 64 MiB per sort.
-    #[must_use]
     pub const fn new(depth: CheckDepth, files: Files, dir: PathBuf) -> Self {
         Self { depth, files, dir, memory: 64 << 20 }
     }
@@ -102,12 +101,14 @@ impl Repository<Listed> {
     }
 }
 
-/// Verifies the checksums of every upload object at a site, committed or not, without any key (rule P30).
+/// Verifies the checksums of every upload object at a site, committed or not, without any key
+/// (docs/protocols.md#keyless-checks).
 ///
 /// # Errors
 /// A site request failed, or the site holds no repository.
 pub async fn check_without_key(site: &site::Site) -> Result<CheckReport, RepoError> {
-    let (mut report, log) = (CheckReport::default(), DamageLog::default());
+    let mut report = CheckReport::default();
+    let log = DamageLog::default();
     let bootstrap = Copies::fetch(site, BOOTSTRAP_NAME.into()).await.verify(&log, |_, bytes| Bootstrap::decode(bytes));
     let repository = match bootstrap {
         Err(error) if error.is_missing() => return Err(RepoError::NoRepository { site: site.url().to_owned() }),

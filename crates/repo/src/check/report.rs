@@ -37,7 +37,6 @@ pub enum Finding {
 
 impl Finding {
     /// Returns the damaged object's name or, for inconsistent rows, the commit of the first affected backup.
-    #[must_use]
     pub fn name(&self) -> &str {
         match self {
             Self::Object { name, .. } => name,
@@ -46,7 +45,6 @@ impl Finding {
     }
 
     /// Returns a description of the problem.
-    #[must_use]
     pub fn reason(&self) -> String {
         match self {
             Self::Object { reason, .. } => reason.clone(),
@@ -118,7 +116,6 @@ impl CheckReport {
     pub const FINDINGS_MAX: usize = 1000;
 
     /// Returns whether there are no findings.
-    #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.findings_total == 0
     }

@@ -52,7 +52,8 @@ impl Check<'_> {
         let (references, rows) = tree.join().await?;
         self.report.rows += entries.rows() + rows;
 
-        let (rows, lost) = (runs.merge().await?, runs.lost(Table::Blocks));
+        let rows = runs.merge().await?;
+        let lost = runs.lost(Table::Blocks);
         let blocks = BlockJoin { rows, objects: &objects, lost: &lost, last: None, report: &mut self.report };
         let references = references.finish();
         blocks.join(references.read().await?, &mut findings).await?;

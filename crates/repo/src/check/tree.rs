@@ -53,7 +53,10 @@ impl History {
     fn add(&mut self, Visible { row, span }: Visible<InodeRow>) {
         self.known_from.get_or_insert(span.start);
         let Some(inode) = row.inode else { return };
-        let (kind, nlink, size, target_length) = (inode.kind, inode.nlink, inode.size, inode.target.len() as u64);
+        let kind = inode.kind;
+        let nlink = inode.nlink;
+        let size = inode.size;
+        let target_length = inode.target.len() as u64;
         self.versions.push(InodeVersion { span, kind, nlink, size, target_length });
     }
 
@@ -99,7 +102,8 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
             history.add(visible);
         }
         self.check_extents(inode_key, &history).await?;
-        let (mut links_to, mut children) = (CountDeltas::default(), CountDeltas::default());
+        let mut links_to = CountDeltas::default();
+        let mut children = CountDeltas::default();
         while let Some(link) = self.links.next_if(|link| link.inode_key == inode_key).await? {
             links_to.add_entry(link.kind, link.span);
             self.check_link(&link, &history);
@@ -170,7 +174,8 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
         boundaries.extend(links_to.indexes().chain(children.indexes()));
         boundaries.sort_unstable();
         boundaries.dedup();
-        let (mut names, mut entries) = (Counts::default(), Counts::default());
+        let mut names = Counts::default();
+        let mut entries = Counts::default();
         let mut inconsistencies: Vec<(Span, Inconsistency)> = Vec::new();
         for (start, end) in boundaries.iter().copied().zip(boundaries.iter().copied().skip(1)) {
             (names, entries) = (links_to.count(names, start), children.count(entries, start));
@@ -225,7 +230,8 @@ fn check_version(version: Option<&InodeVersion>, names: i64, children: Counts, i
     };
     expect(i64::from(version.nlink) == links, Inconsistency::LinkCount { recorded: version.nlink, actual: links });
     if version.kind == FileKind::Symlink {
-        let (recorded, actual) = (version.size, version.target_length);
+        let recorded = version.size;
+        let actual = version.target_length;
         expect(recorded == actual, Inconsistency::TargetLength { recorded, actual });
     }
     inconsistencies

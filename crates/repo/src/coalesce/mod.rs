@@ -167,7 +167,8 @@ pub(crate) async fn coalesce_list(
     listed: ObjectList<'_>,
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    let (coalesced, pending) = (Coalesced::default(), Vec::new());
+    let coalesced = Coalesced::default();
+    let pending = Vec::new();
     let mut epoch = EpochMerge { context, to, options, writer, level, coalesced, pending };
     let totals = &mut epoch.coalesced.totals;
     totals.bytes_plain = listed.objects.iter().map(|(_, report)| report.bytes_plain).sum();
@@ -269,7 +270,8 @@ impl EpochMerge<'_> {
     }
 
     fn footers(&self, objects: &[OpenObject]) -> Sources {
-        let (keys, read_ahead) = (self.context.keys, self.options.read_ahead / (objects.len().max(1) as u64));
+        let keys = self.context.keys;
+        let read_ahead = self.options.read_ahead / (objects.len().max(1) as u64);
         let rows: Vec<ObjectRow> = objects.iter().map(|object| object.row.clone()).collect();
         let from = (self.level > 0).then_some(self.writer.epoch);
         Sources {
@@ -294,7 +296,8 @@ impl EpochMerge<'_> {
 
     async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<(), RepoError> {
         let mut merge = RowMerge::new(sources).await?;
-        let (keys, seed) = (self.context.keys, self.context.seed);
+        let keys = self.context.keys;
+        let seed = self.context.seed;
         let mut runs = RunWriter::new(self.writer, self.level, keys, seed, self.options.runs);
         while let Some(row) = merge.next_deduplicated().await? {
             if let Some(run) = runs.push(row).await? {

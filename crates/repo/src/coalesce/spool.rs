@@ -43,7 +43,8 @@ impl Spool {
     /// Writes one sorted run and returns the size of its largest row.
     async fn add_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<u64, RepoError> {
         let file = self.tables.entry(R::TABLE).or_insert_with(|| SpillFile::new(&self.dir));
-        let (mut merge, mut largest) = (RowMerge::new(sources).await?, 0);
+        let mut merge = RowMerge::new(sources).await?;
+        let mut largest = 0;
         while let Some(row) = merge.next_deduplicated().await? {
             largest = largest.max(file.push(&row).await?);
         }

@@ -14,7 +14,6 @@ pub struct Fallback {
 
 impl Fallback {
     /// Returns `None` if the repository has no backups.
-    #[must_use]
     pub fn new(repository: &Repository<Listed>) -> Option<Self> {
         let newest = repository.backups().first()?;
         Some(Self { reader: repository.at(newest.set, newest.epoch).ok()?, repository: repository.clone() })

@@ -1,4 +1,4 @@
-//! Copies a backup from other repositories, as `restic copy` does (rule P39).
+//! Copies a backup from other repositories, as `restic copy` does (docs/protocols.md#independent-copies).
 //!
 //! The copy is an ordinary backup of the target: upload objects under the target's keys, and the runs merged from their
 //! footers. It holds what differs from the backup copied before it, and no block that the target already has. Every
@@ -27,7 +27,7 @@ use crate::{
 const BATCH: usize = 1 << 16;
 /// Slots, of up to 8 MiB each, that are read concurrently.
 const READS_MAX: usize = 8;
-/// Blocks of up to this many bytes are bundled (rule P31).
+/// Blocks of up to this many bytes are bundled (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Copies backups into one repository.
@@ -89,7 +89,8 @@ impl BackupCopier<'_> {
             upload.object().await?.add_entry(row);
         }
         let mut extents = Changes::<ExtentRow>::open(previous, source, to).await?;
-        let (mut waiting, mut count) = (Waiting::new(), 0_usize);
+        let mut waiting = Waiting::new();
+        let mut count = 0_usize;
         while let Some(row) = Box::pin(extents.next()).await? {
             match row.extent {
                 Some(extent) => waiting.entry(extent.digest).or_default().push(row),
@@ -147,7 +148,8 @@ impl Upload<'_> {
         for (digest, row) in blocks.into_iter().filter(|(_, row)| row.location.is_within_limits()) {
             slots.entry((row.location.object, row.location.slot_offset)).or_default().push((digest, row));
         }
-        let (from, mut damage) = (from.clone(), None);
+        let from = from.clone();
+        let mut damage = None;
         let reads = slots.into_values().map(move |members| read_slot(from.clone(), members));
         let mut reads = stream::iter(reads).buffered(READS_MAX).boxed();
         while let Some(read) = reads.next().await {

@@ -30,7 +30,6 @@ pub fn trailer(bytes: &[u8]) {
 }
 
 /// Returns a seed input for [`trailer`], taken from an upload object.
-#[must_use]
 pub fn trailer_example(object: &[u8]) -> Vec<u8> {
     let size = object.len() as u64;
     let length = usize::try_from(Trailer::length_for(size)).unwrap_or_default();
@@ -57,7 +56,6 @@ pub fn footer(bytes: &[u8]) {
 }
 
 /// Returns seed inputs for [`footer`].
-#[must_use]
 pub fn footer_examples() -> Vec<Vec<u8>> {
     let place = SlotPlace { offset: 0, length: 77 };
     let page = PagePlace { table: Table::Inodes, offset: 100, sealed_length: 80, plain_length: 200, rows: 3 };

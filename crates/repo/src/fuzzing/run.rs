@@ -33,7 +33,6 @@ pub fn run(bytes: &[u8]) {
 }
 
 /// Returns one seed input per table for [`run`].
-#[must_use]
 pub fn run_examples() -> Vec<Vec<u8>> {
     examples::<Parts>()
 }
@@ -67,7 +66,6 @@ pub fn run_part(bytes: &[u8]) {
 }
 
 /// Returns seed inputs for [`run_part`].
-#[must_use]
 pub fn run_part_examples() -> Vec<Vec<u8>> {
     let page_header = vec![0x15, 0x00, 0x15, 0x80, 0x01, 0x15, 0x90, 0x03, 0x2c, 0x15, 0x08, 0x00, 0x00];
     let crypto_metadata = [&[0x1c, 0x1c, 0x28, 3][..], b"abc", &[0, 0, 0x18, 2], b"kk", &[0], b"rest"].concat();
@@ -146,7 +144,8 @@ fn inodes() -> Vec<InodeRow> {
 
 fn entries() -> Vec<EntryRow> {
     let row = |name: &'static str, entry| {
-        let (parent, name) = (Lin(1), Name::new(name).expect("valid name"));
+        let parent = Lin(1);
+        let name = Name::new(name).expect("valid name");
         EntryRow { set: SetId(1), parent, name, from: Epoch(1), seq: ObjectNumber(0), entry }
     };
     vec![row("a", Some(EntryRecord { lin: Lin(2), kind: FileKind::Symlink })), row("b", None)]
@@ -166,10 +165,14 @@ fn location() -> Location {
 }
 
 fn extents() -> Vec<ExtentRow> {
-    let (digest, location) = (KeyedDigest([8; 32]), location());
+    let digest = KeyedDigest([8; 32]);
+    let location = location();
     let extent = ExtentRecord { length: 5000, digest, block_offset: 0, location };
     let row = |offset, extent| {
-        let (set, lin, from, seq) = (SetId(1), Lin(2), Epoch(1), ObjectNumber(0));
+        let set = SetId(1);
+        let lin = Lin(2);
+        let from = Epoch(1);
+        let seq = ObjectNumber(0);
         ExtentRow { set, lin, offset, from, seq, extent }
     };
     vec![row(0, Some(extent)), row(5000, None)]
@@ -189,7 +192,9 @@ fn objects() -> Vec<ObjectRow> {
         incarnation: types::Incarnation(1),
         sequence: 1,
     };
-    let (number, salt, hash) = (ObjectNumber(1 << 32), [2; 16], [3; 32]);
+    let number = ObjectNumber(1 << 32);
+    let salt = [2; 16];
+    let hash = [3; 32];
     vec![ObjectRow { number, writer, size: 70_000, hash, salt, wrapped_key }]
 }
 

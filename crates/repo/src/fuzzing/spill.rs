@@ -22,7 +22,6 @@ pub async fn spooled_rows(table: u8, file: File) {
 }
 
 /// Returns one seed input per table: its index, then its rows.
-#[must_use]
 pub fn spooled_row_examples() -> Vec<Vec<u8>> {
     examples::<Spooled>()
 }

@@ -63,14 +63,16 @@ impl Inventory {
         set: Option<SetId>,
         limit: usize,
     ) -> Result<DamagedFiles, RepoError> {
-        let (mut found, mut walks) = (DamagedFiles::default(), Vec::new());
+        let mut found = DamagedFiles::default();
+        let mut walks = Vec::new();
         let Some(manifest) = self.head.as_ref().map(|head| &head.manifest) else { return Ok(found) };
         let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);
         let mut inodes = self.versions::<InodeRow>(&timeline, set).await?;
         let mut extents = self.versions::<ExtentRow>(&timeline, set).await?;
         while let Some(file) = extents.peek().map(|row| (row.set, row.lin)) {
             // Deleting a file leaves no tombstones for its extents.
-            let (mut lifetime, mut damaged) = (Vec::new(), None::<Span>);
+            let mut lifetime = Vec::new();
+            let mut damaged = None::<Span>;
             while let Some(Visible { row, span }) = inodes.next_if(|row| (row.set, row.lin) <= file).await? {
                 lifetime.extend(((row.set, row.lin) == file && row.inode.is_some()).then_some(span));
             }
@@ -105,7 +107,8 @@ impl Inventory {
         set: Option<SetId>,
         walks: &mut [PathWalk],
     ) -> Result<bool, RepoError> {
-        let (mut entries, mut advanced) = (self.versions::<EntryRow>(timeline, set).await?, false);
+        let mut entries = self.versions::<EntryRow>(timeline, set).await?;
+        let mut advanced = false;
         while let Some(Visible { row, span }) = entries.next_if(|_| true).await? {
             let child = row.entry.map(|entry| (row.set, entry.lin));
             for walk in walks.iter_mut().filter(|walk| Some((walk.set, walk.at)) == child) {
@@ -133,8 +136,8 @@ impl Inventory {
 
 impl PathWalk {
     fn finish(self, timeline: &Timeline<'_>) -> Option<DamagedFile> {
-        let (first, last) =
-            (timeline.backup(self.set, self.span.start)?, timeline.backup(self.set, self.span.end - 1)?);
+        let first = timeline.backup(self.set, self.span.start)?;
+        let last = timeline.backup(self.set, self.span.end - 1)?;
         let top = if self.at == Lin::ROOT { String::new() } else { format!("<inode {}>", self.at) };
         let path = [top.as_bytes(), &self.path].concat();
         Some(DamagedFile { path, policy: last.policy.clone(), first: first.epoch, last: last.epoch })

@@ -26,9 +26,6 @@ pub struct JournalFindings {
 impl Inventory {
     /// Reads all journal entries, and compares their objects with a listing. Also reads about `budget` bytes of those
     /// objects, newest journal first.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn verify_journals(&self, mut budget: u64) -> Result<JournalFindings, RepoError> {
         let Some(head) = &self.head else { return Ok(JournalFindings::default()) };
         let journals = Journals::list(Arc::clone(&self.shared), &head.manifest).await?;

@@ -26,11 +26,9 @@ impl Inventory {
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
     /// copy is missing or truncated, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn repair_metadata(&self, cursor: &str, mut budget: u64) -> Result<(Vec<Damage>, String), RepoError> {
-        let (verifier, mut cursor) = (Verifier::replacing(&self.shared), cursor.to_owned());
+        let verifier = Verifier::replacing(&self.shared);
+        let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;
         let Some(head) = &self.head else { return Ok((self.shared.damage.take(), cursor)) };
         for manifest in head.manifests() {

@@ -65,7 +65,6 @@ impl Inventory {
     }
 
     /// Returns the inventory of a repository's newest commit.
-    #[must_use]
     pub fn of(repository: &Repository<Listed>) -> Self {
         Self::new(Arc::clone(&repository.shared), repository.state.head.clone())
     }
@@ -76,19 +75,16 @@ impl Inventory {
     }
 
     /// Returns the writer keys.
-    #[must_use]
     pub fn keys(&self) -> &WriterKeys {
         &self.shared.keys
     }
 
     /// Returns the retained backups, oldest first.
-    #[must_use]
     pub fn backups(&self) -> &[BackupInfo] {
         self.head.as_ref().map_or(&[], |head| &head.manifest.backups)
     }
 
     /// Returns the runs of all tables.
-    #[must_use]
     pub fn runs(&self) -> &[RunReference] {
         self.runs.references()
     }

@@ -34,7 +34,8 @@ impl Inventory {
         let mut names = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
         let first = async { Ok(names.try_next().await?) };
         let (mut rows, mut listed) = futures::try_join!(self.scan::<ObjectRow>(), first)?;
-        let (mut listing, mut unlisted) = (ObjectListing::default(), Vec::new());
+        let mut listing = ObjectListing::default();
+        let mut unlisted = Vec::new();
         while listing.objects < limit
             && let Some(row) = rows.next().await?
         {
@@ -66,9 +67,6 @@ impl Inventory {
     }
 
     /// Reads an object, and returns its damage if it fails its CRCs or its hash.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
         let read = async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;

@@ -84,7 +84,6 @@ impl JournalEntry {
 
 impl JournalObject {
     /// Returns the object's name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Object(self.writer)
     }

@@ -1,4 +1,4 @@
-//! Journals: the changes between backups (rule P40).
+//! Journals: the changes between backups (docs/protocols.md#continuous-backup).
 //!
 //! A journal starts at a backup, its *anchor*, and has one [`entry`] for each interval in which the set changed. An entry
 //! lists ordinary upload objects, and holds the hash of its predecessor. Its name has its number and time, so a listing
@@ -51,9 +51,6 @@ pub struct Chain {
 
 impl Repository<Listed> {
     /// Lists the journals of the retained backups, at two requests per thousand intervals.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn journals(&self) -> Result<Journals, RepoError> {
         Journals::list(Arc::clone(&self.shared), self.manifest()).await
     }
@@ -61,7 +58,8 @@ impl Repository<Listed> {
 
 impl Journals {
     pub(crate) async fn list(shared: Arc<Shared>, manifest: &Manifest) -> Result<Self, RepoError> {
-        let (names, anchors) = (mirror::list(&shared.site, JOURNAL_PREFIX).await?, manifest.anchors());
+        let names = mirror::list(&shared.site, JOURNAL_PREFIX).await?;
+        let anchors = manifest.anchors();
         let retained = |name: &String| match name.parse::<Name>() {
             Ok(Name::Journal(interval)) if anchors.contains(&interval.journal.anchor) => Some(interval),
             _ => None,
@@ -76,19 +74,16 @@ impl Journals {
     }
 
     /// Returns all intervals, sorted by journal and number. They have not been authenticated.
-    #[must_use]
     pub fn intervals(&self) -> &[Interval] {
         &self.intervals
     }
 
     /// Returns the backup that a journal starts at.
-    #[must_use]
     pub fn anchor(&self, journal: JournalId) -> Option<&BackupInfo> {
         self.backups.iter().find(|backup| backup.epoch == journal.anchor)
     }
 
     /// Returns the last interval of each journal.
-    #[must_use]
     pub fn tails(&self) -> Vec<Interval> {
         self.chains().filter_map(<[_]>::last).copied().collect()
     }
@@ -109,7 +104,8 @@ impl Journals {
                 Some(journal.generation) >= generation && self.anchor(*journal).is_some_and(is_earlier)
             })
         };
-        // Cluster time stands still while the wall clock is behind it (rule P2), so times may be equal.
+        // Cluster time stands still while the wall clock is behind it (docs/protocols.md#cluster-time), so times may be
+        // equal.
         let is_in_range = |interval: &&Interval| {
             (interval.time > backup.snapshot_time || interval.journal.anchor == backup.epoch)
                 && until.is_none_or(|until| interval.time <= until)
@@ -118,7 +114,8 @@ impl Journals {
         let newest = candidates.max_by_key(|interval| (interval.time, interval.journal, interval.number)).copied();
         let intact = newest.map_or(backup.snapshot_time, |interval| interval.time);
         for chain in self.chains().filter(is_candidate) {
-            let (mut number, mut time) = (0, intact);
+            let mut number = 0;
+            let mut time = intact;
             for next in chain {
                 if next.number - 1 > number && time < until.map_or(next.time, |until| until.min(next.time)) {
                     return Err(gap(next.journal, number + 1, "missing".to_owned(), intact));
@@ -141,7 +138,8 @@ impl Journals {
     pub(crate) async fn read_with(&self, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain, RepoError> {
         let wanted = |interval: &&Interval| interval.journal == last.journal && interval.number <= last.number;
         let intervals: Vec<Interval> = self.intervals.iter().filter(wanted).copied().collect();
-        let (mut chain, mut reason) = (Chain::default(), None);
+        let mut chain = Chain::default();
+        let mut reason = None;
         for batch in intervals.chunks(BATCH) {
             let entries = try_all(batch.iter().map(|interval| self.entry(*interval, verifier)).collect()).await?;
             for (interval, read) in batch.iter().zip(entries) {

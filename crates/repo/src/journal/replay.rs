@@ -23,7 +23,6 @@ const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
 
 impl crate::ObjectNumber {
     /// Returns whether the number is that of a journal's object during a replay. No committed table lists such an object.
-    #[must_use]
     pub fn is_replayed(self) -> bool {
         self.epoch() == OVERLAY_EPOCH
     }
@@ -59,15 +58,19 @@ impl Journals {
         options: &RebuildOptions,
     ) -> Result<(Repository<Listed>, Chain), RepoError> {
         let chain = Box::pin(self.read(interval)).await?;
-        let (files, dir) = (options.files.clone(), options.dir.clone());
+        let files = options.files.clone();
+        let dir = options.dir.clone();
         let mut overlay = blocking(move || {
             files.create_dirs(&dir)?;
             let site = Site::open(&format!("file://{}", dir.display()))?;
             Ok::<_, RepoError>(Overlay { interval, runs: Vec::new(), site, files, dir })
         })
         .await?;
-        let (site, keys, dir) = (repository.site(), repository.keys(), &options.dir.join("merge"));
-        let (seed, files) = (&options.seed, &options.files);
+        let site = repository.site();
+        let keys = repository.keys();
+        let dir = &options.dir.join("merge");
+        let seed = &options.seed;
+        let files = &options.files;
         let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
         // Row groups are cached by the name of their run.
         let writer = interval.journal.writer(NodeId(0), Incarnation(seed.u64()));
@@ -91,7 +94,8 @@ impl Journals {
         let chain = Box::pin(self.read(interval)).await?;
         let Coalesced { runs, totals, .. } =
             Box::pin(self.merge(context, context.site, writer, writer.epoch, interval, &chain)).await?;
-        let (epoch, base) = (writer.epoch, Some(interval.journal.anchor));
+        let epoch = writer.epoch;
+        let base = Some(interval.journal.anchor);
         Ok((BackupInfo { epoch, base, totals, held: false, ..self.describe(interval, &chain) }, runs, chain))
     }
 
@@ -133,6 +137,7 @@ impl Journals {
 }
 
 fn report(object: &JournalObject) -> ObjectReport {
-    let (name, JournalObject { writer, size, hash, bytes_plain }) = (object.name().to_string(), *object);
+    let name = object.name().to_string();
+    let JournalObject { writer, size, hash, bytes_plain } = *object;
     ObjectReport { name, size, hash, node: writer.node, bytes_plain, unreadable: Vec::new(), units: Vec::new() }
 }

@@ -25,13 +25,11 @@ impl WrappedKey {
     pub const LENGTH: usize = 80;
 
     /// Returns `None` unless `bytes` has exactly [`Self::LENGTH`] bytes.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
     /// Returns the bytes.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; Self::LENGTH] {
         &self.0
     }

@@ -94,19 +94,16 @@ impl KeyObject {
     }
 
     /// Returns the object name for key object `number`, written by `cluster`.
-    #[must_use]
     pub fn name(&self, number: u64, cluster: ClusterId) -> Name {
         Name::Keys { number, cluster, checksum: checksum(&self.encode()) }
     }
 
     /// Returns the repository ID, which is not authenticated until the object is opened.
-    #[must_use]
     pub const fn repository(&self) -> RepositoryId {
         self.repository
     }
 
     /// Returns the public data key, which is not authenticated until the object is opened.
-    #[must_use]
     pub const fn data_public_key(&self) -> &[u8; 32] {
         &self.data_public_key.0
     }
@@ -128,7 +125,6 @@ impl KeyObject {
     }
 
     /// Encodes the object as JSON.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         json::encode(self)
     }
@@ -162,7 +158,8 @@ impl WrappedByPassphrase {
         cost: PassphraseCost,
         seed: &Seed,
     ) -> Option<Self> {
-        let (salt, nonce) = (seed.bytes(), seed.bytes());
+        let salt = seed.bytes();
+        let nonce = seed.bytes();
         let key = cost.derive(passphrase, &salt)?;
         let mut sealed = private.expose().to_vec();
         Sealer::new(&key).seal(nonce, &context(repository, &public_key(private)), &mut sealed);
@@ -231,7 +228,8 @@ mod tests {
     #[test]
     fn detects_any_bit_flip_without_a_secret() {
         let object = new_keys().object;
-        let (name, bytes) = (name_of(&object), object.encode());
+        let name = name_of(&object);
+        let bytes = object.encode();
         for bit in 0..bytes.len() * 8 {
             let mut changed = bytes.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);

@@ -43,7 +43,6 @@ pub enum KitError {
 
 impl KitError {
     /// Returns the error category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
     }
@@ -51,7 +50,6 @@ impl KitError {
 
 impl RecoveryKit {
     /// Formats the kit. The text contains the private key and must never be logged.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let key = Hex(*self.private.expose()).to_string();
         let groups: Vec<&str> = key.as_bytes().chunks(8).filter_map(|group| std::str::from_utf8(group).ok()).collect();
@@ -69,7 +67,6 @@ impl RecoveryKit {
 
     /// Returns an arbitrary kit for tests.
     #[doc(hidden)]
-    #[must_use]
     pub fn example(seed: &Seed) -> Self {
         let private = PrivateKey::new(Secret::random(seed));
         Self { url: "file:///srv/backup".into(), repository: RepositoryId(seed.uuid()), private }

@@ -11,21 +11,18 @@ pub struct Secret([u8; 32]);
 
 impl Secret {
     /// Wraps the bytes. The caller must zeroize its own copy.
-    #[must_use]
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
     /// Generates a random secret.
-    #[must_use]
     pub fn random(seed: &Seed) -> Self {
         let mut secret = Self([0; 32]);
         seed.fill(&mut secret.0);
         secret
     }
 
-    /// Returns the raw bytes. They must never reach a log, a message or the Raft log (rule P32).
-    #[must_use]
+    /// Returns the raw bytes. They must never reach a log, a message or the Raft log (docs/protocols.md#secrets).
     pub const fn expose(&self) -> &[u8; 32] {
         &self.0
     }
@@ -43,13 +40,11 @@ pub struct PrivateKey(pub(super) Secret);
 
 impl PrivateKey {
     /// Wraps a secret. Any 32 bytes are a valid key.
-    #[must_use]
     pub const fn new(secret: Secret) -> Self {
         Self(secret)
     }
 
     /// Returns the raw bytes, for the recovery kit.
-    #[must_use]
     pub const fn expose(&self) -> &[u8; 32] {
         self.0.expose()
     }

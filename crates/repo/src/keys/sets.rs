@@ -25,13 +25,11 @@ pub struct WriterKeys {
 
 impl WriterKeys {
     /// Returns the keyed form of a block digest, as stored in tables.
-    #[must_use]
     pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
         KeyedDigest((0..FEISTEL_ROUNDS).fold(digest.0, |state, round| self.feistel_round(state, round)))
     }
 
     /// Inverts [`WriterKeys::keyed`], so that extents can be restored without reading their blocks.
-    #[must_use]
     pub fn unkeyed(&self, digest: &KeyedDigest) -> Digest {
         Digest((0..FEISTEL_ROUNDS).rev().fold(digest.0, |state, round| self.feistel_round(state, round)))
     }
@@ -46,7 +44,6 @@ impl WriterKeys {
     }
 
     /// Returns a BLAKE3 fingerprint of the keys. Raft stores it, so that a node can validate its keystore.
-    #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("holdfast repository keys fingerprint v1");
         hasher.update(&self.data_public).update(self.metadata.expose()).update(self.digest.expose());
@@ -54,13 +51,11 @@ impl WriterKeys {
     }
 
     /// Serializes the keys for the keystore: public key, metadata key, digest key.
-    #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new([&self.data_public[..], self.metadata.expose(), self.digest.expose()].concat())
     }
 
     /// Parses the output of [`WriterKeys::to_bytes`]. Returns `None` if the length is wrong.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (data_public, rest) = bytes.split_first_chunk::<32>()?;
         let (metadata, rest) = rest.split_first_chunk::<32>()?;
@@ -80,7 +75,6 @@ pub struct ReaderKeys {
 
 impl ReaderKeys {
     /// Derives every other key from the private key, so that the recovery kit depends on no object at the site.
-    #[must_use]
     pub fn derive(private: PrivateKey) -> Self {
         let derive = |context| Secret::new(blake3::derive_key(context, private.expose()));
         let writer = WriterKeys {
@@ -93,7 +87,7 @@ impl ReaderKeys {
 }
 
 /// A block digest keyed with the repository's digest key. Equal blocks have equal values, but without the key the value
-/// reveals nothing about the content (rule P29).
+/// reveals nothing about the content (docs/protocols.md#position-binding).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyedDigest(pub [u8; 32]);
 

@@ -23,13 +23,11 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     /// Creates the bootstrap object for a repository.
-    #[must_use]
     pub const fn new(repository: RepositoryId) -> Self {
         Self { format_version: VERSION, repository }
     }
 
     /// Encodes the object as JSON.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         json::encode(self)
     }
@@ -52,7 +50,8 @@ impl Bootstrap {
     }
 
     pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), RepoError> {
-        let (found, expected) = (Self::decode(bytes)?.repository, self.repository);
+        let found = Self::decode(bytes)?.repository;
+        let expected = self.repository;
         if found == expected {
             Ok(())
         } else {

@@ -1,5 +1,5 @@
-//! Commits. A change to a repository exists once its commit object does (rule P22: commit in Raft first, then at the
-//! site).
+//! Commits. A change to a repository exists once its commit object does (commit in Raft first, then at the
+//! site; see docs/protocols.md#commit-protocol).
 //!
 //! A commit references its [manifest](crate::Manifest) and its parent by hash, which makes the chain tamper-evident. It
 //! is sealed only once. Raft stores the bytes, and every coordinator of the job uploads exactly those.
@@ -49,9 +49,9 @@ pub enum CommitKind {
     Backup,
     /// Holds, releases or deletes backups.
     Catalog,
-    /// Removes unused rows and moves blocks. No backup was running (rule P27).
+    /// Removes unused rows and moves blocks. No backup was running (docs/protocols.md#mark-and-sweep).
     Prune,
-    /// Starts a new generation (rule P21).
+    /// Starts a new generation (docs/protocols.md#repository-owner).
     Adopt,
 }
 
@@ -68,7 +68,6 @@ pub struct ParentReference {
 
 impl ParentReference {
     /// Returns the commit's name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Commit { number: self.number, writer: self.writer }
     }
@@ -76,7 +75,6 @@ impl ParentReference {
 
 impl Commit {
     /// Returns the commit's object name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Commit { number: self.number, writer: self.writer }
     }
@@ -111,7 +109,6 @@ impl Commit {
     }
 
     /// Returns the reference that a child commit stores, given this commit's sealed bytes.
-    #[must_use]
     pub fn as_parent(&self, bytes: &[u8]) -> ParentReference {
         ParentReference { number: self.number, writer: self.writer, hash: *blake3::hash(bytes).as_bytes() }
     }
@@ -146,7 +143,8 @@ mod tests {
     /// A reader that took it for damage would fall back to an older commit, and a sweep would trust that.
     #[test]
     fn commit_of_a_newer_release_is_not_damage() {
-        let (keys, seed) = (WriterKeys::from_bytes(&[5; 96]).unwrap(), Seed::fixed(1));
+        let keys = WriterKeys::from_bytes(&[5; 96]).unwrap();
+        let seed = Seed::fixed(1);
         let repository = RepositoryId(seed.uuid());
         let open = |field_mask: u64| {
             let sealed = KIND.seal("name", repository, &keys, &seed, &encoding::encode(&field_mask)).unwrap();

@@ -70,7 +70,6 @@ impl Head {
     }
 
     /// Returns the manifest objects that make up [`Head::manifest`].
-    #[must_use]
     pub fn manifests(&self) -> Vec<ManifestReference> {
         let mut manifests = vec![self.commit.manifest, self.checkpoint];
         manifests.dedup();
@@ -78,7 +77,6 @@ impl Head {
     }
 
     /// Returns the newest prune commit, which may be this one.
-    #[must_use]
     pub fn last_prune(&self) -> Option<&ParentReference> {
         if self.commit.kind == CommitKind::Prune { Some(&self.reference) } else { self.commit.previous_prune.as_ref() }
     }
@@ -92,7 +90,6 @@ impl Head {
 
 impl<'a> NewCommit<'a> {
     /// Starts the child of `parent`, or the first commit. `time` is cluster time.
-    #[must_use]
     pub fn after(
         parent: Option<&'a Head>,
         repository: RepositoryId,
@@ -105,7 +102,6 @@ impl<'a> NewCommit<'a> {
     }
 
     /// Returns the commit's position in the chain.
-    #[must_use]
     pub fn number(&self) -> u64 {
         self.parent.map_or(1, |parent| parent.commit.number.saturating_add(1))
     }
@@ -117,7 +113,8 @@ impl<'a> NewCommit<'a> {
 
     /// Like [`Self::add_backup`], but keeps the backup's epoch.
     pub fn add_numbered(&mut self, backup: BackupInfo) {
-        let (number, writer) = (self.number(), self.writer);
+        let number = self.number();
+        let writer = self.writer;
         let commit = Name::Commit { number, writer }.to_string();
         self.manifest.last_backup = Some(number);
         self.manifest.backups.push(BackupInfo { commit, number, ..backup });

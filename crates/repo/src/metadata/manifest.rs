@@ -30,7 +30,7 @@ pub struct Manifest {
     pub backups: Vec<BackupInfo>,
     /// The live runs.
     pub runs: Vec<RunReference>,
-    /// Voided backups, whose rows readers must ignore (rule P21).
+    /// Voided backups, whose rows readers must ignore (docs/protocols.md#repository-owner).
     pub voids: Vec<Epoch>,
     /// The number of the last prune commit. Rows are moved or removed only by such commits, and older commits may have
     /// been deleted.
@@ -39,7 +39,7 @@ pub struct Manifest {
     pub last_backup: Option<u64>,
     /// The largest number given to a repacked object, so that none is used twice.
     pub last_repacked: ObjectNumber,
-    /// By policy name, the oldest backup whose journals have not expired (rule P40).
+    /// By policy name, the oldest backup whose journals have not expired (docs/protocols.md#continuous-backup).
     pub journals_from: BTreeMap<String, Epoch>,
 }
 
@@ -52,7 +52,7 @@ pub struct BackupInfo {
     pub set: SetId,
     /// Name of the policy that created it.
     pub policy: String,
-    /// BLAKE3 of the set's definition (rule P17).
+    /// BLAKE3 of the set's definition (docs/protocols.md#set-membership).
     pub definition_hash: [u8; 32],
     /// The name of the commit that added it, which prune may since have deleted.
     pub commit: String,
@@ -77,7 +77,7 @@ pub struct BackupInfo {
     pub origin: Option<Origin>,
 }
 
-/// The mark of a backup: the snapshot of which it is a copy (rule P39).
+/// The mark of a backup: the snapshot of which it is a copy (docs/protocols.md#independent-copies).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The UUID of the original, which all its copies share.
@@ -90,7 +90,6 @@ pub struct Origin {
 
 impl Origin {
     /// Identifies a snapshot of a cluster.
-    #[must_use]
     pub fn new(cluster: ClusterId, snapshot: SnapshotId) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("holdfast snapshot uuid v1");
         let mut bytes = [0; 16];
@@ -101,7 +100,6 @@ impl Origin {
 
 impl BackupInfo {
     /// Returns whether both are copies of one snapshot.
-    #[must_use]
     pub fn has_same_origin(&self, other: &Self) -> bool {
         self.origin.is_some() && self.origin == other.origin
     }
@@ -158,7 +156,6 @@ pub(crate) struct StoredManifest {
 }
 
 /// Returns the value of [`BackupInfo::definition_hash`].
-#[must_use]
 pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
     let encoded = encoding::encode(definition);
     blake3::derive_key("holdfast backup set definition v2", &encoded)
@@ -166,7 +163,6 @@ pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
 
 impl Manifest {
     /// Returns the backups whose journals are retained.
-    #[must_use]
     pub fn anchors(&self) -> BTreeSet<Epoch> {
         let is_anchor =
             |backup: &&BackupInfo| self.journals_from.get(&backup.policy).is_none_or(|from| backup.epoch >= *from);
@@ -176,7 +172,6 @@ impl Manifest {
 
 impl ManifestReference {
     /// Returns the manifest's name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Manifest(self.writer)
     }

@@ -1,4 +1,4 @@
-//! Owner objects (`owner/`), which record the one cluster allowed to write (rule P21).
+//! Owner objects (`owner/`), which record the one cluster allowed to write (docs/protocols.md#repository-owner).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,19 +25,16 @@ pub struct OwnerObject {
 
 impl OwnerObject {
     /// Creates an owner object.
-    #[must_use]
     pub const fn new(repository: RepositoryId, generation: Generation, cluster: ClusterId) -> Self {
         Self { format_version: VERSION, repository, generation, cluster }
     }
 
     /// Returns the object name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Owner { generation: self.generation, cluster: self.cluster }
     }
 
     /// Encodes the object as JSON.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         json::encode(self)
     }
@@ -50,7 +47,8 @@ impl OwnerObject {
     pub fn decode(name: &str, bytes: &[u8], repository: RepositoryId) -> Result<Self, RepoError> {
         let owner: Self = json::decode(name, bytes, VERSION, "invalid owner object")?;
         if owner.repository != repository {
-            let (name, found) = (name.to_owned(), owner.repository);
+            let name = name.to_owned();
+            let found = owner.repository;
             return Err(RepoError::Foreign { name, found, expected: repository });
         }
         if owner.name().to_string() == name {

@@ -71,7 +71,8 @@ impl Kind {
             return Err(damaged("bad magic number"));
         }
         if *version != self.version {
-            let (found, supported) = (u32::from(*version), u32::from(self.version));
+            let found = u32::from(*version);
+            let supported = u32::from(self.version);
             return Err(RepoError::Version { name: name.to_owned(), found, supported });
         }
         let (found, salt, length) = parse_header(rest).ok_or_else(|| damaged("truncated"))?;

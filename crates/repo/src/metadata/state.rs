@@ -52,7 +52,8 @@ impl SealedState {
     ) -> Result<Self, RepoError> {
         let name = Name::State(writer).to_string();
         let bytes = KIND.seal(&name, repository, keys, seed, plain)?;
-        let (size, hash) = (bytes.len() as u64, *blake3::hash(&bytes).as_bytes());
+        let size = bytes.len() as u64;
+        let hash = *blake3::hash(&bytes).as_bytes();
         Ok(Self { reference: StateReference { writer, size, hash }, name, bytes })
     }
 

@@ -7,7 +7,7 @@ use types::{Epoch, Fence, Generation, Incarnation, NodeId, Timestamp};
 
 use super::{Writer, number};
 
-/// Identifies a journal: a chain of entries that starts at a backup (rule P40).
+/// Identifies a journal: a chain of entries that starts at a backup (docs/protocols.md#continuous-backup).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JournalId {
     /// Owner generation of the writing cluster.
@@ -31,7 +31,6 @@ pub struct Interval {
 
 impl JournalId {
     /// Returns the writer of the journal's upload objects in one process.
-    #[must_use]
     pub const fn writer(&self, node: NodeId, incarnation: Incarnation) -> Writer {
         Writer { generation: self.generation, epoch: self.anchor, fence: Fence(0), node, incarnation, sequence: 0 }
     }
@@ -39,7 +38,6 @@ impl JournalId {
 
 impl Writer {
     /// Returns whether the writer is a journal's. Fencing tokens of jobs start at 1.
-    #[must_use]
     pub const fn is_journal(&self) -> bool {
         self.fence.0 == 0
     }
@@ -62,7 +60,9 @@ impl Interval {
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { journal: JournalId { generation, anchor, revision }, number, time } = self;
-        let (generation, anchor, Timestamp { seconds, nanoseconds }) = (generation.0, anchor.0, time);
+        let generation = generation.0;
+        let anchor = anchor.0;
+        let Timestamp { seconds, nanoseconds } = time;
         write!(f, "{generation:016x}-{anchor:016x}-{revision:016x}-{number:016x}-{seconds:016x}-{nanoseconds:016x}")
     }
 }

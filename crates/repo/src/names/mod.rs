@@ -2,7 +2,7 @@
 //!
 //! Names are write-once and use fixed-width hex, so they sort numerically. Where the newest should list first, the
 //! number is inverted (2⁶⁴ − 1 − n). A name includes its writer's generation, epoch, fencing token, node, incarnation
-//! and sequence number, so two writers never collide, even if one is a zombie (rule P21).
+//! and sequence number, so two writers never collide, even if one is a zombie (docs/protocols.md#repository-owner).
 
 mod interval;
 mod object_number;
@@ -68,7 +68,9 @@ impl Writer {
 impl fmt::Display for Writer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { generation, epoch, fence, node, incarnation, sequence } = self;
-        let (generation, epoch, fence) = (generation.0, epoch.0, fence.0);
+        let generation = generation.0;
+        let epoch = epoch.0;
+        let fence = fence.0;
         write!(f, "{generation:016x}-{epoch:016x}-{fence:016x}-{:016x}-{:016x}-{sequence:016x}", node.0, incarnation.0)
     }
 }

@@ -22,7 +22,6 @@ impl ObjectNumber {
     pub const OWN: Self = Self(0);
 
     /// Combines an epoch and an ordinal. Returns `None` for epoch 0, or beyond 2²³ objects or 2⁴⁰ epochs.
-    #[must_use]
     pub fn new(epoch: Epoch, ordinal: usize) -> Option<Self> {
         let ordinal = u64::try_from(ordinal).ok().filter(|ordinal| *ordinal < FIRST_REPACKED)?;
         let high = epoch.0.checked_mul(1 << ORDINAL_BITS)?;
@@ -36,13 +35,11 @@ impl ObjectNumber {
     }
 
     /// Returns the object's epoch, or zero for a local number.
-    #[must_use]
     pub const fn epoch(self) -> Epoch {
         Epoch(self.0 >> ORDINAL_BITS)
     }
 
     /// Returns whether the number is local to one footer.
-    #[must_use]
     pub const fn is_local(self) -> bool {
         self.0 >> ORDINAL_BITS == 0
     }

@@ -25,7 +25,6 @@ impl Table {
     pub const ALL: [Self; 5] = [Self::Inodes, Self::Entries, Self::Extents, Self::Blocks, Self::Objects];
 
     /// Returns the name used in object names and exported views.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Inodes => "inodes",

@@ -1,4 +1,5 @@
-//! Self-contained block addresses, with which a cluster reads a tiered block in one request (rule P41).
+//! Self-contained block addresses, with which a cluster reads a tiered block in one request
+//! (docs/protocols.md#block-locations).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,13 +23,11 @@ pub struct BlockAddress {
 
 impl BlockAddress {
     /// Encodes the address for [`types::CloudCopy::address`], in about 200 bytes.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         encoding::encode(self).into()
     }
 
     /// Parses the output of [`BlockAddress::encode`].
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         encoding::decode(bytes).ok()
     }
@@ -38,7 +37,9 @@ impl BlockAddress {
     /// # Errors
     /// The object is missing or damaged, or the request failed.
     pub async fn read_slot(&self, site: &Site, id: RepositoryId, key: &PrivateKey) -> Result<OpenedSlot, RepoError> {
-        let (location, object, key) = (self.location, self.object.clone(), key.clone());
+        let location = self.location;
+        let object = self.object.clone();
+        let key = key.clone();
         if !location.is_within_limits() {
             return Err(RepoError::damaged(self.name(), "slot is larger than the format allows"));
         }

@@ -1,8 +1,9 @@
 //! Copied slots: slots that hold parts of another object's slot, still encrypted under that object's key.
 //!
-//! Nodes cannot decrypt file data (rule P28), yet repacking must move blocks that only old backups still have. AES-GCM
-//! encrypts in counter mode, so the ciphertext of a member can be copied and decrypted on its own. The tag does not
-//! cover such a part; the block's keyed digest, which readers always verify, authenticates it instead.
+//! Nodes cannot decrypt file data (docs/protocols.md#write-only-nodes), yet repacking must move blocks that only old
+//! backups still have. AES-GCM encrypts in counter mode, so the ciphertext of a member can be copied and decrypted on
+//! its own. The tag does not cover such a part; the block's keyed digest, which readers always verify, authenticates it
+//! instead.
 
 use std::ops::Range;
 
@@ -56,9 +57,13 @@ impl CopiedSlot {
 
     fn of_whole_slot(object: &ObjectRow, sealed: &Bytes) -> Option<Self> {
         let mut fields = Parts(sealed);
-        let (codec, opened_length, nonce) = (fields.u8()?, fields.u32()?, *fields.array()?);
+        let codec = fields.u8()?;
+        let opened_length = fields.u32()?;
+        let nonce = *fields.array()?;
         let ciphertext = sealed.slice_ref(fields.0.get(..fields.0.len().checked_sub(TAG_LENGTH)?)?);
-        let (writer, salt, wrapped_key) = (object.writer, object.salt, object.wrapped_key.clone());
+        let writer = object.writer;
+        let salt = object.salt;
+        let wrapped_key = object.wrapped_key.clone();
         Some(Self { writer, salt, wrapped_key, codec, opened_length, nonce, parts: vec![(0, ciphertext)] })
     }
 

@@ -110,7 +110,8 @@ pub(crate) struct PageWriter<'a> {
 impl PageWriter<'_> {
     /// Writes one table's sorted rows as pages. The error names the exceeded limit.
     pub(crate) fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
-        let (mut plain, mut count) = (Vec::new(), 0);
+        let mut plain = Vec::new();
+        let mut count = 0;
         for row in rows {
             plain = encoding::append(row, plain);
             count += 1;

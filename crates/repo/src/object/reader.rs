@@ -63,19 +63,16 @@ impl ObjectReader {
     }
 
     /// Returns the object's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the trailer.
-    #[must_use]
     pub const fn trailer(&self) -> &Trailer {
         &self.trailer
     }
 
     /// Returns the object's row in the `objects` table.
-    #[must_use]
     pub fn row(&self, number: ObjectNumber, hash: [u8; 32]) -> ObjectRow {
         ObjectRow {
             number,

@@ -46,7 +46,7 @@ pub(super) struct SlotContext {
 
 impl SlotContext {
     /// Returns a slot's associated data. A slot moved to another position, object or repository fails authentication
-    /// (rule P29).
+    /// (docs/protocols.md#position-binding).
     fn associated_data(&self, slot: u32, codec: SlotCodec, payload_length: usize, opened_length: u32) -> Vec<u8> {
         let payload_length = u32::try_from(payload_length).unwrap_or(u32::MAX);
         let mut context = vec![OBJECT_VERSION];
@@ -96,7 +96,6 @@ pub struct OpenedSlot {
 
 impl OpenedSlot {
     /// Returns the length in bytes.
-    #[must_use]
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
@@ -116,7 +115,7 @@ impl OpenedSlot {
         if bytes.len() == length { Ok(Self::of_plain(bytes)) } else { Err("slot length mismatch") }
     }
 
-    /// Returns a member's plaintext after verifying its digest (invariant 3). The error describes the damage.
+    /// Returns a member's plaintext after verifying its digest. The error describes the damage.
     pub(crate) fn member(
         &self,
         location: &Location,
@@ -140,7 +139,6 @@ impl OpenedSlot {
     }
 
     /// Returns a member as it is stored, without verifying it.
-    #[must_use]
     pub fn stored(&self, location: &Location) -> Option<Bytes> {
         let start = usize::try_from(location.offset).ok()?;
         let end = start.checked_add(usize::try_from(location.stored_length).ok()?)?;

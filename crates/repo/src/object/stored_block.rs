@@ -18,14 +18,12 @@ pub struct BlockIdentity {
 
 impl<'a> StoredBlock<'a> {
     /// Wraps a block's stored bytes with the digest and length of its plaintext, which the caller must have verified:
-    /// other files will be deduplicated against this block (rule P26).
-    #[must_use]
+    /// other files will be deduplicated against this block (docs/protocols.md#deduplication).
     pub const fn new(digest: Digest, plain_length: u32, stored: &'a [u8]) -> Self {
         Self { identity: BlockIdentity { digest, plain_length }, stored }
     }
 
     /// Returns the block's deduplication key.
-    #[must_use]
     pub const fn identity(&self) -> BlockIdentity {
         self.identity
     }

@@ -1,4 +1,5 @@
-//! The cleartext check trailer, which lets anyone verify an object's bytes without a key (rule P30).
+//! The cleartext check trailer, which lets anyone verify an object's bytes without a key
+//! (docs/protocols.md#keyless-checks).
 //!
 //! | bytes | field |
 //! | --- | --- |
@@ -90,7 +91,8 @@ impl Trailer {
             return Err(damaged("trailer magic not found"));
         }
         if *version != OBJECT_VERSION {
-            let (found, supported) = (u32::from(*version), u32::from(OBJECT_VERSION));
+            let found = u32::from(*version);
+            let supported = u32::from(OBJECT_VERSION);
             return Err(RepoError::Version { name: name.to_owned(), found, supported });
         }
         let (checked, crc) = checked.split_last_chunk().ok_or_else(|| damaged("trailer is truncated"))?;
@@ -132,7 +134,6 @@ impl Trailer {
     }
 
     /// Returns the number of bytes before the trailer.
-    #[must_use]
     pub fn body_length(&self) -> u64 {
         self.length.saturating_sub(FIXED_LENGTH as u64 + 4 * self.stripes.len() as u64)
     }

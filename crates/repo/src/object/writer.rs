@@ -115,7 +115,8 @@ impl ObjectWriter {
         options: ObjectOptions,
     ) -> Result<Self, RepoError> {
         let name = Name::Object(writer).to_string();
-        let (key, salt) = (Secret::random(seed), seed.bytes());
+        let key = Secret::random(seed);
+        let salt = seed.bytes();
         let context = key_context(repository, &salt, &name);
         let wrapped = wrap_object_key(&keys.data_public, &context, &key, seed);
         let wrapped_key = wrapped.map_err(|_| RepoError::WrongKey { name: name.clone() })?;
@@ -143,25 +144,21 @@ impl ObjectWriter {
     }
 
     /// Returns the object's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the estimated size of the object if it were finished now, in bytes.
-    #[must_use]
     pub fn length(&self) -> usize {
         self.body.len() + self.frames.bytes.len() + self.inline.bytes.len() + self.rows.length
     }
 
     /// Returns whether the object has reached its capacity.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.length() >= self.options.capacity
     }
 
     /// Returns whether the object has no blocks and no rows.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty() && self.rows.length == 0
     }
@@ -234,7 +231,6 @@ impl ObjectWriter {
     }
 
     /// Returns the keyed form of a block digest, as stored in rows.
-    #[must_use]
     pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
         self.keys.keyed(digest)
     }
@@ -435,13 +431,11 @@ fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoErro
 impl SealedObject {
     /// Converts a location returned by this object's writer for use in another object, which references this one as
     /// `number` (see [`ObjectWriter::reference`]).
-    #[must_use]
     pub fn locate(&self, location: Location, number: ObjectNumber) -> Location {
         Location { object: number, ..resolve(&self.slots, location) }
     }
 
     /// Returns the object's row in the `objects` table.
-    #[must_use]
     pub fn row(&self, number: ObjectNumber) -> ObjectRow {
         ObjectRow { number, ..self.row.clone() }
     }

@@ -95,7 +95,8 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
 
 /// Joins extents with inodes, because deleting a file leaves no tombstones for its extents.
 async fn references(input: &Input<'_>) -> Result<Sorter<Reference>, RepoError> {
-    let (mut inodes, mut extents) = (input.versions::<InodeRow>().await?, input.versions::<ExtentRow>().await?);
+    let mut inodes = input.versions::<InodeRow>().await?;
+    let mut extents = input.versions::<ExtentRow>().await?;
     let mut references = input.sorter();
     while let Some(file) = extents.peek().map(|row| (row.set, row.lin)) {
         let mut lifetime: Vec<Span> = Vec::new();

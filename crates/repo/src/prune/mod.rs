@@ -1,4 +1,4 @@
-//! Prune: mark and sweep (rule P27).
+//! Prune: mark and sweep (docs/protocols.md#mark-and-sweep).
 //!
 //! 1. [`mark`] finds the blocks that retained backups use, adds other [`roots`], and sees how much of each object they fill.
 //! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
@@ -93,7 +93,6 @@ pub struct PruneReport {
 
 impl PruneReport {
     /// Returns the bytes by which the upload objects shrink.
-    #[must_use]
     pub const fn bytes_freed(&self) -> u64 {
         (self.unused.bytes + self.repacked.bytes).saturating_sub(self.bytes_uploaded)
     }
@@ -143,7 +142,6 @@ impl<'a> Prune<'a> {
     }
 
     /// Returns what [`Prune::apply`] would do.
-    #[must_use]
     pub const fn report(&self) -> &PruneReport {
         &self.marked.report
     }

@@ -17,7 +17,7 @@ use crate::rows::{KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
 use crate::sort::{Sortable, Sorted, Sorter};
 use crate::{ObjectReader, ObjectWriter, RepoError, StoredBlock, Writer, WriterKeys};
 
-/// Blocks of up to this many stored bytes are bundled (rule P31).
+/// Blocks of up to this many stored bytes are bundled (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Reads file data from the cluster.
@@ -97,7 +97,9 @@ pub(super) async fn repack(
     on_upload: &(dyn Fn(u64) + Sync),
     report: &mut PruneReport,
 ) -> Result<Repacked, RepoError> {
-    let (pending, relocations, objects) = (Vec::new(), input.sorter(), Vec::new());
+    let pending = Vec::new();
+    let relocations = input.sorter();
+    let objects = Vec::new();
     let mut repacker =
         Repacker { input, local, on_upload, report, writer, open: None, pending, relocations, objects, source: None };
     let mut references = marked.references.read().await?;
@@ -112,7 +114,8 @@ pub(super) async fn repack(
 
 impl Repacker<'_> {
     async fn move_slot(&mut self, slot: &Location, blocks: &[LiveBlock]) -> Result<(), RepoError> {
-        let (local, keys) = (self.local, self.input.context.keys);
+        let local = self.local;
+        let keys = self.input.context.keys;
         let found = try_all(blocks.iter().map(|block| read_local(local, keys, block)).collect()).await?;
         // Members that are compressed together can only be copied together.
         let copies_all = slot.codec == MemberCodec::Plain && found.iter().any(Option::is_none);
@@ -171,7 +174,8 @@ impl Repacker<'_> {
     }
 
     fn open(&mut self) -> Result<&mut ObjectWriter, RepoError> {
-        let (context, options) = (&self.input.context, self.input.options.objects);
+        let context = &self.input.context;
+        let options = self.input.options.objects;
         let object = match self.open.take() {
             Some(object) => object,
             None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, options)?,

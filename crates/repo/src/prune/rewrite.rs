@@ -83,8 +83,11 @@ async fn relocate(
     repacked: &Repacked,
     report: &mut PruneReport,
 ) -> Result<Live, RepoError> {
-    let (mut references, mut relocations) = (marked.references.read().await?, repacked.relocations.read().await?);
-    let (mut extents, mut blocks, mut objects) = (input.sorter(), input.sorter(), BTreeSet::new());
+    let mut references = marked.references.read().await?;
+    let mut relocations = repacked.relocations.read().await?;
+    let mut extents = input.sorter();
+    let mut blocks = input.sorter();
+    let mut objects = BTreeSet::new();
     while let Some(old) = references.peek().map(|reference| (reference.location, reference.digest)) {
         let relocation = relocations.next_if(|relocation| relocation.old == old).await?;
         let location = relocation.map_or(old.0, |relocation| relocation.new);
@@ -104,7 +107,8 @@ async fn relocate(
 }
 
 async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunReference>, RepoError> {
-    let (mut versions, mut output) = (input.versions::<R>().await?, VersionWriter::new(input, writer));
+    let mut versions = input.versions::<R>().await?;
+    let mut output = VersionWriter::new(input, writer);
     while let Some(Visible { row, .. }) = versions.next_if(|_| true).await? {
         output.push(row).await?;
     }
@@ -112,7 +116,8 @@ async fn copy<R: Version>(input: &Input<'_>, writer: Writer) -> Result<Vec<RunRe
 }
 
 async fn extents(input: &Input<'_>, live: &Sorted<Placement>, writer: Writer) -> Result<Vec<RunReference>, RepoError> {
-    let (mut versions, mut output) = (input.versions::<ExtentRow>().await?, VersionWriter::new(input, writer));
+    let mut versions = input.versions::<ExtentRow>().await?;
+    let mut output = VersionWriter::new(input, writer);
     let mut placements = live.read().await?;
     while let Some(Visible { mut row, .. }) = versions.next_if(|_| true).await? {
         if let Some(record) = row.extent {
@@ -131,7 +136,8 @@ async fn blocks(
     live: &Sorted<(KeyedDigest, Location)>,
     writer: Writer,
 ) -> Result<Vec<RunReference>, RepoError> {
-    let (mut blocks, mut output) = (live.read().await?, TableWriter::new(&input.context, writer, input.options.runs));
+    let mut blocks = live.read().await?;
+    let mut output = TableWriter::new(&input.context, writer, input.options.runs);
     while let Some((digest, location)) = blocks.next().await? {
         // Repacking stores equal blocks from different objects once.
         if blocks.peek() != Some(&(digest, location)) {

@@ -1,4 +1,5 @@
-//! Blocks that a prune must keep although no backup may use them: those that a cluster has tiered (rule P41).
+//! Blocks that a prune must keep although no backup may use them: those that a cluster has tiered
+//! (docs/protocols.md#block-locations).
 
 use std::collections::BTreeSet;
 
@@ -51,12 +52,15 @@ impl Roots {
         if self.0.is_empty() {
             return Ok(());
         }
-        let (sorted, shared): (Sorted<Root>, _) = (self.0.finish(), &input.repository.shared);
+        let sorted: Sorted<Root> = self.0.finish();
+        let shared = &input.repository.shared;
         let (runs, damage) = intact_block_runs(input).await?;
         let mut rows = runs.merge::<BlockRow>(shared, &[], Access::Scan).await?;
-        let (mut roots, mut row) = (sorted.read().await?, rows.next().await?);
+        let mut roots = sorted.read().await?;
+        let mut row = rows.next().await?;
         while let Some(digest) = roots.peek().map(|root| root.digest) {
-            let (mut copies, mut is_needed) = (BTreeSet::new(), false);
+            let mut copies = BTreeSet::new();
+            let mut is_needed = false;
             while let Some(block) = row.filter(|block| block.digest <= digest) {
                 copies.extend((block.digest == digest).then_some(block.location));
                 row = rows.next().await?;
@@ -84,7 +88,8 @@ impl Roots {
 /// Returns the readable runs of `blocks`, and the name of one that is not, if any.
 async fn intact_block_runs(input: &Input<'_>) -> Result<(RunSet, Option<String>), RepoError> {
     let all = RunSet::new(input.manifest.runs.clone(), None);
-    let (mut intact, mut damage) = (Vec::new(), None);
+    let mut intact = Vec::new();
+    let mut damage = None;
     for run in &input.manifest.runs {
         if run.table != Table::Blocks {
             continue;

@@ -95,7 +95,8 @@ impl Repository<Listed> {
     pub async fn sweep(&self, options: SweepOptions) -> Result<SweepReport, RepoError> {
         let mut report = SweepReport::default();
         let Some(head) = self.head_state() else { return Ok(report) };
-        let (shared, site) = (&*self.shared, self.site());
+        let shared = &*self.shared;
+        let site = self.site();
         let unreferenced = &Garbage::of(shared, head).await?;
         let due = &match Box::pin(due_prune(shared, head, options)).await? {
             Some(prune) => Some(Garbage::of(shared, &prune).await?),

@@ -140,7 +140,8 @@ impl Repository<Listed> {
             let lost = self.lost().iter().find(|lost| lost.epoch == epoch);
             return Err(lost.map_or(RepoError::NoBackup { epoch, set }, LostBackup::error));
         };
-        let (manifest, local) = (self.manifest(), self.state.local.clone());
+        let manifest = self.manifest();
+        let local = self.state.local.clone();
         // Runs with only later epochs or other sets are never opened, so damage to them cannot affect this backup.
         let runs = local.as_ref().map_or(&manifest.runs, |local| &local.runs);
         let overlay = self.state.overlays.get(&epoch).cloned();
@@ -157,19 +158,16 @@ impl Repository<Listed> {
 
 impl Backup {
     /// Returns the backup's summary.
-    #[must_use]
     pub fn info(&self) -> &BackupInfo {
         &self.info
     }
 
     /// Returns the interval up to which a journal has been replayed over the backup, if any.
-    #[must_use]
     pub fn interval(&self) -> Option<Interval> {
         self.runs.overlay.as_ref().map(|overlay| overlay.interval)
     }
 
     /// Returns the writer keys of its repository.
-    #[must_use]
     pub fn keys(&self) -> &crate::WriterKeys {
         &self.shared.keys
     }

@@ -15,7 +15,6 @@ impl Repository<Listed> {
     ///
     /// The output contains keys that reveal names and attributes, but no file data. `dir` is the repository's path or
     /// URL as seen by DuckDB, without a trailing slash.
-    #[must_use]
     pub fn duckdb_statements(&self, dir: &str) -> String {
         let mut text = String::from("-- Holdfast: these statements contain secret keys.\n");
         // DuckDB 2.0.0 fails with "Computed AES tag differs" when it pushes a filter into an encrypted row group,
@@ -42,7 +41,8 @@ impl Repository<Listed> {
         let columns = "backup UBIGINT, backup_set UBIGINT, policy VARCHAR, time TIMESTAMP";
         line(&mut text, format_args!("CREATE OR REPLACE TABLE backups ({columns});"));
         for backup in self.backups() {
-            let (policy, time) = (quoted(&backup.policy), backup.snapshot_time);
+            let policy = quoted(&backup.policy);
+            let time = backup.snapshot_time;
             let time = format!("make_timestamp({}::BIGINT * 1000000 + {})", time.seconds, time.nanoseconds / 1000);
             line(
                 &mut text,
@@ -58,7 +58,8 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 }
 
 fn read(run: &RunReference, dir: &str) -> String {
-    let (path, key) = (quoted(&format!("{dir}/{}", run.name())), quoted(&key_name(run)));
+    let path = quoted(&format!("{dir}/{}", run.name()));
+    let key = quoted(&key_name(run));
     format!("SELECT * FROM read_parquet({path}, encryption_config = {{footer_key: {key}}})")
 }
 

@@ -94,7 +94,9 @@ impl Shared {
     /// been any, would have been irrelevant.
     async fn find_head(&self, sizes: &Sizes) -> Result<(Listed, bool), RepoError> {
         let names: Vec<_> = sizes.keys().filter_map(|name| CommitName::parse(name)).collect();
-        let (mut listed, mut authentic, mut unreadable) = (Listed::default(), Vec::new(), Vec::new());
+        let mut listed = Listed::default();
+        let mut authentic = Vec::new();
+        let mut unreadable = Vec::new();
         let mut head: Option<&CommitName> = None;
         for batch in names.chunks(RECENT) {
             if head.zip(batch.first()).is_some_and(|(head, next)| !head.conflicts_with(next)) {
@@ -166,7 +168,6 @@ impl Repository<Opened> {
 
 impl LostBackup {
     /// Returns the error to report when this backup is requested.
-    #[must_use]
     pub fn error(&self) -> RepoError {
         RepoError::LostBackup { epoch: self.epoch, name: self.commit.clone(), reason: self.reason.clone() }
     }
@@ -184,13 +185,11 @@ impl Repository<Listed> {
     }
 
     /// Returns the newest readable commit, if any.
-    #[must_use]
     pub fn head(&self) -> Option<&Commit> {
         self.head_state().map(|head| &head.commit)
     }
 
     /// Returns the newest readable commit with its manifest, as the parent of a [`NewCommit`](crate::NewCommit).
-    #[must_use]
     pub fn head_state(&self) -> Option<&Head> {
         self.state.head.as_deref()
     }
@@ -206,28 +205,24 @@ impl Repository<Listed> {
     }
 
     /// Returns the head's manifest, which is empty before the first commit.
-    #[must_use]
     pub fn manifest(&self) -> &Manifest {
         static EMPTY: std::sync::LazyLock<Manifest> = std::sync::LazyLock::new(Manifest::default);
         self.head_state().map_or(&*EMPTY, |head| &head.manifest)
     }
 
     /// Returns the retained backups, newest first.
-    #[must_use]
     pub fn backups(&self) -> &[BackupInfo] {
         &self.state.backups
     }
 
     /// Returns the commits newer than the head that are unreadable, newest first. Deletion of the newest commit leaves
     /// no trace and is not detected.
-    #[must_use]
     pub fn lost(&self) -> &[LostBackup] {
         &self.state.lost
     }
 
     /// Returns single-copy objects that are named like a commit newer than the head but do not authenticate. Each is
     /// either a stray file or the damaged last copy of a newer backup.
-    #[must_use]
     pub fn suspects(&self) -> &[LostBackup] {
         &self.state.suspects
     }

@@ -52,9 +52,6 @@ async fn extend(site: &Site, name: String, lock: Lock) -> Result<(), SiteError> 
 
 impl Repository<Listed> {
     /// Returns the time until which everything that the retained backups need is locked, if it is locked at all.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn locked_until(&self) -> Result<Option<Timestamp>, RepoError> {
         let (site, Some(head)) = (self.site(), self.head()) else { return Ok(None) };
         // Objects newer than the last extension have the default retention, which may have been shortened since.

@@ -57,31 +57,26 @@ pub(crate) struct Shared {
 
 impl<S> Repository<S> {
     /// Returns the repository ID.
-    #[must_use]
     pub fn id(&self) -> RepositoryId {
         self.shared.id
     }
 
     /// Returns the damaged metadata that reads have skipped since the last call. Show it to the user.
-    #[must_use]
     pub fn take_damage(&self) -> Vec<Damage> {
         self.shared.damage.take()
     }
 
     /// Returns the site.
-    #[must_use]
     pub fn site(&self) -> &Site {
         &self.shared.site
     }
 
     /// Returns the writer keys.
-    #[must_use]
     pub fn keys(&self) -> &WriterKeys {
         &self.shared.keys
     }
 
     /// Returns the private key, if the repository was opened with it.
-    #[must_use]
     pub fn private_key(&self) -> Option<&PrivateKey> {
         self.shared.private.as_ref()
     }

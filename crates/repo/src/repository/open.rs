@@ -49,7 +49,6 @@ pub struct NewRepository {
 impl NewRepository {
     /// Returns the names and contents of the initial objects, in upload order. The bootstrap comes first, so that only
     /// one of two concurrent creators proceeds.
-    #[must_use]
     pub fn objects(&self) -> Vec<(String, Bytes)> {
         let owner = OwnerObject::new(self.repository, self.generation, self.cluster);
         let objects = [
@@ -105,7 +104,6 @@ impl Repository<Opened> {
     }
 
     /// Opens a repository with a node's keys, which the caller knows to be the right ones. Sends no request.
-    #[must_use]
     pub fn with_keys(site: &Site, id: RepositoryId, keys: &WriterKeys) -> Self {
         Self::new(site, id, keys.clone(), None)
     }
@@ -147,7 +145,8 @@ impl Headers {
     /// Tries the secret on each intact key object, newest first.
     async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository, RepoError> {
         let bootstraps: Vec<_> = self.bootstrap.contents().filter_map(|bytes| Bootstrap::decode(bytes).ok()).collect();
-        let (mut rejection, mut damage) = (None, None);
+        let mut rejection = None;
+        let mut damage = None;
         for copies in &self.keys {
             let object = match copies.contents().map(|bytes| KeyObject::decode(&copies.name, bytes)).reduce(Result::or)
             {
@@ -160,7 +159,9 @@ impl Headers {
             };
             // A stray key object of another repository may well have the same passphrase.
             if bootstraps.is_empty() || bootstraps.contains(&Bootstrap::new(object.repository())) {
-                let (site, name, unlock) = (site.clone(), copies.name.clone(), unlock.clone());
+                let site = site.clone();
+                let name = copies.name.clone();
+                let unlock = unlock.clone();
                 match blocking(move || unlock_with(&site, name, &object, unlock)).await {
                     Ok(repository) => return Ok(repository),
                     Err(error) => rejection.get_or_insert(error),

@@ -1,4 +1,4 @@
-//! Changing and checking the repository's owner (rule P21).
+//! Changing and checking the repository's owner (docs/protocols.md#repository-owner).
 
 use site::Site;
 use types::{ClusterId, Generation, RepositoryId};
@@ -57,7 +57,8 @@ pub(super) fn sole_owner(owners: &[OwnerObject]) -> Result<Option<OwnerObject>, 
 
 /// Returns the intact owner objects of later generations, newest first.
 async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) -> Result<Vec<OwnerObject>, RepoError> {
-    let (mut owners, log) = (Vec::new(), DamageLog::default());
+    let mut owners = Vec::new();
+    let log = DamageLog::default();
     for name in mirror::list(site, OWNER_PREFIX).await?.into_keys() {
         if matches!(name.parse(), Ok(Name::Owner { generation, .. }) if generation > after) {
             let name = name.as_str();

@@ -28,7 +28,8 @@ pub struct StoredKey {
 impl StoredKey {
     /// Returns whether a passphrase decrypts it. Takes as long as Argon2id at the stored cost.
     pub async fn opens_with(&self, passphrase: &Zeroizing<String>) -> bool {
-        let (key, passphrase) = (self.clone(), passphrase.clone());
+        let key = self.clone();
+        let passphrase = passphrase.clone();
         blocking(move || key.object.open_with_passphrase(&key.name, &passphrase).is_ok()).await
     }
 }
@@ -48,9 +49,6 @@ pub struct NewPassphrase {
 
 impl Repository {
     /// Lists the key objects that have an intact copy, newest first.
-    ///
-    /// # Errors
-    /// A site request failed.
     pub async fn passphrases(&self) -> Result<Vec<StoredKey>, RepoError> {
         let mut keys = Vec::new();
         for copies in fetch_series(self.site(), KEYS_PREFIX).await? {
@@ -80,7 +78,9 @@ impl Repository {
             Some(newest) => (newest.number.saturating_add(1), newest.cluster),
             None => (1, self.owner().await?.cluster),
         };
-        let (id, seed, passphrase) = (self.id(), seed.clone(), new.passphrase.clone());
+        let id = self.id();
+        let seed = seed.clone();
+        let passphrase = new.passphrase.clone();
         let mut object = blocking(move || KeyObject::wrap(&private, id, &passphrase, new.cost, &seed)).await?;
         (object.label, object.created) = (new.label, Some(new.created));
         let name = object.name(number, cluster).to_string();

@@ -1,9 +1,9 @@
 //! Rebuilding damaged runs from the footers of upload objects.
 //!
 //! A backup's runs are exactly its merged footers: tombstones are in the footers too, and object numbers follow from
-//! the sorted object names (rule P24). Rebuilding therefore needs only the exact object list. That comes from the
-//! `objects` table or, if the table is damaged too, from a site listing whose count and total size match the commit.
-//! The rebuilt runs must have the row counts that the commit records.
+//! the sorted object names (docs/protocols.md#table-rebuild). Rebuilding therefore needs only the exact object list.
+//! That comes from the `objects` table or, if the table is damaged too, from a site listing whose count and total size
+//! match the commit. The rebuilt runs must have the row counts that the commit records.
 //!
 //! The repository is not modified. Rebuilt runs are read from a local directory.
 
@@ -74,7 +74,8 @@ impl Repository<Listed> {
     pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>), RepoError> {
         let Some(head) = self.state.head.clone() else { return Ok((self, Vec::new())) };
         let damaged = self.damaged_runs(&head).await?;
-        let (files, dir) = (options.files.clone(), options.dir.clone());
+        let files = options.files.clone();
+        let dir = options.dir.clone();
         if damaged.is_empty() {
             return Ok((self, Vec::new()));
         }

@@ -54,7 +54,6 @@ impl InodeRecord {
     pub const UNCOUNTED: u32 = 1;
 
     /// Returns the attributes that `stat` shows. Backups do not record revisions.
-    #[must_use]
     pub fn attributes(&self, lin: Lin) -> Attributes {
         let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = *self;
         let revision = Revision::default();
@@ -63,13 +62,11 @@ impl InodeRecord {
     }
 
     /// Returns the number of a device; `None` for other types, or if it is malformed.
-    #[must_use]
     pub fn device(&self) -> Option<Device> {
         std::str::from_utf8(&self.target).ok().filter(|_| self.kind.is_device())?.parse().ok()
     }
 
     /// Returns the memory used by the target and extended attributes, in bytes. It can far exceed the fixed fields.
-    #[must_use]
     pub fn variable_length(&self) -> usize {
         let xattrs = self.xattrs.iter().map(|(name, value)| size_of::<(Bytes, Bytes)>() + name.len() + value.len());
         self.target.len() + xattrs.sum::<usize>()

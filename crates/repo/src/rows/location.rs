@@ -62,7 +62,6 @@ pub struct Location {
 impl Location {
     /// Returns whether the slot and block lengths are within the format's limits. Readers allocate buffers of these
     /// sizes before they can authenticate anything, and any holder of the metadata key can forge rows.
-    #[must_use]
     pub const fn is_within_limits(&self) -> bool {
         self.plain_length <= BLOCK_LENGTH_MAX && self.slot_length as usize <= SEALED_LENGTH_MAX
     }

@@ -68,7 +68,9 @@ fn version_columns<R: Version>(rows: &[R]) -> (Column, Column, Column) {
 }
 
 fn versions(columns: &mut Columns) -> Option<impl FnMut() -> Option<VersionFields> + use<>> {
-    let (mut from, mut removed, mut seq) = (columns.u64s()?, columns.bools()?, columns.u64s()?);
+    let mut from = columns.u64s()?;
+    let mut removed = columns.bools()?;
+    let mut seq = columns.u64s()?;
     Some(move || {
         Some(VersionFields { from: Epoch(from.next()?), is_removed: removed.next()?, seq: ObjectNumber(seq.next()?) })
     })
@@ -126,14 +128,20 @@ impl ColumnRow for InodeRow {
     }
 
     fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let (mut set, mut lin) = (columns.u64s()?, columns.u64s()?);
+        let mut set = columns.u64s()?;
+        let mut lin = columns.u64s()?;
         let mut version = versions(&mut columns)?;
-        let (mut kind, mut mode, mut uid) = (columns.u32s()?, columns.u32s()?, columns.u32s()?);
-        let (mut gid, mut nlink, mut size) = (columns.u32s()?, columns.u32s()?, columns.u64s()?);
+        let mut kind = columns.u32s()?;
+        let mut mode = columns.u32s()?;
+        let mut uid = columns.u32s()?;
+        let mut gid = columns.u32s()?;
+        let mut nlink = columns.u32s()?;
+        let mut size = columns.u64s()?;
         let mut atime = (columns.i64s()?, columns.u32s()?);
         let mut mtime = (columns.i64s()?, columns.u32s()?);
         let mut ctime = (columns.i64s()?, columns.u32s()?);
-        let (mut target, mut xattrs) = (columns.bytes()?, columns.bytes()?);
+        let mut target = columns.bytes()?;
+        let mut xattrs = columns.bytes()?;
         let mut budget = GROUP_LENGTH_MAX;
         let mut row = || {
             let inode = InodeRecord {
@@ -234,13 +242,17 @@ impl ColumnRow for EntryRow {
     }
 
     fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let (mut set, mut parent, mut name) = (columns.u64s()?, columns.u64s()?, columns.bytes()?);
+        let mut set = columns.u64s()?;
+        let mut parent = columns.u64s()?;
+        let mut name = columns.bytes()?;
         let mut version = versions(&mut columns)?;
-        let (mut lin, mut kind) = (columns.u64s()?, columns.u32s()?);
+        let mut lin = columns.u64s()?;
+        let mut kind = columns.u32s()?;
         let mut row = || {
             let entry = EntryRecord { lin: Lin(lin.next()?), kind: kind_of(kind.next()?)? };
             let VersionFields { from, seq, is_removed } = version()?;
-            let (parent, name) = (Lin(parent.next()?), Name::new(name.next()?).ok()?);
+            let parent = Lin(parent.next()?);
+            let name = Name::new(name.next()?).ok()?;
             Some(Self { set: SetId(set.next()?), parent, name, from, seq, entry: (!is_removed).then_some(entry) })
         };
         (0..rows).map(|_| row()).collect()
@@ -289,9 +301,13 @@ impl ColumnRow for ExtentRow {
     }
 
     fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let (mut set, mut lin, mut offset) = (columns.u64s()?, columns.u64s()?, columns.u64s()?);
+        let mut set = columns.u64s()?;
+        let mut lin = columns.u64s()?;
+        let mut offset = columns.u64s()?;
         let mut version = versions(&mut columns)?;
-        let (mut length, mut digest, mut block_offset) = (columns.u32s()?, columns.fixed()?, columns.u32s()?);
+        let mut length = columns.u32s()?;
+        let mut digest = columns.fixed()?;
+        let mut block_offset = columns.u32s()?;
         let mut location = locations(&mut columns)?;
         let mut row = || {
             let extent = ExtentRecord {
@@ -301,7 +317,9 @@ impl ColumnRow for ExtentRow {
                 location: location()?,
             };
             let VersionFields { from, seq, is_removed } = version()?;
-            let (set, lin, offset) = (SetId(set.next()?), Lin(lin.next()?), offset.next()?);
+            let set = SetId(set.next()?);
+            let lin = Lin(lin.next()?);
+            let offset = offset.next()?;
             Some(Self { set, lin, offset, from, seq, extent: (!is_removed).then_some(extent) })
         };
         (0..rows).map(|_| row()).collect()
@@ -333,9 +351,13 @@ fn location_columns<I: Iterator<Item = Location>>(locations: impl Fn() -> I) -> 
 }
 
 fn locations(columns: &mut Columns) -> Option<impl FnMut() -> Option<Location> + use<>> {
-    let (mut object, mut slot) = (columns.u64s()?, columns.u32s()?);
-    let (mut slot_offset, mut slot_length) = (columns.u64s()?, columns.u32s()?);
-    let (mut offset, mut stored, mut plain) = (columns.u32s()?, columns.u32s()?, columns.u32s()?);
+    let mut object = columns.u64s()?;
+    let mut slot = columns.u32s()?;
+    let mut slot_offset = columns.u64s()?;
+    let mut slot_length = columns.u32s()?;
+    let mut offset = columns.u32s()?;
+    let mut stored = columns.u32s()?;
+    let mut plain = columns.u32s()?;
     let mut codec = columns.u32s()?;
     Some(move || {
         Some(Location {
@@ -400,8 +422,11 @@ impl ColumnRow for ObjectRow {
     }
 
     fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let (mut number, mut name, mut size) = (columns.u64s()?, columns.bytes()?, columns.u64s()?);
-        let (mut hash, mut salt) = (columns.fixed()?, columns.fixed()?);
+        let mut number = columns.u64s()?;
+        let mut name = columns.bytes()?;
+        let mut size = columns.u64s()?;
+        let mut hash = columns.fixed()?;
+        let mut salt = columns.fixed()?;
         let mut wrapped_key = columns.fixed::<{ WrappedKey::LENGTH }>()?;
         let mut row = || {
             let names::Name::Object(writer) = std::str::from_utf8(&name.next()?).ok()?.parse().ok()? else {
@@ -429,7 +454,10 @@ mod tests {
     /// Decodes an entry with this name from a run and from a footer, as forged with the metadata key.
     fn read(name: &'static str) -> (Option<Vec<EntryRow>>, Result<EntryRow, DecodeError>) {
         let entry = Some(EntryRecord { lin: Lin(2), kind: FileKind::File });
-        let (set, parent, from, seq) = (SetId(1), Lin(1), Epoch(1), ObjectNumber(0));
+        let set = SetId(1);
+        let parent = Lin(1);
+        let from = Epoch(1);
+        let seq = ObjectNumber(0);
         let row = EntryRow { set, parent, name: Name::new("name").unwrap(), from, seq, entry };
         let mut columns = EntryRow::to_columns(&[row]);
         columns[2] = Column::bytes(std::iter::once(Bytes::from_static(name.as_bytes())));

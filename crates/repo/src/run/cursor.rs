@@ -95,7 +95,8 @@ impl<R: Row> RunCursor<R> {
     /// that lookups use.
     pub(crate) fn new(reader: Arc<RunReader>, key: &[u64], cache: Option<Arc<GroupCache>>) -> Self {
         let groups: Vec<usize> = (0..reader.groups()).filter(|group| reader.may_contain(*group, key)).collect();
-        let (groups, rows) = (groups.into_iter(), Arc::new(Vec::new()));
+        let groups = groups.into_iter();
+        let rows = Arc::new(Vec::new());
         Self { reader, cache, key: key.to_vec(), first_name: Vec::new(), groups, rows, remaining: 0..0 }
     }
 

@@ -80,7 +80,8 @@ impl RunReader {
         keys: &WriterKeys,
         log: &DamageLog,
     ) -> Result<Self, RepoError> {
-        let (name, size) = (reference.name().to_string(), reference.size);
+        let name = reference.name().to_string();
+        let size = reference.size;
         let missing = |error| RepoError::missing(error, "a commit");
         let start = if size <= SINGLE_READ_LENGTH_MAX { 0 } else { size - TAIL_LENGTH };
         let mut tail = site.get_range(&copy, start..size).await.map_err(missing)?;
@@ -105,7 +106,9 @@ impl RunReader {
         if rows_of(&metadata) != Some(reference.rows) {
             return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
-        let (site, window, log) = (site.clone(), Mutex::default(), log.clone());
+        let site = site.clone();
+        let window = Mutex::default();
+        let log = log.clone();
         let leading = |group: &RowGroupMetaData| [0, 1, 2].map(|column| group.columns().get(column).and_then(bounds));
         let bounds = metadata.row_groups().iter().map(leading).collect();
         Ok(Self { site, reference: *reference, name, metadata, bounds, modules, contents, window, log })
@@ -192,7 +195,8 @@ pub(crate) fn decode_group<R: Row>(
 ) -> Result<Vec<R>, &'static str> {
     let rows = usize::try_from(metadata.num_rows()).ok().filter(|rows| *rows <= GROUP_ROWS_MAX);
     let rows = rows.ok_or(TOO_LARGE)?;
-    let (mut columns, mut budget) = (Vec::new(), GROUP_LENGTH_MAX);
+    let mut columns = Vec::new();
+    let mut budget = GROUP_LENGTH_MAX;
     for (index, chunk) in metadata.columns().iter().enumerate() {
         let plain = open_chunk(index, chunk)?;
         let mut pages = plain.as_ref();
@@ -256,7 +260,8 @@ pub(crate) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
 fn slice_of(bytes: &Bytes, start: u64, chunk: &ColumnChunkMetaData) -> Option<Bytes> {
     let range = chunk_range(chunk)?;
     let offset = |end: u64| usize::try_from(end.checked_sub(start)?).ok();
-    let (from, to) = (offset(range.start)?, offset(range.end)?);
+    let from = offset(range.start)?;
+    let to = offset(range.end)?;
     (to <= bytes.len()).then(|| bytes.slice(from..to))
 }
 

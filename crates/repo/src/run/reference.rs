@@ -32,27 +32,23 @@ pub struct RunReference {
 
 impl RunReference {
     /// Returns the run's name.
-    #[must_use]
     pub const fn name(&self) -> Name {
         Name::Run { table: self.table, level: self.level, writer: self.writer }
     }
 
     /// Returns whether the run's key range includes a key that starts with these integer columns.
-    #[must_use]
     pub fn may_contain(&self, prefix: &[u64]) -> bool {
         let (first, last) = &self.keys;
         first.iter().take(prefix.len()).le(prefix) && last.iter().take(prefix.len()).ge(prefix)
     }
 
     /// Returns whether the run may contain rows of a backup. Blocks and objects are shared by all backups.
-    #[must_use]
     pub fn is_needed_by(&self, set: SetId, epoch: Epoch) -> bool {
         matches!(self.table, Table::Blocks | Table::Objects) || (self.epochs.0 <= epoch && self.may_contain(&[set.0]))
     }
 
     /// Derives the AES-256 key of the Parquet file from the metadata key and the run's name and salt. DuckDB and Arrow
-    /// need only this key to read the file (rule P28).
-    #[must_use]
+    /// need only this key to read the file (docs/protocols.md#write-only-nodes).
     pub fn key(&self, keys: &WriterKeys) -> Secret {
         derive(&keys.metadata, &self.salt, "holdfast repository run v1", &self.name().to_string())
     }

@@ -144,7 +144,8 @@ fn skip_fields<'a>(fields: &[Type], mut bytes: &'a [u8], depth: u8) -> Option<&'
     let mut fields = fields.iter().copied();
     loop {
         let (header, rest) = bytes.split_first()?;
-        let (delta, kind) = (header >> 4, header & 0x0f);
+        let delta = header >> 4;
+        let kind = header & 0x0f;
         if kind == STOP {
             return Some(rest);
         }

@@ -119,8 +119,12 @@ impl<'a, R: Row> RunWriter<'a, R> {
     }
 
     fn open(&self) -> Result<OpenFile, RepoError> {
-        let (table, level, writer, salt) = (R::TABLE, self.level, self.writer, self.seed.bytes());
-        let (keys, epochs) = (([u64::MAX; 3], [0; 3]), (Epoch(u64::MAX), Epoch(0)));
+        let table = R::TABLE;
+        let level = self.level;
+        let writer = self.writer;
+        let salt = self.seed.bytes();
+        let keys = ([u64::MAX; 3], [0; 3]);
+        let epochs = (Epoch(u64::MAX), Epoch(0));
         let reference = RunReference { table, level, writer, size: 0, hash: [0; 32], salt, rows: 0, keys, epochs };
         let key = reference.key(self.keys).expose().to_vec();
         let parquet = open_parquet::<R>(key, salt).map_err(|_| encoding_error(reference.name()))?;
@@ -142,7 +146,8 @@ impl<'a, R: Row> RunWriter<'a, R> {
 
 /// Counts a row and widens the run's bounds to include it.
 fn count<R: Row>(run: &mut RunReference, row: &R) {
-    let (key, epoch) = (row.key_numbers(), Row::from(row));
+    let key = row.key_numbers();
+    let epoch = Row::from(row);
     run.rows += 1;
     run.keys = (run.keys.0.min(key), run.keys.1.max(key));
     run.epochs = (run.epochs.0.min(epoch), run.epochs.1.max(epoch));

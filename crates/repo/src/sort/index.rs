@@ -31,7 +31,8 @@ impl<T: Sortable> Index<T> {
         memory_max: usize,
     ) -> Result<Self, FileError> {
         let mut index = Self { key, first_keys: Vec::new(), in_memory: Vec::new(), spilled: SpillFile::new(dir) };
-        let (mut records, mut memory_used) = (records.read().await?, 0);
+        let mut records = records.read().await?;
+        let mut memory_used = 0;
         while let Some(first) = records.next().await? {
             index.first_keys.push(key(&first));
             let mut page = vec![first];
@@ -65,7 +66,8 @@ impl<T: Sortable> Index<T> {
         if let Some(records) = self.in_memory.get(page) {
             return Ok(records.iter().filter(|record| (self.key)(record) == key).cloned().collect());
         }
-        let (run, mut found) = (page - self.in_memory.len(), Vec::new());
+        let run = page - self.in_memory.len();
+        let mut found = Vec::new();
         let Some(mut records) = self.spilled.readers(run..run + 1, u64::MAX).next() else { return Ok(found) };
         while let Some(record) = records.next().await?.filter(|record| (self.key)(record) <= key) {
             if (self.key)(&record) == key {
@@ -85,7 +87,8 @@ mod tests {
 
     #[tokio::test]
     async fn finds_every_record_in_memory_or_on_disk() {
-        let (seed, dir) = (testkit::seed(), tempfile::tempdir().unwrap());
+        let seed = testkit::seed();
+        let dir = tempfile::tempdir().unwrap();
         let dir = SpillDir::new(&Files::real(), &dir.path().join("spill"));
         let mut records: Vec<_> = (0..1000).map(|number| (1 + seed.below(300), format!("{number}"))).collect();
         let mut sorter = Sorter::new(&dir, usize::MAX);

@@ -41,7 +41,6 @@ pub struct Sorter<T> {
 
 impl<T: Sortable> Sorter<T> {
     /// Creates a sorter that spills to `dir` whenever it holds `memory_max` bytes.
-    #[must_use]
     pub fn new(dir: &Arc<SpillDir>, memory_max: usize) -> Self {
         Self { spill: SpillFile::new(dir), buffer: Vec::new(), memory_used: 0, memory_max }
     }
@@ -69,13 +68,11 @@ impl<T: Sortable> Sorter<T> {
     }
 
     /// Returns whether no record has been added.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty() && self.spill.run_count() == 0
     }
 
     /// Finishes the sort.
-    #[must_use]
     pub fn finish(mut self) -> Sorted<T> {
         self.buffer.sort_unstable();
         Sorted { spill: self.spill, buffer: Arc::new(self.buffer), read_ahead: self.memory_max as u64 }
@@ -107,7 +104,6 @@ pub struct SortedReader<T: Sortable>(Merge<SortedRun<T>>);
 
 impl<T: Sortable> SortedReader<T> {
     /// Returns the next record without consuming it.
-    #[must_use]
     pub fn peek(&self) -> Option<&T> {
         self.0.peek()
     }
@@ -177,7 +173,8 @@ mod tests {
             let sorted = sorter.finish();
             assert_eq!(path.exists(), is_spilled);
             for _ in 0..2 {
-                let (mut reader, mut found) = (sorted.read().await.unwrap(), Vec::new());
+                let mut reader = sorted.read().await.unwrap();
+                let mut found = Vec::new();
                 while let Some(record) = reader.next().await.unwrap() {
                     found.push(record);
                 }

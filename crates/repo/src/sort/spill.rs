@@ -30,7 +30,6 @@ pub struct SpillDir {
 
 impl SpillDir {
     /// Uses `path`, which must be empty or not exist.
-    #[must_use]
     pub fn new(files: &Files, path: &Path) -> Arc<Self> {
         Arc::new(Self { files: files.clone(), path: path.to_owned(), files_created: AtomicU64::new(0) })
     }
@@ -94,7 +93,9 @@ impl SpillFile {
     }
 
     async fn flush(&mut self) -> Result<(), FileError> {
-        let (dir, file, offset) = (Arc::clone(&self.dir), self.file.clone(), self.length);
+        let dir = Arc::clone(&self.dir);
+        let file = self.file.clone();
+        let offset = self.length;
         let bytes = std::mem::take(&mut self.buffer);
         self.length += bytes.len() as u64;
         let written = blocking(move || {
@@ -165,7 +166,8 @@ impl<T: DeserializeOwned> SpillReader<T> {
         let buffered = self.buffer.len() as u64;
         if buffered < length {
             let wanted = (length - buffered).max(self.read_ahead).min(self.unread.end - self.unread.start);
-            let (file, offset) = (self.file.clone(), self.unread.start);
+            let file = self.file.clone();
+            let offset = self.unread.start;
             let count = usize::try_from(wanted).map_err(|_| self.corrupt())?;
             let bytes = blocking(move || file.read_exact_at(offset, count)).await?;
             self.unread.start += wanted;

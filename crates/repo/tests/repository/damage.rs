@@ -79,7 +79,8 @@ impl ReadOp {
         let findings = async |depth| {
             let report = check(&repository, depth).await?;
             for finding in &report.findings {
-                let (name, reason) = (finding.name(), finding.reason());
+                let name = finding.name();
+                let reason = finding.reason();
                 assert!(!reason.contains(name), "{name}: {reason} repeats the object name");
             }
             Ok(Outcome::Findings(report.findings.iter().map(|finding| finding.name().to_owned()).collect()))
@@ -113,7 +114,8 @@ async fn corruption_is_reported_or_harmless() {
     for op in ReadOp::ALL {
         expected.push(op.run(&fixture.site).await.unwrap());
     }
-    let (mut reported, mut unchanged) = (0, 0);
+    let mut reported = 0;
+    let mut unchanged = 0;
     for name in one_of_each_kind(&intact) {
         for corruption in Corruption::all() {
             let Some(bytes) = corruption.apply(&name, &intact) else { continue };

@@ -167,7 +167,8 @@ impl Fixture {
             state: Some(state.reference),
             ..BackupInfo::default()
         });
-        let (files, dir) = (&Files::real(), self.dir.path());
+        let files = &Files::real();
+        let dir = self.dir.path();
         let context = CoalesceContext { site: &self.site, repository: REPOSITORY, keys, seed: &self.seed, files, dir };
         let runs = std::mem::take(&mut commit.manifest.runs);
         commit.manifest.runs = repo::compact(context, writer, runs, self.options.runs).await.unwrap();
@@ -221,9 +222,11 @@ impl Fixture {
     /// Backs up the difference of two trees, through several objects.
     pub async fn back_up(&self, epoch: u64, base: Option<u64>, before: &Tree, after: &Tree) -> Manifest {
         let mut packer = Packer { fixture: self, epoch, object: self.object(epoch, 0), sequence: 0, reports: vec![] };
-        let (old_inodes, inodes) = (before.inodes(), after.inodes());
+        let old_inodes = before.inodes();
+        let inodes = after.inodes();
         for (lin, attributes) in &inodes {
-            let (old, content) = (before.files.get(lin), after.files.get(lin));
+            let old = before.files.get(lin);
+            let content = after.files.get(lin);
             if old_inodes.get(lin) != Some(attributes) || old != content {
                 packer.object.add_inode(inode(*lin, *attributes, epoch));
             }
@@ -295,7 +298,8 @@ impl Packer<'_> {
     }
 
     fn extent(&self, lin: Lin, offset: usize, extent: Option<ExtentRecord>) -> ExtentRow {
-        let (offset, from) = (offset as u64, Epoch(self.epoch));
+        let offset = offset as u64;
+        let from = Epoch(self.epoch);
         ExtentRow { set: SET, lin, offset, from, seq: ObjectNumber::OWN, extent }
     }
 

@@ -77,7 +77,8 @@ async fn commit_without_parent_cannot_hide_history() {
 async fn only_loss_of_the_head_loses_a_backup() {
     let (fixture, backups) = Fixture::with_three_backups(57).await;
     let listed = fixture.open().await.list().await.unwrap();
-    let (older, head) = (listed.backups()[1].commit.clone(), listed.head().unwrap());
+    let older = listed.backups()[1].commit.clone();
+    let head = listed.head().unwrap();
     for (name, remaining) in [(older, 3), (head.name().to_string(), 2), (head.manifest.name().to_string(), 2)] {
         let intact = fixture.memory.contents()[&name].clone();
         fixture.replace_both(&name, Some(intact.iter().map(|byte| byte ^ 1).collect()));
@@ -211,7 +212,8 @@ async fn merge_rejects_reference_outside_epoch() {
     let unlisted = fixture.writer(1, 77);
     let location = repo::Location { object: object.reference(unlisted), ..location };
     let extent = ExtentRecord { length: 7, digest, block_offset: 0, location };
-    let (from, seq) = (Epoch(1), ObjectNumber::OWN);
+    let from = Epoch(1);
+    let seq = ObjectNumber::OWN;
     object.add_extent(ExtentRow { set: SET, lin: Lin(9), offset: 0, from, seq, extent: Some(extent) });
     let reports = [fixture.put(&object.finish().unwrap()).await];
     let error = fixture.merge(&fixture.site, fixture.writer(1, 100), &reports).await.unwrap_err();

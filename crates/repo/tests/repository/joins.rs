@@ -44,9 +44,16 @@ impl Rows {
     }
 
     fn inode(&mut self, lin: u64, kind: FileKind, size: u64, nlink: u32) {
-        let (time, target) = (Timestamp::default(), if kind == FileKind::Symlink { "target" } else { "" });
-        let (atime, mtime, ctime, target) = (time, time, time, Bytes::from(target));
-        let (mode, uid, gid, xattrs) = (0o600, 0, 0, vec![]);
+        let time = Timestamp::default();
+        let target = if kind == FileKind::Symlink { "target" } else { "" };
+        let atime = time;
+        let mtime = time;
+        let ctime = time;
+        let target = Bytes::from(target);
+        let mode = 0o600;
+        let uid = 0;
+        let gid = 0;
+        let xattrs = vec![];
         let inode = InodeRecord { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, target, xattrs };
         self.inodes.push(self.inode_row(lin, Some(inode)));
     }
@@ -60,12 +67,15 @@ impl Rows {
     }
 
     fn entry_row(&self, parent: u64, name: &str, entry: Option<EntryRecord>) -> EntryRow {
-        let (parent, name) = (Lin(parent), Name::new(name.to_owned()).unwrap());
+        let parent = Lin(parent);
+        let name = Name::new(name.to_owned()).unwrap();
         EntryRow { set: SET, parent, name, from: Epoch(self.epoch), seq: ObjectNumber::OWN, entry }
     }
 
     fn extent(&mut self, lin: u64, offset: u64, length: u32) {
-        let (lin, from, extent) = (Lin(lin), Epoch(self.epoch), Some(ExtentRecord { length, ..self.block }));
+        let lin = Lin(lin);
+        let from = Epoch(self.epoch);
+        let extent = Some(ExtentRecord { length, ..self.block });
         self.extents.push(ExtentRow { set: SET, lin, offset, from, seq: ObjectNumber::OWN, extent });
     }
 

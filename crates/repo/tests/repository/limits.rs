@@ -52,7 +52,8 @@ async fn maximal_xattrs_round_trip() {
         for lin in [10 + sequence, 20 + sequence] {
             let row = inode(lin, if lin == 21 { vec![] } else { all_xattrs(&fixture) });
             object.add_inode(row.clone());
-            let (parent, name) = (ROOT, Name::new(lin.to_string()).unwrap());
+            let parent = ROOT;
+            let name = Name::new(lin.to_string()).unwrap();
             let entry = Some(EntryRecord { lin: Lin(lin), kind: FileKind::Symlink });
             object.add_entry(EntryRow { set: SET, parent, name, from: Epoch(1), seq: ObjectNumber::OWN, entry });
             expected.push(row);

@@ -24,7 +24,8 @@ async fn overlapping_objects(fixture: &Fixture) -> Vec<ObjectReport> {
         for number in 0..30 {
             let lin = Lin(10 + (number * 7 + sequence) % 40);
             object.add_inode(inode(lin, sequence));
-            let (name, entry) = (name(lin), Some(EntryRecord { lin, kind: FileKind::File }));
+            let name = name(lin);
+            let entry = Some(EntryRecord { lin, kind: FileKind::File });
             object.add_entry(EntryRow { set: SET, parent: ROOT, name, from: EPOCH, seq: ObjectNumber::OWN, entry });
         }
         let (digest, location) = object.add_inline(format!("of object {sequence}").as_bytes()).unwrap();
@@ -36,7 +37,8 @@ async fn overlapping_objects(fixture: &Fixture) -> Vec<ObjectReport> {
             }
             None => ExtentRecord { length: 5, digest, block_offset: 0, location },
         };
-        let (seq, extent) = (ObjectNumber::OWN, Some(pointed));
+        let seq = ObjectNumber::OWN;
+        let extent = Some(pointed);
         object.add_extent(ExtentRow { set: SET, lin: Lin(10), offset: sequence * 5, from: EPOCH, seq, extent });
         let sealed = object.finish().unwrap();
         reports.push(fixture.put(&sealed).await);

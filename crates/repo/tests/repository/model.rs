@@ -49,7 +49,8 @@ fn change(tree: &mut Tree, next: &mut u64, seed: &Seed) {
 async fn random_history_round_trips() {
     let seed = testkit::seed();
     let mut fixture = Fixture::new(seed.u64()).await;
-    let (mut history, mut next) = (vec![Tree::default()], 10);
+    let mut history = vec![Tree::default()];
+    let mut next = 10;
     for epoch in 1..=7_u64 {
         let rows_per_group = usize::try_from(1 + seed.below(20)).unwrap();
         let length = usize::try_from(1 + seed.below(20_000)).unwrap();
@@ -80,9 +81,11 @@ async fn merge_retries_on_faulty_site_are_harmless() {
     let (fixture, trees) = Fixture::with_two_backups_of(seed.u64(), 20, &[0, 100, 5000, 200_000]).await;
     let mut object = fixture.object(3, 0);
     let (digest, location) = object.add_inline(b"third").unwrap();
-    let (from, seq) = (types::Epoch(3), repo::ObjectNumber::OWN);
+    let from = types::Epoch(3);
+    let seq = repo::ObjectNumber::OWN;
     let extent = repo::ExtentRecord { length: 5, digest, block_offset: 0, location };
-    let (set, lin) = (crate::fixture::SET, Lin(1000));
+    let set = crate::fixture::SET;
+    let lin = Lin(1000);
     object.add_extent(repo::ExtentRow { set, lin, offset: 0, from, seq, extent: Some(extent) });
     let reports = [fixture.put(&object.finish().unwrap()).await];
     let plan = FaultPlan { rejected_per_mille: 50, reply_lost_per_mille: 100 };

@@ -21,7 +21,8 @@ async fn three_backups(seed: u64) -> (Fixture, [Tree; 3]) {
 /// Rebuilds runs. The returned directory must outlive the repository.
 async fn rebuild(fixture: &Fixture) -> (tempfile::TempDir, Repository<Listed>, Vec<Rebuilt>) {
     let dir = tempfile::tempdir().unwrap();
-    let (files, seed) = (Files::real(), Seed::fixed(3));
+    let files = Files::real();
+    let seed = Seed::fixed(3);
     let options = RebuildOptions { files, seed, dir: dir.path().join("tables") };
     let (repository, results) = list(fixture).await.rebuild(&options).await.unwrap();
     (dir, repository, results)

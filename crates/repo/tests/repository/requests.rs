@@ -11,7 +11,8 @@ use crate::fixture::{Fixture, REPOSITORY, SET, check, read};
 async fn cost_of_reading_a_file_does_not_grow_with_history() {
     let (mut fixture, [_, mut tree]) = Fixture::with_two_backups_of(70, 40, &[100]).await;
     fixture.options = repo::CoalesceOptions::default();
-    let (files, mut trees) = (tree.files.keys().copied().collect::<Vec<_>>(), Vec::new());
+    let files = tree.files.keys().copied().collect::<Vec<_>>();
+    let mut trees = Vec::new();
     let private = fixture.keys.keys.private.clone();
     let kit = RecoveryKit { repository: REPOSITORY, private, ..RecoveryKit::example(&fixture.seed) };
     // Enough for a second page of commits and a second checkpoint.
@@ -90,9 +91,11 @@ async fn listing_from_a_name_skips_the_earlier_row_groups() {
         Name::new([format!("{number:075}").as_bytes(), &noise[..]].concat()).unwrap()
     };
     let names: Vec<_> = (0..16_000).map(name).collect();
-    let (mut object, entry) = (fixture.object(1, 0), Some(EntryRecord { lin: Lin(9), kind: FileKind::File }));
+    let mut object = fixture.object(1, 0);
+    let entry = Some(EntryRecord { lin: Lin(9), kind: FileKind::File });
     for name in names.iter().cloned() {
-        let (from, seq) = (Epoch(1), repo::ObjectNumber::OWN);
+        let from = Epoch(1);
+        let seq = repo::ObjectNumber::OWN;
         object.add_entry(EntryRow { set: SET, parent: Lin(1), name, from, seq, entry });
     }
     let commit = fixture.commit(1, None, &[fixture.put(&object.finish().unwrap()).await]).await;

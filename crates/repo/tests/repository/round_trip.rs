@@ -142,7 +142,8 @@ async fn duplicate_work_is_merged() {
             inode: None,
         });
         let extent = repo::ExtentRecord { length: 7, digest, block_offset: 0, location };
-        let (from, seq) = (Epoch(1), repo::ObjectNumber::OWN);
+        let from = Epoch(1);
+        let seq = repo::ObjectNumber::OWN;
         object.add_extent(repo::ExtentRow { set: SET, lin: Lin(9), offset: 0, from, seq, extent: Some(extent) });
         reports.push(fixture.put(&object.finish().unwrap()).await);
     }
@@ -169,7 +170,8 @@ async fn rows_can_reference_other_objects() {
     let mut second = fixture.object(1, 1);
     let number = second.reference(first.writer);
     let location = first.locate(inline, number);
-    let (from, seq) = (Epoch(1), repo::ObjectNumber::OWN);
+    let from = Epoch(1);
+    let seq = repo::ObjectNumber::OWN;
     let extent = repo::ExtentRecord { length: 6, digest, block_offset: 0, location };
     second.add_extent(repo::ExtentRow { set: SET, lin: Lin(9), offset: 0, from, seq, extent: Some(extent) });
     let reports = [fixture.put(&first).await, fixture.put(&second.finish().unwrap()).await];

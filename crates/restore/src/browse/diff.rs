@@ -62,7 +62,8 @@ impl Diff {
     pub async fn new(old: Option<&Plan>, new: Option<&Plan>) -> Result<Option<Self>, RestoreError> {
         let Some(either) = old.or(new) else { return Ok(None) };
         let sorter = || Sorter::new(&either.spill, either.options.names_in_memory);
-        let (old, new) = (Box::pin(list(old, sorter())).await?, Box::pin(list(new, sorter())).await?);
+        let old = Box::pin(list(old, sorter())).await?;
+        let new = Box::pin(list(new, sorter())).await?;
         Ok(Some(Self { old: old.read().await?, new: new.read().await?, _listings: vec![old, new] }))
     }
 
@@ -88,7 +89,8 @@ impl Diff {
 }
 
 fn compare(old: &State, new: &State) -> Option<Change> {
-    let (before, after) = (&old.inode, &new.inode);
+    let before = &old.inode;
+    let after = &new.inode;
     // Defragmentation gives a file other blocks without changing it.
     let is_untouched = (old.lin, before.ctime) == (new.lin, after.ctime);
     let has_other_blocks = old.content.zip(new.content).is_none_or(|(old, new)| old != new) && !is_untouched;
@@ -106,7 +108,8 @@ fn compare(old: &State, new: &State) -> Option<Change> {
 
 async fn list(plan: Option<&Plan>, mut sorter: Sorter<Entry>) -> Result<Sorted<Entry>, RestoreError> {
     let Some(plan) = plan else { return Ok(sorter.finish()) };
-    let (mut inodes, info) = (plan.inodes().await?, plan.backup.info());
+    let mut inodes = plan.inodes().await?;
+    let info = plan.backup.info();
     while let Some(Selected { lin, paths, inode }) = inodes.next().await? {
         let inode = inode.map_err(|reason| RepoError::Damaged { name: format!("backup {}", info.epoch), reason })?;
         let content = Some(hash_extents(&mut inodes, lin).await?).filter(|_| !info.unreadable.contains(&lin));

@@ -84,9 +84,6 @@ pub struct Matches {
 
 impl Matches {
     /// Searches `backups`, which must be loaded in `repository`.
-    ///
-    /// # Errors
-    /// The repository cannot be read.
     pub async fn find(
         repository: &Repository<Listed>,
         mut backups: Vec<BackupInfo>,
@@ -97,7 +94,8 @@ impl Matches {
         backups.sort_by_key(|backup| backup.epoch);
         let mut sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
         backups.into_iter().for_each(|backup| sets.entry(backup.set).or_default().push(backup));
-        let (spill, memory_max) = (SpillDir::new(files, &options.spool), options.names_in_memory);
+        let spill = SpillDir::new(files, &options.spool);
+        let memory_max = options.names_in_memory;
         let mut found = Sorter::new(&spill, memory_max);
         for backups in sets.values() {
             let Some(newest) = backups.last() else { continue };
@@ -146,7 +144,8 @@ impl Search<'_> {
         spill: &Arc<SpillDir>,
         memory_max: usize,
     ) -> Result<(), RestoreError> {
-        let (mut directories, mut candidates) = (Sorter::new(spill, memory_max), Sorter::new(spill, memory_max));
+        let mut directories = Sorter::new(spill, memory_max);
+        let mut candidates = Sorter::new(spill, memory_max);
         let mut entries = self.newest.entries().await?;
         while let Some(versions) = entries.next_versions().await? {
             for (Range { start, end }, row) in self.spans(versions) {

@@ -67,9 +67,9 @@ where
 
 impl BlockCache {
     /// Creates an empty cache whose read-ahead runs in `tasks`.
-    #[must_use]
     pub fn new(tasks: Tasks) -> Arc<Self> {
-        let (blocks, bundles) = (cache(BLOCK_CACHE_BYTES), cache(BUNDLE_CACHE_BYTES));
+        let blocks = cache(BLOCK_CACHE_BYTES);
+        let bundles = cache(BUNDLE_CACHE_BYTES);
         Arc::new(Self { blocks, bundles, prefetching: Mutex::default(), tasks })
     }
 
@@ -83,7 +83,8 @@ impl BlockCache {
         }
         let load = async {
             let is_bundled = location.offset > 0 || location.stored_length < location.slot_length / 2;
-            let (key, fetch) = ((location.object, location.slot_offset), Box::pin(fetch_slot(backup, location)));
+            let key = (location.object, location.slot_offset);
+            let fetch = Box::pin(fetch_slot(backup, location));
             let slot = if is_bundled { self.bundles.get_or_insert_async(&key, fetch).await? } else { fetch.await? };
             let backup = backup.clone();
             // The future awaits only the object's key, which is cached.
@@ -100,7 +101,8 @@ impl BlockCache {
         if prefetching.len() >= FETCHES_MAX || self.blocks.contains_key(&digest) || !prefetching.insert(digest) {
             return;
         }
-        let (cache, backup) = (Arc::clone(self), backup.clone());
+        let cache = Arc::clone(self);
+        let backup = backup.clone();
         self.tasks.spawn("read ahead", OnError::Log, async move {
             // The read that needs the block tries again and reports the error.
             drop(Box::pin(cache.block(&backup, location, digest)).await);
@@ -160,7 +162,8 @@ impl FileReader {
         if backup.info().unreadable.contains(&lin) {
             return Err(RestoreError::Unreadable);
         }
-        let (backup, cache) = (backup.clone(), Arc::clone(cache));
+        let backup = backup.clone();
+        let cache = Arc::clone(cache);
         Ok(Self { backup, cache, lin, size, map: tokio::sync::Mutex::default(), position: AtomicU64::new(0) })
     }
 

@@ -73,7 +73,8 @@ impl Paths {
         }
         let top = selection.directory.unwrap_or(Lin::ROOT);
         let directories = Directories::new(top, &collector.directories.finish(), dir, memory_max).await?;
-        let (by_inode, by_path) = (Sorter::new(dir, memory_max), Sorter::new(dir, memory_max));
+        let by_inode = Sorter::new(dir, memory_max);
+        let by_path = Sorter::new(dir, memory_max);
         let mut resolver = Resolver { selection, matcher, directories, by_inode, by_path, last_parent: None };
         resolver.add_top().await?;
         let entries = collector.entries.finish();
@@ -159,7 +160,8 @@ impl Resolver<'_> {
     }
 
     async fn add(&mut self, parent: Lin, name: &Name, entry: EntryRecord) -> Result<(), RestoreError> {
-        let (lin, is_directory) = (entry.lin, entry.kind == FileKind::Directory);
+        let lin = entry.lin;
+        let is_directory = entry.kind == FileKind::Directory;
         let directory = match self.directories.resolve(parent, 0).await?.path {
             Ok(directory) => directory,
             Err(_) if !self.selection.is_full => return Ok(()),

@@ -28,7 +28,8 @@ pub struct Lookup {
 impl Rows {
     pub async fn scan(backup: &Backup) -> Result<Self, RestoreError> {
         let (mut inodes, mut extents) = futures::try_join!(backup.inodes(), backup.extents())?;
-        let (inode, extent) = (inodes.next().await?, extents.next().await?);
+        let inode = inodes.next().await?;
+        let extent = extents.next().await?;
         Ok(Self::Scan(Box::new(Scan { inodes, extents, inode, extent })))
     }
 

@@ -28,17 +28,11 @@ pub struct Summary {
 
 impl Plan {
     /// Computes the totals of a restore into an empty directory. Reads the same tables as that would, but no file data.
-    ///
-    /// # Errors
-    /// The repository cannot be read.
     pub async fn summary(&self) -> Result<Summary, RestoreError> {
         self.summary_over(None).await
     }
 
     /// Like [`Self::summary`], but leaves out the content that `target` already has. Blocks while it reads those files.
-    ///
-    /// # Errors
-    /// The repository cannot be read.
     pub async fn summary_over(&self, target: Option<&LocalTarget>) -> Result<Summary, RestoreError> {
         let mut summary = Summary::default();
         let mut windows = self.windows().await?;

@@ -57,7 +57,6 @@ pub struct Part {
 impl Part {
     /// Returns whether this is an entire file with at most one extent, which can be created, written and closed in one
     /// step.
-    #[must_use]
     pub const fn is_single(&self) -> bool {
         self.is_first && self.is_last && self.extents.len() <= 1
     }
@@ -101,9 +100,6 @@ impl<'a> Windows<'a> {
     }
 
     /// Returns the next window.
-    ///
-    /// # Errors
-    /// The repository cannot be read.
     pub async fn next(&mut self) -> Result<Option<Window>, RestoreError> {
         let mut window = Window::default();
         if let Some((file, extent)) = self.open.take() {
@@ -132,7 +128,9 @@ impl<'a> Windows<'a> {
         inode: InodeRecord,
     ) -> Result<(), RestoreError> {
         window.memory += inode.variable_length();
-        let (size, target, device) = (inode.size, inode.target.clone(), inode.device());
+        let size = inode.size;
+        let target = inode.target.clone();
+        let device = inode.device();
         let metadata = metadata(inode.clone());
         match metadata.kind {
             FileKind::Symlink => window.symlinks.push(PlannedSymlink { paths, metadata, target }),

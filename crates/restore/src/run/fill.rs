@@ -33,7 +33,8 @@ impl Pass {
 impl Restore {
     /// Fetches and writes the data of a window, in (object, offset) order. Returns the files that end in it.
     pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>, RestoreError> {
-        let (ranges, sinks) = (ranges(&window.parts, &self.options), Arc::new(window.sinks));
+        let ranges = ranges(&window.parts, &self.options);
+        let sinks = Arc::new(window.sinks);
         let mut lost = self.read(self.backup.clone(), ranges, Arc::clone(&sinks)).await?;
         for fallback in &self.options.fallbacks {
             lost = Box::pin(self.recover(fallback, lost, Arc::clone(&sinks))).await?;
@@ -44,7 +45,8 @@ impl Restore {
         Ok(window.files)
     }
 
-    /// Writes those of the `lost` pieces that another repository has (rule P39). Returns the rest.
+    /// Writes those of the `lost` pieces that another repository has (docs/protocols.md#independent-copies). Returns
+    /// the rest.
     async fn recover(
         self: &Arc<Self>,
         fallback: &Fallback,
@@ -106,7 +108,8 @@ impl Restore {
             return Ok(());
         }
         for slot in range.slots {
-            let (object, start) = (range.object, slot.location.slot_offset);
+            let object = range.object;
+            let start = slot.location.slot_offset;
             let end = start.saturating_add(u64::from(slot.location.slot_length));
             match pass.backup.fetch(object, start..end).await {
                 Ok(fetched) => {

@@ -80,7 +80,9 @@ async fn for_each<T: Sortable>(
 ) -> Result<(), RestoreError> {
     let mut records = records.read().await?;
     while records.peek().is_some() {
-        let (restore, mut batch, mut memory) = (Arc::clone(restore), Vec::new(), 0);
+        let restore = Arc::clone(restore);
+        let mut batch = Vec::new();
+        let mut memory = 0;
         while let Some(record) = records.next_if(|_| memory < BATCH_MEMORY).await? {
             if records.peek() != Some(&record) {
                 memory += record.memory_size();

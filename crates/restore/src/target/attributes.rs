@@ -149,7 +149,8 @@ pub(super) fn set_owner(
     if metadata.uid == u32::MAX || metadata.gid == u32::MAX {
         return Ok(false);
     }
-    let (uid, gid) = (Some(Uid::from_raw(metadata.uid)), Some(Gid::from_raw(metadata.gid)));
+    let uid = Some(Uid::from_raw(metadata.uid));
+    let gid = Some(Gid::from_raw(metadata.gid));
     if permitted(set(uid, gid))? {
         return Ok(true);
     }

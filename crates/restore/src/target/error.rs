@@ -47,7 +47,6 @@ pub enum TargetError {
 
 impl TargetError {
     /// Returns the message without the path `at`, for callers that print the path themselves.
-    #[must_use]
     pub fn reason(&self, at: &RelativePath) -> String {
         match self {
             Self::Entry { path, action, source } if path == at => format!("cannot {action} it: {source}"),
@@ -57,7 +56,6 @@ impl TargetError {
     }
 
     /// Returns the error category.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NotEmpty { .. } | Self::DirectoryInTheWay { .. } => ErrorKind::AlreadyExists,

@@ -59,7 +59,6 @@ impl Deref for NewFile {
 
 impl NewFile {
     /// Returns a shared handle for writer threads. Writes after the `NewFile` is dropped are never visible.
-    #[must_use]
     pub fn file(&self) -> Arc<LocalFile> {
         Arc::clone(&self.file)
     }
@@ -82,9 +81,6 @@ impl LocalFile {
     }
 
     /// Returns the size in bytes.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn length(&self) -> Result<u64, TargetError> {
         let stat = fs::fstat(&self.handle).map_err(|source| self.error("stat", source))?;
         Ok(u64::try_from(stat.st_size).unwrap_or_default())
@@ -109,9 +105,6 @@ impl LocalFile {
     }
 
     /// Reads a range. The result is shorter if the range extends past the end of the file.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, TargetError> {
         let mut bytes = vec![0; length];
         let mut filled = 0;
@@ -136,9 +129,6 @@ impl LocalFile {
     }
 
     /// Returns whether a range contains only zeros. Holes are skipped without being read.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn is_zero(&self, range: Range<u64>) -> Result<bool, TargetError> {
         self.for_each_chunk(range, |_, bytes| Ok(bytes.iter().all(|byte| *byte == 0)))
     }

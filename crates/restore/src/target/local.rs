@@ -102,7 +102,8 @@ impl LocalTarget {
             return Err(TargetError::NotEmpty { path: path.to_owned() });
         }
         let has_procfs = fs::access(PROC_SELF_FD, fs::Access::EXISTS).is_ok();
-        let (device, root) = (fs::fstat(&root).map_err(fail("open"))?.st_dev, Arc::new(root));
+        let device = fs::fstat(&root).map_err(fail("open"))?.st_dev;
+        let root = Arc::new(root);
         Ok(Self {
             file_systems: Mutex::new([(device, Arc::clone(&root))].into()),
             root,
@@ -117,7 +118,6 @@ impl LocalTarget {
     }
 
     /// Returns the directory.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -362,7 +362,8 @@ impl LocalTarget {
 
     /// Opens a directory component by component, starting at its deepest cached ancestor.
     fn walk(&self, path: &RelativePath) -> Result<Arc<OwnedFd>, TargetError> {
-        let (mut known, mut names) = (path.clone(), Vec::new());
+        let mut known = path.clone();
+        let mut names = Vec::new();
         let mut handle = loop {
             let Some((parent, name)) = known.split() else { break self.root.clone() };
             if let Some(handle) = self.handles.lock().get(&known) {

@@ -24,7 +24,8 @@ impl LocalTarget {
         device: Device,
         metadata: &Metadata,
     ) -> Result<Warnings, TargetError> {
-        let (kind, number) = (file_type(metadata.kind), fs::makedev(device.major, device.minor));
+        let kind = file_type(metadata.kind);
+        let number = fs::makedev(device.major, device.minor);
         let create = |parent: &OwnedFd, name: &OsStr| fs::mknodat(parent, name, kind, FILE_MODE, number);
         self.create_atomically(path, create, |parent, name| finish(parent, name, path, metadata))
     }

@@ -88,7 +88,8 @@ fn non_empty_target_requires_overwrite() {
 #[test]
 fn symlinks_cannot_redirect_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let (out, outside) = (dir.path().join("out"), dir.path().join("outside"));
+    let out = dir.path().join("out");
+    let outside = dir.path().join("outside");
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
     std::fs::create_dir(&outside).unwrap();
     symlink(&outside, out.join("d")).unwrap();

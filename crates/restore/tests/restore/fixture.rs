@@ -83,7 +83,9 @@ impl Fixture {
         };
         let keys = &self.keys.keys.writer;
         let object = ObjectWriter::new(writer, REPOSITORY, keys, &self.seed, ObjectOptions::default()).unwrap();
-        let (inodes, children, names) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let inodes = Vec::new();
+        let children = BTreeMap::new();
+        let names = BTreeMap::new();
         let mut tree = Tree { object, inodes, children, names };
         tree.ancestors(std::str::from_utf8(root).unwrap());
         fill(&mut tree);
@@ -270,8 +272,12 @@ impl Tree {
     /// Adds an empty file with the given owner, group and mode.
     pub fn owned(&mut self, lin: u64, uid: u32, gid: u32, mode: u32) {
         let time = Timestamp::default();
-        let (atime, mtime, ctime) = (time, time, time);
-        let (kind, target, xattrs) = (FileKind::File, Bytes::new(), Vec::new());
+        let atime = time;
+        let mtime = time;
+        let ctime = time;
+        let kind = FileKind::File;
+        let target = Bytes::new();
+        let xattrs = Vec::new();
         self.record(lin, InodeRecord { kind, mode, uid, gid, nlink: 1, size: 0, atime, mtime, ctime, target, xattrs });
     }
 
@@ -285,9 +291,12 @@ impl Tree {
     ) {
         let (seconds, nanoseconds) = mtime_of(lin);
         let mtime = Timestamp { seconds, nanoseconds };
-        let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let (mode, target) = (mode_of(lin), Bytes::from_static(target));
-        let (atime, ctime) = (mtime, mtime);
+        let uid = rustix::process::getuid().as_raw();
+        let gid = rustix::process::getgid().as_raw();
+        let mode = mode_of(lin);
+        let target = Bytes::from_static(target);
+        let atime = mtime;
+        let ctime = mtime;
         self.record(lin, InodeRecord { kind, mode, uid, gid, nlink: 1, size, atime, mtime, ctime, target, xattrs });
     }
 
@@ -316,7 +325,8 @@ impl Tree {
         let children = self.children.entry(lin_of(parent)).or_default();
         (children.0, children.1) = (children.0 + 1, children.1 + u32::from(kind == FileKind::Directory));
         *self.names.entry(lin_of(lin)).or_default() += 1;
-        let (name, entry) = (Name::new(name.to_owned()).unwrap(), Some(EntryRecord { lin: lin_of(lin), kind }));
+        let name = Name::new(name.to_owned()).unwrap();
+        let entry = Some(EntryRecord { lin: lin_of(lin), kind });
         let row = EntryRow { set: SET, parent: lin_of(parent), name, from: EPOCH, seq: ObjectNumber::OWN, entry };
         self.object.add_entry(row);
     }
@@ -348,7 +358,8 @@ impl Tree {
         block_offset: u32,
         location: Location,
     ) {
-        let (length, digest) = (u32::try_from(length).unwrap(), self.object.keyed(&block::digest(plain)));
+        let length = u32::try_from(length).unwrap();
+        let digest = self.object.keyed(&block::digest(plain));
         let extent = Some(ExtentRecord { length, digest, block_offset, location });
         let seq = ObjectNumber::OWN;
         self.object.add_extent(ExtentRow { set: SET, lin: lin_of(lin), offset, from: EPOCH, seq, extent });

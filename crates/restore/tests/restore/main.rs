@@ -284,7 +284,8 @@ async fn unreachable_directories_fail_only_their_contents() {
     let mut failed: Vec<_> =
         report.failures.iter().map(|failed| format!("{}: {}", failed.path, failed.reason)).collect();
     failed.sort();
-    let (cycle, detached) = ("directory cycle", "parent directory is missing");
+    let cycle = "directory cycle";
+    let detached = "parent directory is missing";
     let expected = [("cycle-b", cycle), ("detached", detached), ("in cycle", cycle), ("in detached", detached)];
     let mut expected: Vec<_> =
         expected.iter().map(|(name, reason)| format!("/{name}: {reason}: the tables are damaged")).collect();

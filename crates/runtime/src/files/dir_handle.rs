@@ -30,9 +30,6 @@ impl DirHandle {
 
     /// Returns whether the original path still resolves to this directory. It does not after a forced unmount, a
     /// rename, or a mount on top of it.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn is_at_path(&self) -> Result<bool, FileError> {
         let hook = self.hook.before(FileOperation::Inspect, &self.path);
         hook.and_then(|()| self.compare()).at(&self.path, FileOperation::Inspect)
@@ -54,7 +51,8 @@ mod tests {
 
     #[test]
     fn detects_replaced_directory() {
-        let (files, parent) = (Files::real(), tempfile::tempdir().unwrap());
+        let files = Files::real();
+        let parent = tempfile::tempdir().unwrap();
         let [path, elsewhere] = ["a", "b"].map(|name| parent.path().join(name));
         files.create_dirs(&path).unwrap();
         let handle = files.open_dir(&path).unwrap();
@@ -70,7 +68,8 @@ mod tests {
 
     #[test]
     fn rejects_non_directories() {
-        let (files, parent) = (Files::real(), tempfile::tempdir().unwrap());
+        let files = Files::real();
+        let parent = tempfile::tempdir().unwrap();
         let file = parent.path().join("file");
         files.write_atomic(&file, b"", 0o600).unwrap();
         assert!(files.open_dir(&file).unwrap_err().to_string().contains(&file.display().to_string()));

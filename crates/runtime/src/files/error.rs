@@ -71,37 +71,31 @@ pub enum LockError {
 
 impl FileError {
     /// Returns the kind of the OS error.
-    #[must_use]
     pub fn io_kind(&self) -> io::ErrorKind {
         self.source.kind()
     }
 
     /// Returns whether the path does not exist.
-    #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.io_kind() == io::ErrorKind::NotFound
     }
 
     /// Returns whether the path already exists.
-    #[must_use]
     pub fn is_already_exists(&self) -> bool {
         self.io_kind() == io::ErrorKind::AlreadyExists
     }
 
     /// Returns whether the disk is full or a quota is exceeded.
-    #[must_use]
     pub fn is_no_space(&self) -> bool {
         matches!(self.io_kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
     /// Returns whether the device reported an I/O error (`EIO`).
-    #[must_use]
     pub fn is_eio(&self) -> bool {
         self.source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
     }
 
     /// Returns whether a read reached the end of the file early.
-    #[must_use]
     pub fn is_unexpected_eof(&self) -> bool {
         self.io_kind() == io::ErrorKind::UnexpectedEof
     }

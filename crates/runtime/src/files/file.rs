@@ -38,31 +38,21 @@ impl File {
     }
 
     /// Returns the path the file was opened with.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.open.path
     }
 
     /// Returns the file length in bytes.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn len(&self) -> Result<u64, FileError> {
         self.run(FileOperation::Inspect, |file| file.metadata().map(|metadata| metadata.len()))
     }
 
     /// Returns whether the file is empty.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn is_empty(&self) -> Result<bool, FileError> {
         Ok(self.len()? == 0)
     }
 
     /// Reads into `buffer` from `offset` and returns the count, which is short only at end of file.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
         self.run(FileOperation::Read, |file| read_up_to(file, offset, buffer))
     }
@@ -115,17 +105,11 @@ impl File {
     ///
     /// After a failure, writes since the last sync are in an unknown state, and a later successful sync does not cover
     /// them. Reopen and verify the file.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn sync_data(&self) -> Result<(), FileError> {
         self.change(FileChange::Synced(self.path()), std::fs::File::sync_data)
     }
 
     /// Truncates the file or extends it with a hole.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn set_len(&self, length: u64) -> Result<(), FileError> {
         self.change(FileChange::Resized { path: self.path(), length }, |file| file.set_len(length))
     }
@@ -139,9 +123,6 @@ impl File {
     }
 
     /// Deallocates a range, which then reads as zeros. The file length is unchanged.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn punch_hole(&self, offset: u64, length: u64) -> Result<(), FileError> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let change = FileChange::Punched { path: self.path(), offset, length };

@@ -68,7 +68,6 @@ pub enum FileChange<'a> {
 
 impl<'a> FileChange<'a> {
     /// Returns the operation that caused this change.
-    #[must_use]
     pub const fn operation(self) -> FileOperation {
         match self {
             Self::CreatedDirs(_) => FileOperation::CreateDir,
@@ -84,7 +83,6 @@ impl<'a> FileChange<'a> {
     }
 
     /// Returns the affected path; for a rename, the old one.
-    #[must_use]
     pub const fn path(self) -> &'a Path {
         match self {
             Self::CreatedDirs(path) | Self::Opened(path) | Self::Synced(path) => path,

@@ -6,7 +6,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 ///
 /// Shells and systemd default to 1,024 for compatibility with `select`, and expect programs that do not use it to raise
 /// the limit themselves (`LimitNOFILE` in systemd.exec(5)).
-#[must_use]
 pub fn raise_open_files_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

@@ -58,22 +58,17 @@ pub struct Space {
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 impl Files {
     /// Returns the real file system.
-    #[must_use]
     pub fn real() -> Self {
         Self::default()
     }
 
     /// Returns the real file system with `hook` called around every operation.
-    #[must_use]
     pub fn with_hook(hook: Arc<dyn FileHook>) -> Self {
         Self { hook: OptionalHook(Some(hook)) }
     }
 
     /// Creates a directory and any missing parents with mode 0700, and syncs their entries. Without that sync, a crash
     /// could lose the directory along with files already synced inside it.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn create_dirs(&self, path: &Path) -> Result<(), FileError> {
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && dir.symlink_metadata().is_err();
         let mut missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
@@ -104,9 +99,6 @@ impl Files {
     }
 
     /// Reads an entire file.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>, FileError> {
         self.run(FileOperation::Read, path, || std::fs::read(path))
     }
@@ -115,9 +107,6 @@ impl Files {
     ///
     /// The writer may have been killed between the rename and the directory sync. Without this sync, a power loss could
     /// restore the old contents after the caller has acted on the new ones.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn read_durable(&self, path: &Path) -> Result<Vec<u8>, FileError> {
         let bytes = self.read(path)?;
         self.sync_dir(parent_dir(path))?;
@@ -150,25 +139,16 @@ impl Files {
     }
 
     /// Opens an existing file for reading.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn open_read(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true))
     }
 
     /// Opens an existing file for reading and writing.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn open_update(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true))
     }
 
     /// Opens a file for reading and writing, creating it with mode 0600 if needed.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn open_write(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true).create(true).mode(FILE_MODE))
     }
@@ -187,41 +167,26 @@ impl Files {
     }
 
     /// Renames a file or directory, replacing any file at `to`.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), FileError> {
         self.change(FileChange::Renamed { from, to }, || std::fs::rename(from, to))
     }
 
     /// Removes a file.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn remove(&self, path: &Path) -> Result<(), FileError> {
         self.change(FileChange::Removed(path), || std::fs::remove_file(path))
     }
 
     /// Removes a file if it exists.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn remove_if_exists(&self, path: &Path) -> Result<(), FileError> {
         ignore_not_found(self.remove(path))
     }
 
     /// Removes a directory recursively if it exists.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn remove_dir_all(&self, path: &Path) -> Result<(), FileError> {
         ignore_not_found(self.change(FileChange::Removed(path), || std::fs::remove_dir_all(path)))
     }
 
     /// Lists a directory, sorted by name.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn list(&self, path: &Path) -> Result<Vec<DirectoryEntry>, FileError> {
         let mut entries: Vec<_> =
             self.run(FileOperation::List, path, || std::fs::read_dir(path)?.map(entry).collect())?;
@@ -230,25 +195,16 @@ impl Files {
     }
 
     /// Makes a directory's entries durable.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn sync_dir(&self, path: &Path) -> Result<(), FileError> {
         self.change(FileChange::SyncedDir(path), || std::fs::File::open(path)?.sync_all())
     }
 
     /// Opens a directory handle that can detect when the path is replaced or unmounted.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn open_dir(&self, path: &Path) -> Result<DirHandle, FileError> {
         self.run(FileOperation::Open, path, || DirHandle::open(path, self.hook.clone()))
     }
 
     /// Returns whether the path exists, without following symbolic links.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn exists(&self, path: &Path) -> Result<bool, FileError> {
         match self.run(FileOperation::Inspect, path, || path.symlink_metadata()) {
             Ok(_) => Ok(true),
@@ -258,18 +214,12 @@ impl Files {
     }
 
     /// Returns the permission bits of a file or directory.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn mode(&self, path: &Path) -> Result<u32, FileError> {
         let metadata = self.run(FileOperation::Inspect, path, || path.symlink_metadata())?;
         Ok(metadata.permissions().mode() & 0o7777)
     }
 
     /// Sets the permission bits of a file or directory.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn set_mode(&self, path: &Path, mode: u32) -> Result<(), FileError> {
         let permissions = std::fs::Permissions::from_mode(mode);
         self.run(FileOperation::SetMode, path, || std::fs::set_permissions(path, permissions))
@@ -292,9 +242,6 @@ impl Files {
     }
 
     /// Returns the free and total space of the file system that contains `path`.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn free_space(&self, path: &Path) -> Result<Space, FileError> {
         let found = self.run(FileOperation::FreeSpace, path, || Ok(statvfs(path)?))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

@@ -89,14 +89,12 @@ struct Registration {
 
 impl Tasks {
     /// Creates a root group.
-    #[must_use]
     pub fn new(name: &str) -> Self {
         let process = Arc::<Process>::default();
         Self { group: Arc::new(Group::new(name.to_owned(), process.shutdown.clone(), None, process)) }
     }
 
     /// Creates a child group that can be closed on its own.
-    #[must_use]
     pub fn child(&self, name: &str) -> Self {
         let path = format!("{}/{name}", self.group.path);
         let parent = Some(Arc::clone(&self.group));
@@ -105,19 +103,16 @@ impl Tasks {
     }
 
     /// Returns this group's shutdown signal.
-    #[must_use]
     pub fn shutdown(&self) -> Shutdown {
         self.group.shutdown.clone()
     }
 
     /// Returns the first fatal task failure, if any.
-    #[must_use]
     pub fn failure(&self) -> Option<TaskFailure> {
         self.group.process.failure.get().cloned()
     }
 
     /// Returns the paths of the running tasks in this group and its descendants.
-    #[must_use]
     pub fn running(&self) -> Vec<String> {
         self.group.running.lock().values().map(ToString::to_string).collect()
     }
@@ -301,7 +296,8 @@ mod tests {
     #[tokio::test]
     async fn fatal_error_cancels_all_groups() {
         let root = Tasks::new("node");
-        let (raft, blocks) = (root.child("raft"), root.child("blocks"));
+        let raft = root.child("raft");
+        let blocks = root.child("blocks");
         raft.spawn("core", OnError::Exit, async { Err::<(), _>(std::io::Error::other("disk gone")) });
         blocks.shutdown().cancelled().await;
         let failure = TaskFailure { task: "node/raft/core".to_owned(), reason: "disk gone".to_owned() };
@@ -329,7 +325,8 @@ mod tests {
     #[tokio::test]
     async fn close_does_not_affect_siblings() {
         let root = Tasks::new("node");
-        let (raft, blocks) = (root.child("raft"), root.child("blocks"));
+        let raft = root.child("raft");
+        let blocks = root.child("blocks");
         raft.spawn("core", OnError::Exit, wait_for(raft.shutdown()));
         blocks.spawn("writer", OnError::Exit, wait_for(blocks.shutdown()));
         assert_eq!(raft.close(DEADLINE).await, Ok(()));

@@ -12,13 +12,11 @@ pub struct Shutdown {
 
 impl Shutdown {
     /// Creates an independent signal.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Creates a child signal that can also be cancelled on its own.
-    #[must_use]
     pub fn child(&self) -> Self {
         Self { token: self.token.child_token() }
     }
@@ -29,7 +27,6 @@ impl Shutdown {
     }
 
     /// Returns whether shutdown was requested.
-    #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.token.is_cancelled()
     }
@@ -61,7 +58,8 @@ mod tests {
     #[tokio::test]
     async fn cancellation_propagates_only_to_children() {
         let parent = Shutdown::new();
-        let (first, second) = (parent.child(), parent.child());
+        let first = parent.child();
+        let second = parent.child();
         first.cancel();
         assert!(!parent.is_cancelled() && !second.is_cancelled());
         parent.cancel();

@@ -36,8 +36,11 @@ impl Shares {
         admission: Option<(Export, Subject)>,
         request: v1::CreateShareRequest,
     ) -> Result<v1::CreateShareResponse, ClusterError> {
-        let (names, lifetime) = (parse_path(&request.path)?, request.lifetime_seconds.map(lifetime).transpose()?);
-        let (base, token, principal) = (self.public_url().await?, Token::generate(&self.seed), actor.principal.clone());
+        let names = parse_path(&request.path)?;
+        let lifetime = request.lifetime_seconds.map(lifetime).transpose()?;
+        let base = self.public_url().await?;
+        let token = Token::generate(&self.seed);
+        let principal = actor.principal.clone();
         let prepare = move |view: &View, now: Timestamp| -> Result<(RecordUpdate, v1::Share), ClusterError> {
             let (export, subject) = admission.unzip();
             let root = resolve(view, subject.clone().unwrap_or_else(unconfined), &names)?;

@@ -42,7 +42,6 @@ pub struct Actor {
 
 impl Actor {
     /// Describes a caller, whom the audit log names `principal`.
-    #[must_use]
     pub fn new(principal: Principal, caller: Option<&Caller>) -> Self {
         let account = match caller {
             Some(Caller::User { name, generation, .. }) => {

@@ -75,7 +75,8 @@ impl Shares {
     /// Books a slot and credits the link's owner. The booking's ID derives from the request's, so a retry books nothing.
     pub async fn book_slot(&self, actor: Actor, request: v1::BookSlotRequest) -> Result<v1::Booking, ClusterError> {
         let v1::BookSlotRequest { link, text, url, start, days } = request;
-        let (text, url) = (plain_text("sponsor's text", &text)?, sponsor_url(&url)?);
+        let text = plain_text("sponsor's text", &text)?;
+        let url = sponsor_url(&url)?;
         let start = start.map(Timestamp::try_from).transpose()?;
         let request = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
         let booking_id: String = blake3::hash(request.as_str().as_bytes()).to_hex().chars().take(10).collect();
@@ -87,7 +88,8 @@ impl Shares {
             require_active(view, now, id, link)?;
             let slot = link.slot.as_mut().filter(|slot| slot.offered).ok_or_else(|| not_offered(id))?;
             // Whole seconds, so that the next booking can start at the time that is shown as this one's end.
-            let (start, price) = (Timestamp { nanoseconds: 0, ..start.unwrap_or(now) }, slot.price);
+            let start = Timestamp { nanoseconds: 0, ..start.unwrap_or(now) };
+            let price = slot.price;
             let booking = Booking { id: booking_id, text, url, start, days, price, cancelled: false };
             check_period(&booking, link.expires, now)?;
             check_vacancy(slot, &booking, now)?;
@@ -165,7 +167,8 @@ fn check_period(booking: &Booking, expires: Option<Timestamp>, now: Timestamp) -
 fn check_vacancy(slot: &Slot, new: &Booking, now: Timestamp) -> Result<(), ClusterError> {
     let message = match slot.upcoming(now).find(|other| other.start < new.end() && new.start < other.end()) {
         Some(other) => {
-            let (start, end) = (time(other.start.seconds), time(other.end().seconds));
+            let start = time(other.start.seconds);
+            let end = time(other.end().seconds);
             format!("the slot is already booked from {start} to {end}: choose another period")
         }
         None if slot.upcoming(now).count() >= BOOKINGS_MAX => format!("the slot already has {BOOKINGS_MAX} bookings"),

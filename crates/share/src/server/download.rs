@@ -83,8 +83,10 @@ impl Transfer {
 
     /// Reads in a task, because gateway operations must not be cancelled along with their connection.
     async fn read(&self, chunk: &Range<u64>) -> Result<(Stat, Vec<u8>), Abort> {
-        let (gateway, node) = (Arc::clone(&self.server.gateway), Node::head(self.file.attributes.lin));
-        let (offset, length) = (chunk.start, (chunk.end - chunk.start) as u32);
+        let gateway = Arc::clone(&self.server.gateway);
+        let node = Node::head(self.file.attributes.lin);
+        let offset = chunk.start;
+        let length = (chunk.end - chunk.start) as u32;
         let permit = Arc::clone(&self.server.reads).acquire_owned().await.map_err(|_| Abort::Stopping)?;
         let (sender, receiver) = oneshot::channel();
         let read = async move { gateway.unrestricted_access().await?.read(node, offset, length).await };

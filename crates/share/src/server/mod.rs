@@ -81,13 +81,16 @@ impl Listener {
     /// Serves links until `tasks` shuts down, and then stores the remaining figures.
     pub fn spawn(self, context: Context, tasks: &Tasks) {
         let Context { state, gateway, clock, seed } = context;
-        let (counter, connections, shutdown) = (Counter::default(), tasks.child("share"), tasks.shutdown());
+        let counter = Counter::default();
+        let connections = tasks.child("share");
+        let shutdown = tasks.shutdown();
         let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
         let reads = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let config = self.config.clone();
         let server = Arc::new(Server { config: self.config, state, gateway, reads, clock: clock.clone(), counter });
         let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
-        let (socket, http) = (self.socket, web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls });
+        let socket = self.socket;
+        let http = web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls };
         let serving = http.serve_with(move |peer| config.admission(peer), socket, router, connections.clone());
         connections.spawn("listener", OnError::Exit, serving);
         tasks.spawn("share figures", OnError::Exit, async move {
@@ -115,7 +118,8 @@ struct Server {
 impl Server {
     /// Finds what a visit asks for, in the current state.
     async fn find(&self, visit: &Arc<Visit>) -> Result<Option<Found>, ClusterError> {
-        let (visit, clock) = (Arc::clone(visit), self.clock.clone());
+        let visit = Arc::clone(visit);
+        let clock = self.clock.clone();
         let find = move |view| visit.find(&view, current_time(&view, &clock));
         self.state.recalling(|| self.state.read(find.clone())).await
     }

@@ -28,7 +28,8 @@ fn decode(root: &str, object: &ObjectMeta) -> Option<Listed> {
     let text = String::from_utf8(BASE64_URL_SAFE.decode(object.location.as_ref()).ok()?).ok()?;
     let key = quick_xml::escape::unescape(&text).ok()?;
     let name = key.strip_prefix(root)?.to_owned();
-    let (size, modified) = (object.size, Some(object.last_modified.timestamp()));
+    let size = object.size;
+    let modified = Some(object.last_modified.timestamp());
     (!key.ends_with('/') && !name.contains(char::REPLACEMENT_CHARACTER)).then_some(Listed { name, size, modified })
 }
 

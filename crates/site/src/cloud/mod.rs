@@ -95,7 +95,8 @@ impl Cloud {
 
     /// Replaces the client with one for the current configuration, unless that equals `unless`.
     async fn reload(&self, unless: Option<Config>) {
-        let (load, bucket) = (Arc::clone(&self.load), self.bucket.clone());
+        let load = Arc::clone(&self.load);
+        let bucket = self.bucket.clone();
         let build = move || {
             let config = load()?;
             (Some(&config) != unless.as_ref()).then(|| Client::new(&bucket, config)).transpose()
@@ -108,7 +109,8 @@ impl Cloud {
     }
 
     fn error(&self, operation: Operation, name: &str, fault: Fault, client: &Client) -> SiteError {
-        let (site, name) = (self.bucket.to_string(), name.to_owned());
+        let site = self.bucket.to_string();
+        let name = name.to_owned();
         let kind = match fault.class {
             Class::NoObject if !matches!(operation, Operation::Put | Operation::List) => {
                 return SiteError::NotFound { site, name };

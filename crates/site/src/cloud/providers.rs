@@ -66,7 +66,8 @@ impl Client {
         let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
         // Callers retry, with one policy for all backends.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let (mut deleter, mut s3_client) = (None, None);
+        let mut deleter = None;
+        let mut s3_client = None;
         let store = match bucket.provider {
             Provider::S3 => {
                 let builder =

@@ -120,7 +120,8 @@ impl Transport {
         if let Some(client) = self.client.get() {
             return Ok(client);
         }
-        let (connector, url) = (self.connector.clone(), url.clone());
+        let connector = self.connector.clone();
+        let url = url.clone();
         let client = blocking(move || connector.client(&url)).await?;
         Ok(self.client.get_or_init(|| client))
     }
@@ -201,7 +202,8 @@ mod tests {
         for (seconds_per_chunk, expected) in [(8, Ok(64 << 20)), (150, Err(Class::Transient))] {
             let progress = Progress::default();
             let link = async {
-                let (mut body, mut sent) = (progress.upload(vec![0; 64 << 20].into()), 0);
+                let mut body = progress.upload(vec![0; 64 << 20].into());
+                let mut sent = 0;
                 while let Some(frame) = body.frame().await {
                     sent += frame.unwrap().into_data().unwrap().len();
                     Clock::real().sleep(Duration::from_secs(seconds_per_chunk)).await;

@@ -107,7 +107,8 @@ impl VersionsAt {
 fn parse(xml: &str) -> impl Iterator<Item = (String, Version)> {
     xml.split_inclusive("</Version>").flat_map(|part| part.split_inclusive("</DeleteMarker>")).filter_map(|entry| {
         let size = if entry.ends_with("</DeleteMarker>") { None } else { Some(element(entry, "Size")?.parse().ok()?) };
-        let (id, time) = (element(entry, "VersionId")?, parse_time(&element(entry, "LastModified")?)?);
+        let id = element(entry, "VersionId")?;
+        let time = parse_time(&element(entry, "LastModified")?)?;
         Some((element(entry, "Key")?, Version { id, time, size }))
     })
 }

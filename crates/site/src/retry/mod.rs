@@ -25,7 +25,6 @@ pub struct Retry {
 
 impl Retry {
     /// Retries transient errors up to `times` times. The mean delay doubles from `first` up to a minute.
-    #[must_use]
     pub fn new(clock: &Clock, times: u32, first: Duration) -> Self {
         Self { clock: clock.clone(), times, times_before_contact: times, first, any_error: false }
     }

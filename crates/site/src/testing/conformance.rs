@@ -32,7 +32,8 @@ pub async fn check_unconditional(backend: Arc<dyn Backend>) {
 }
 
 async fn first_put_wins(site: &Site) {
-    let (first, second) = (Bytes::from_static(b"first"), Bytes::from_static(b"second"));
+    let first = Bytes::from_static(b"first");
+    let second = Bytes::from_static(b"second");
     assert_eq!(site.put_new("put/a", first.clone()).await.expect("put"), Put::Created);
     assert_eq!(site.put_new("put/a", second.clone()).await.expect("put"), Put::AlreadyExists);
     assert_eq!(site.get("put/a").await.expect("get"), first);

@@ -29,7 +29,6 @@ pub struct Faulty {
 
 impl Faulty {
     /// Wraps a backend.
-    #[must_use]
     pub fn new(inner: Arc<dyn Backend>, seed: Seed, plan: FaultPlan) -> Self {
         Self { inner, seed, plan }
     }

@@ -21,13 +21,11 @@ pub struct Flaky {
 
 impl Flaky {
     /// Wraps a backend. Each request fails `failures` times before it succeeds.
-    #[must_use]
     pub fn new(inner: Arc<dyn Backend>, failures: u32) -> Self {
         Self { inner, failures, attempts: Mutex::default() }
     }
 
     /// Returns the number of failures injected so far.
-    #[must_use]
     pub fn failed(&self) -> u64 {
         let attempts = self.attempts.lock();
         attempts.values().map(|tries| u64::from(*tries)).sum()

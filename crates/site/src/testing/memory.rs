@@ -26,7 +26,6 @@ impl Memory {
     }
 
     /// Returns all objects.
-    #[must_use]
     pub fn contents(&self) -> BTreeMap<String, Bytes> {
         self.objects.lock().clone()
     }

@@ -23,13 +23,11 @@ pub struct Requests {
 
 impl Requests {
     /// Returns the number of requests of one type.
-    #[must_use]
     pub fn of(&self, operation: Operation) -> u64 {
         self.requests.get(&operation).copied().unwrap_or(0)
     }
 
     /// Returns the total number of requests.
-    #[must_use]
     pub fn total(&self) -> u64 {
         self.requests.values().sum()
     }
@@ -44,13 +42,11 @@ pub struct Recording {
 
 impl Recording {
     /// Wraps a backend.
-    #[must_use]
     pub fn new(inner: Arc<dyn Backend>) -> Self {
         Self { inner, requests: Mutex::default() }
     }
 
     /// Returns and resets the counters.
-    #[must_use]
     pub fn take(&self) -> Requests {
         std::mem::take(&mut *self.requests.lock())
     }

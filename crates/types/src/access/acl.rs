@@ -32,7 +32,6 @@ impl Acl {
     pub const DEFAULT: &[u8] = b"system.posix_acl_default";
 
     /// Parses an attribute value. Returns `None` if it is malformed or lacks a required entry.
-    #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         let (entries, rest) = value.strip_prefix(&VERSION)?.as_chunks::<8>();
         let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| Entry {
@@ -55,13 +54,11 @@ impl Acl {
     }
 
     /// Returns whether the permission bits express the whole ACL, so that it need not be stored.
-    #[must_use]
     pub fn is_minimal(&self) -> bool {
         self.0.len() == 3
     }
 
     /// Returns the nine permission bits that the ACL implies.
-    #[must_use]
     pub fn mode(&self) -> u32 {
         let classes = self.classes();
         let bits = |entry: &Entry| Some(u32::from(entry.permissions) << shift(classes, entry.tag)?);

@@ -30,25 +30,21 @@ impl Credentials {
     pub const GROUPS_MAX: usize = 512;
 
     /// Returns credentials without supplementary groups.
-    #[must_use]
     pub const fn new(uid: u32, gid: u32) -> Self {
         Self { uid, gid, groups: Vec::new() }
     }
 
     /// Returns whether this is the superuser.
-    #[must_use]
     pub const fn is_root(&self) -> bool {
         self.uid == 0
     }
 
     /// Returns whether this is the file's owner or the superuser.
-    #[must_use]
     pub const fn owns(&self, file: &Attributes) -> bool {
         self.is_root() || self.uid == file.uid
     }
 
     /// Returns whether `gid` is the effective group or a supplementary one.
-    #[must_use]
     pub fn is_in_group(&self, gid: u32) -> bool {
         self.gid == gid || self.groups.contains(&gid)
     }

@@ -31,13 +31,11 @@ impl Record for Export {
 
 impl Export {
     /// Returns whether an address is in one of the client networks.
-    #[must_use]
     pub fn admits(&self, address: IpAddr) -> bool {
         self.clients.iter().any(|network| network.contains(address))
     }
 
     /// Returns the subject for a request that asserts `credentials`.
-    #[must_use]
     pub fn subject(&self, credentials: Credentials) -> Subject {
         let credentials = if self.root_squash { credentials.squashed() } else { credentials };
         Subject { root: self.root, read_only: self.read_only, credentials, principal: None }

@@ -1,4 +1,4 @@
-//! Access control: users and their roles, exports, and POSIX permissions (rule P33).
+//! Access control: users and their roles, exports, and POSIX permissions (docs/protocols.md#authorization).
 
 pub(crate) mod acl;
 pub(crate) mod credentials;

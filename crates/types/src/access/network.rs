@@ -17,13 +17,11 @@ pub struct Network {
 
 impl Network {
     /// Returns the number of leading bits that the network's addresses have in common.
-    #[must_use]
     pub const fn prefix_length(&self) -> u32 {
         self.prefix_length
     }
 
     /// Returns whether the network contains an address. An IPv4-mapped IPv6 address counts as IPv4.
-    #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         let common_bits = match (self.address, address.to_canonical()) {
             (IpAddr::V4(network), IpAddr::V4(address)) => (network.to_bits() ^ address.to_bits()).leading_zeros(),

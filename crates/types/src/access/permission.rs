@@ -35,7 +35,6 @@ impl Permissions {
     }
 
     /// Returns whether all of `other` are included.
-    #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
@@ -69,7 +68,6 @@ const fn permitted(is_allowed: bool, file: &Attributes) -> Result {
 /// In each rule, `acl` is the access ACL of `file`, if it has one.
 impl Credentials {
     /// Returns whether the mode bits and the ACL grant all of `wanted` at once.
-    #[must_use]
     pub fn may(&self, file: &Attributes, acl: Option<&Acl>, wanted: Permissions) -> bool {
         let class = |shift: u32| Permissions::of_bits(file.mode >> shift).contains(wanted);
         match acl {
@@ -84,7 +82,6 @@ impl Credentials {
 
     /// Like [`Self::may`], for reading or writing a file's data. The owner always may, so that an open file keeps working
     /// after a `chmod`; and executing a file means reading it.
-    #[must_use]
     pub fn may_access_data(&self, file: &Attributes, acl: Option<&Acl>, wanted: Permissions) -> bool {
         self.owns(file)
             || self.may(file, acl, wanted)
@@ -92,13 +89,11 @@ impl Credentials {
     }
 
     /// Returns each permission that [`Self::may`] grants, as `access(2)` reports them.
-    #[must_use]
     pub fn permissions(&self, file: &Attributes, acl: Option<&Acl>) -> Permissions {
         Permissions::matching(|one| self.may(file, acl, one))
     }
 
     /// Returns each permission that [`Self::may_access_data`] grants.
-    #[must_use]
     pub fn data_permissions(&self, file: &Attributes, acl: Option<&Acl>) -> Permissions {
         Permissions::matching(|one| self.may_access_data(file, acl, one))
     }
@@ -159,7 +154,8 @@ impl Credentials {
         if self.is_root() {
             return Ok(());
         }
-        let (is_owner, may_write) = (self.owns(file), self.may_access_data(file, acl, Permissions::WRITE));
+        let is_owner = self.owns(file);
+        let may_write = self.may_access_data(file, acl, Permissions::WRITE);
         permitted(changes.uid.is_none_or(|uid| is_owner && uid == file.uid), file)?;
         permitted(changes.gid.is_none_or(|gid| is_owner && (gid == file.gid || self.is_in_group(gid))), file)?;
         accessible(changes.size.is_none() || may_write, file)?;
@@ -184,13 +180,11 @@ impl Credentials {
     }
 
     /// Returns whether a caller that may write a file may also give it this timestamp.
-    #[must_use]
     pub const fn may_set_time(&self, file: &Attributes, time: Timestamp, now: Timestamp) -> bool {
         self.owns(file) || time.seconds.abs_diff(now.seconds) <= TOUCH_TOLERANCE_SECONDS
     }
 
     /// Returns whether the caller may see an extended attribute; see `xattr(7)`.
-    #[must_use]
     pub fn may_read_xattr(&self, file: &Attributes, acl: Option<&Acl>, name: &[u8]) -> bool {
         match name {
             _ if name.starts_with(b"user.") => self.may(file, acl, Permissions::READ),
@@ -253,7 +247,11 @@ mod tests {
 
     /// Returns a file of user 1 and group 10.
     fn file(mode: u32) -> Attributes {
-        let (lin, kind, (atime, mtime, ctime)) = (Lin(2), FileKind::File, (NOW, NOW, NOW));
+        let lin = Lin(2);
+        let kind = FileKind::File;
+        let atime = NOW;
+        let mtime = NOW;
+        let ctime = NOW;
         Attributes {
             lin,
             kind,

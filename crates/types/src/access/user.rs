@@ -27,7 +27,6 @@ impl UserRole {
     pub const ALL: [Self; 4] = [Self::Admin, Self::Operator, Self::Viewer, Self::Client];
 
     /// Returns the role's name on the command line and in certificates.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Admin => "admin",
@@ -38,7 +37,6 @@ impl UserRole {
     }
 
     /// Returns the principal of a user in this role.
-    #[must_use]
     pub const fn principal(self, name: String) -> Principal {
         match self {
             Self::Admin => Principal::Admin(name),
@@ -95,7 +93,6 @@ impl Record for User {
 
 impl User {
     /// Returns the lowest generation whose certificates are valid.
-    #[must_use]
     pub const fn first_valid_generation(&self) -> u64 {
         self.generation.saturating_add(self.revoked as u64)
     }

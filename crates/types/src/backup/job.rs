@@ -55,7 +55,6 @@ pub struct Job {
 
 impl Job {
     /// Returns whether the job has succeeded, failed or been cancelled.
-    #[must_use]
     pub const fn is_finished(&self) -> bool {
         match self.phase {
             JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => false,
@@ -64,13 +63,11 @@ impl Job {
     }
 
     /// Returns whether the job committed a backup that lacks the content of some files.
-    #[must_use]
     pub const fn is_partial(&self) -> bool {
         matches!(self.phase, JobPhase::Succeeded(_)) && self.totals.files_unreadable > 0
     }
 
     /// Returns the name of the phase as it is shown to users, which distinguishes a partial backup from a success.
-    #[must_use]
     pub const fn phase_name(&self) -> &'static str {
         match self.phase {
             JobPhase::Packing => "packing",
@@ -90,7 +87,8 @@ impl From<crate::JobOperation> for crate::Operation {
     }
 }
 
-/// What a job does if its set has shrunk beyond a threshold since the previous backup (rule P17).
+/// What a job does if its set has shrunk beyond a threshold since the previous backup
+/// (docs/protocols.md#set-membership).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shrinkage {
     /// Fail before committing, in case the files were removed by mistake.
@@ -118,7 +116,7 @@ pub enum JobPhase {
 }
 
 /// A prepared commit. Its name and bytes are recorded in Raft before the upload, so that every coordinator writes the
-/// same object (rule P22).
+/// same object (docs/protocols.md#commit-protocol).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitTicket {
     /// The commit's number and name.

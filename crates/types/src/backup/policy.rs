@@ -34,7 +34,6 @@ pub struct Policy {
 
 impl Policy {
     /// Returns a policy that has no backup yet.
-    #[must_use]
     pub const fn new(id: PolicyId, set: SetId, spec: PolicySpec) -> Self {
         Self {
             id,
@@ -50,7 +49,6 @@ impl Policy {
     }
 
     /// Returns whether this is the record of the policy's first site, whose ID also identifies the policy's schedule.
-    #[must_use]
     pub fn is_primary(&self) -> bool {
         self.spec.copies.sites.first().is_none_or(|&first| first == self.spec.site)
     }
@@ -85,7 +83,6 @@ pub struct PolicySpec {
 
 impl PolicySpec {
     /// Returns a policy that backs up everything below `paths`, on demand and without limits.
-    #[must_use]
     pub fn new(name: &str, site: SiteId, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|&path| path.to_owned()).collect();
         let definition = SetDefinition { paths, ..SetDefinition::default() };
@@ -93,7 +90,6 @@ impl PolicySpec {
     }
 
     /// Returns all sites of the policy, the preferred one first.
-    #[must_use]
     pub fn sites(&self) -> Vec<SiteId> {
         if self.copies.sites.is_empty() { vec![self.site] } else { self.copies.sites.clone() }
     }
@@ -105,21 +101,19 @@ impl PolicySpec {
     }
 
     /// Returns the number of sites that must receive a copy of each snapshot.
-    #[must_use]
     pub fn required_copies(&self) -> usize {
         self.copies.count.map_or_else(|| self.copies.sites.len().max(1), usize::from)
     }
 
     /// Returns those of the former paths that are no longer backed up, and whose backups will therefore expire.
     /// Retention does not distinguish backups by their paths.
-    #[must_use]
     pub fn expiring_paths<'a>(&self, former: &'a [String]) -> Vec<&'a String> {
         let is_covered = |path: &str| self.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
         former.iter().filter(|path| !is_covered(path) && self.retention != Retention::default()).collect()
     }
 }
 
-/// Where the copies of a snapshot go (rule P39).
+/// Where the copies of a snapshot go (docs/protocols.md#independent-copies).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
     /// The sites to choose from, the preferred one first. Empty if [`PolicySpec::site`] is the only one.

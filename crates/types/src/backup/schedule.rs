@@ -133,7 +133,6 @@ pub enum Health {
 
 impl Health {
     /// Returns the stable name used in the API, metrics and webhooks.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",

@@ -34,20 +34,18 @@ pub struct Site {
 }
 
 impl Site {
-    /// Returns whether the site comes from a recovery rehearsal, which must never write to it (rule P21).
-    #[must_use]
+    /// Returns whether the site comes from a recovery rehearsal, which must never write to it
+    /// (docs/protocols.md#repository-owner).
     pub fn is_read_only(&self) -> bool {
         self.generation == Generation::READ_ONLY
     }
 
     /// Returns whether a recovered cluster knows the site only from its saved configuration, and lacks its keys.
-    #[must_use]
     pub fn awaits_adoption(&self) -> bool {
         self.is_read_only() && !self.state.kit_exported
     }
 
     /// Returns a site to be registered. The state machine assigns its ID and state.
-    #[must_use]
     pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {
         Self {
             id: SiteId(0),
@@ -75,9 +73,11 @@ pub struct SiteState {
     pub fence: Fence,
     /// The newest commit that is known to be in the repository.
     pub head: Option<CommitReference>,
-    /// The job whose commit is prepared but not yet confirmed. A prepared commit is never abandoned (rule P22).
+    /// The job whose commit is prepared but not yet confirmed. A prepared commit is never abandoned
+    /// (docs/protocols.md#commit-protocol).
     pub pending: Option<JobId>,
-    /// Whether the recovery kit has been exported. No backup may start until it has (rule P28).
+    /// Whether the recovery kit has been exported. No backup may start until it has
+    /// (docs/protocols.md#write-only-nodes).
     pub kit_exported: bool,
     /// The maintenance lock, while a node holds it. Not sent to clients.
     pub maintenance: Option<Box<Maintenance>>,
@@ -86,14 +86,13 @@ pub struct SiteState {
 }
 
 impl SiteState {
-    /// Returns whether the job with this epoch must wait for the maintenance lock to be released (rule P27).
-    #[must_use]
+    /// Returns whether the job with this epoch must wait for the maintenance lock to be released
+    /// (docs/protocols.md#mark-and-sweep).
     pub fn is_queued(&self, epoch: Epoch) -> bool {
         self.maintenance.as_ref().is_some_and(|lock| epoch > lock.epoch)
     }
 
     /// Returns whether a job or the holder of the maintenance lock has prepared a commit that is not yet confirmed.
-    #[must_use]
     pub fn has_pending_commit(&self) -> bool {
         self.pending.is_some() || self.maintenance.as_ref().is_some_and(|lock| lock.ticket.is_some())
     }

@@ -26,7 +26,6 @@ pub struct Distances(pub BTreeMap<NodeId, RoundTrips>);
 impl Distances {
     /// Returns the round trip between two nodes in microseconds, or `None` if neither has published one. If the two
     /// disagree, the longer one counts.
-    #[must_use]
     pub fn between(&self, a: NodeId, b: NodeId) -> Option<u64> {
         let measured = |from, to| self.0.get(&from)?.micros.get(&to).copied();
         if a == b { Some(0) } else { measured(a, b).into_iter().chain(measured(b, a)).max() }
@@ -34,7 +33,6 @@ impl Distances {
 
     /// Returns whether two nodes are near enough to hold replicas of the same block. An unmeasured distance satisfies
     /// no limit.
-    #[must_use]
     pub fn allow(&self, constraint: &Constraint, a: NodeId, b: NodeId) -> bool {
         constraint.max_distance_us.is_none_or(|limit| self.between(a, b).is_some_and(|distance| distance <= limit))
     }

@@ -115,7 +115,6 @@ pub struct Constraint {
 
 impl Constraint {
     /// Returns whether a node with these labels may store the data. Distances are checked separately.
-    #[must_use]
     pub fn admits(&self, labels: &Labels) -> bool {
         let allows = |allowed: &BTreeSet<String>, name: &String| allowed.is_empty() || allowed.contains(name);
         labels.rank >= self.rank
@@ -124,7 +123,6 @@ impl Constraint {
     }
 
     /// Returns whether every set of nodes satisfies the constraint.
-    #[must_use]
     pub fn allows_all(&self) -> bool {
         *self == Self::default()
     }

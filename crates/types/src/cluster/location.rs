@@ -1,4 +1,4 @@
-//! Where a block is stored, and the operation that moves it (rule P41).
+//! Where a block is stored, and the operation that moves it (docs/protocols.md#block-locations).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,6 @@ pub enum BlockLocation {
 
 impl BlockLocation {
     /// Returns the placement group, unless the block is tiered.
-    #[must_use]
     pub const fn pg(&self) -> Option<PgId> {
         match self {
             Self::Replicas { pg, .. } => Some(*pg),
@@ -30,7 +29,6 @@ impl BlockLocation {
     }
 
     /// Returns the copy in a repository, if the block is tiered.
-    #[must_use]
     pub const fn cloud(&self) -> Option<&CloudCopy> {
         match self {
             Self::Replicas { .. } => None,
@@ -78,7 +76,7 @@ pub enum NewLocation {
     },
 }
 
-/// A block that a quorum of a placement group has stored (rule P12).
+/// A block that a quorum of a placement group has stored (docs/protocols.md#write-quorum).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewReplicas {
     /// An unpublished ID of a live session.

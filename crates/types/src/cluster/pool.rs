@@ -28,13 +28,11 @@ impl Pool {
     pub const REPLICAS_MAX: u16 = 15;
 
     /// Returns a pool without a constraint.
-    #[must_use]
     pub fn new(id: PoolId, replicas: u16) -> Self {
         Self { id, replicas, replicas_fixed: false, constraint: Constraint::default() }
     }
 
     /// Returns the name shown to users.
-    #[must_use]
     pub fn name(&self) -> String {
         if self.id == PoolId::DEFAULT { "default".to_owned() } else { format!("rule-{}", self.id) }
     }
@@ -120,7 +118,7 @@ pub struct GroupChange {
     pub change: ReplicaChange,
 }
 
-/// A change to the replicas of a placement group (rule P13).
+/// A change to the replicas of a placement group (docs/protocols.md#replica-moves).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaChange {
     /// Adds a backfilling replica on a node outside the group.

@@ -92,20 +92,17 @@ pub struct GroupUsage {
 
 impl GroupUsage {
     /// Returns whether a member of the group has every block.
-    #[must_use]
     pub fn is_complete(&self, node: NodeId) -> bool {
         !self.missing.contains_key(&node) && !self.backfills.contains_key(&node)
     }
 
     /// Returns whether a node has finished its backfill.
-    #[must_use]
     pub fn can_activate(&self, node: NodeId) -> bool {
         let is_scanned = self.backfills.get(&node).is_some_and(|backfill| backfill.scan == BackfillScan::Complete);
         is_scanned && !self.missing.contains_key(&node)
     }
 
     /// Returns the bytes that a member of the group lacks; an estimate while its backfill scan runs.
-    #[must_use]
     pub fn lacking_bytes(&self, node: NodeId) -> u64 {
         let scanning = self.backfills.get(&node).filter(|backfill| backfill.scan != BackfillScan::Complete);
         let unscanned = scanning.map_or(0, |backfill| self.live.bytes.saturating_sub(backfill.scanned_bytes));
@@ -113,7 +110,6 @@ impl GroupUsage {
     }
 
     /// Returns the nodes that have left `group` but still have its blocks in their repair queues.
-    #[must_use]
     pub fn former_members(&self, group: &PlacementGroup) -> Vec<NodeId> {
         self.missing.keys().copied().filter(|node| group.replica_of(*node).is_none()).collect()
     }
@@ -132,13 +128,11 @@ pub struct Backfill {
 
 impl Backfill {
     /// Returns a backfill that has not started.
-    #[must_use]
     pub const fn new(replaces: Option<VolumeId>) -> Self {
         Self { replaces, scan: BackfillScan::UpTo(None), scanned_bytes: 0 }
     }
 
     /// Returns whether the scan has passed `block`.
-    #[must_use]
     pub fn has_scanned(&self, block: BlockId) -> bool {
         match self.scan {
             BackfillScan::UpTo(last) => last.is_some_and(|last| block <= last),

@@ -1,4 +1,4 @@
-//! The placement rules of directories (rule P38). Both records are named by a LIN.
+//! The placement rules of directories (docs/protocols.md#pool-assignment). Both records are named by a LIN.
 
 use serde::{Deserialize, Serialize};
 

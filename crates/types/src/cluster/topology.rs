@@ -24,7 +24,6 @@ pub struct Node {
 impl Node {
     /// Returns whether a node may request `name`: 1 to 63 ASCII letters, digits, `.`, `-` or `_`, starting with a
     /// letter or digit, and not a number, which could be mistaken for a node ID.
-    #[must_use]
     pub fn is_valid_name(name: &str) -> bool {
         name.len() <= 63
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -59,21 +58,19 @@ pub struct Replica {
 
 impl PlacementGroup {
     /// Returns the replica on `node`, if there is one.
-    #[must_use]
     pub fn replica_of(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Returns how many replicas must acknowledge a write (rule P12): a majority of the pool's replica count or, while
-    /// the group is still growing towards that count, of the replicas that it has.
-    #[must_use]
+    /// Returns how many replicas must acknowledge a write (docs/protocols.md#write-quorum): a majority of the pool's
+    /// replica count or, while the group is still growing towards that count, of the replicas that it has.
     pub fn write_quorum(&self, pool: &Pool) -> u16 {
         let counted = self.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
         pool.replicas.min(u16::try_from(counted).unwrap_or(u16::MAX)) / 2 + 1
     }
 }
 
-/// The role of a replica in its placement group (rule P13).
+/// The role of a replica in its placement group (docs/protocols.md#replica-moves).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
     /// Added to the group. It receives writes, but does not count until all older blocks have been copied to it.
@@ -86,7 +83,6 @@ pub enum ReplicaState {
 
 impl ReplicaState {
     /// Returns whether the replica's acknowledgement counts towards a write quorum.
-    #[must_use]
     pub const fn counts_towards_quorum(self) -> bool {
         !matches!(self, Self::Backfilling)
     }

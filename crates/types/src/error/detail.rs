@@ -38,7 +38,6 @@ macro_rules! numbered {
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// Returns the stable number used in storage.
-            #[must_use]
             pub const fn number(self) -> u8 {
                 match self {
                     $(Self::$variant => $number,)+
@@ -46,7 +45,6 @@ macro_rules! numbered {
             }
 
             /// Returns the stable name used in the API.
-            #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)+

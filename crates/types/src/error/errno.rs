@@ -57,13 +57,11 @@ impl Errno {
     pub const EDQUOT: Self = Self(122);
 
     /// Returns the raw error number.
-    #[must_use]
     pub const fn number(self) -> i32 {
         self.0
     }
 
     /// Wraps a raw error number; returns `None` unless it is positive.
-    #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
         (number > 0).then_some(Self(number))
     }
@@ -74,7 +72,6 @@ impl OperationError {
     ///
     /// `None` means that the application is not at fault. The gateway should recover as the message suggests, for
     /// example by splitting a write or storing a block again, and report `EIO` if that fails.
-    #[must_use]
     pub const fn errno(&self) -> Option<Errno> {
         Some(match self {
             // Both are recoverable: retry the truncate shortly, or store the blocks again.

@@ -135,8 +135,8 @@ pub enum OperationError {
         /// The sequence number.
         sequence: u64,
     },
-    /// The block may have been garbage collected: its session has ended, or it is below the session's block mark (rule
-    /// P10).
+    /// The block may have been garbage collected: its session has ended, or it is below the session's block mark (
+    /// docs/protocols.md#orphans).
     #[error("block {block} can no longer be published: write it again in an active session")]
     StaleBlock {
         /// The block.
@@ -152,7 +152,7 @@ pub enum OperationError {
         /// The current version.
         current: PgVersion,
     },
-    /// The block is not on a quorum of active replicas, which publishing requires (rule P12).
+    /// The block is not on a quorum of active replicas, which publishing requires (docs/protocols.md#write-quorum).
     #[error("block {block} has no write quorum: {acknowledged} of {needed} required replicas acknowledged it")]
     TooFewReplicas {
         /// The block.
@@ -210,7 +210,7 @@ pub enum OperationError {
         /// Why the step is not allowed.
         reason: PhaseFault,
     },
-    /// Backups to the site would be unrecoverable without its recovery kit (rule P28).
+    /// Backups to the site would be unrecoverable without its recovery kit (docs/protocols.md#write-only-nodes).
     #[error(
         "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
     )]
@@ -405,7 +405,8 @@ pub enum OperationError {
         /// The account.
         account: Account,
     },
-    /// The commit does not extend the current head of its set and site (rules P20 and P22).
+    /// The commit does not extend the current head of its set and site (docs/protocols.md#linear-history and
+    /// docs/protocols.md#commit-protocol).
     #[error("job {job} cannot prepare its commit: {part} is {}, expected {}", or_none(*given), or_none(*current))]
     WrongCommit {
         /// The job.
@@ -459,7 +460,7 @@ pub enum OperationError {
     /// The export rejects changes (`EROFS`).
     #[error("the export is read-only")]
     ReadOnlyExport,
-    /// A new block is outside the pool that the placement rule requires (rule P38).
+    /// A new block is outside the pool that the placement rule requires (docs/protocols.md#pool-assignment).
     #[error("the placement rule of inode {lin} excludes placement group {pg}: refresh the placement map and retry")]
     WrongPool {
         /// The file, or the directory of a new file.
@@ -503,7 +504,6 @@ pub enum OperationError {
 
 impl OperationError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::NoInode { .. }

@@ -12,7 +12,6 @@ use crate::{Lin, Revision, Timestamp};
 pub const SPARSE_SIZE_MIN: u64 = 64 << 10;
 
 /// Returns a mode without the set-user-ID and set-group-ID bits. `S_ISGID` means set-group-ID only together with `S_IXGRP`.
-#[must_use]
 pub const fn without_set_id(mode: u32) -> u32 {
     mode & if mode & 0o0010 == 0 { !0o4000 } else { !0o6000 }
 }
@@ -38,7 +37,6 @@ pub enum FileKind {
 
 impl FileKind {
     /// Returns whether files of this type have a [`Device`] number.
-    #[must_use]
     pub const fn is_device(self) -> bool {
         matches!(self, Self::CharDevice | Self::BlockDevice)
     }

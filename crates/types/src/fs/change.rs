@@ -87,8 +87,8 @@ pub enum Change {
         /// The batch size, at most 10,000.
         rows_max: u32,
     },
-    /// Records that a node has removed its replicas of freed blocks, which stay queued until then (rule P9). Returns
-    /// [`crate::Outcome::Done`].
+    /// Records that a node has removed its replicas of freed blocks, which stay queued until then
+    /// (docs/protocols.md#freed-blocks). Returns [`crate::Outcome::Done`].
     AcknowledgeFreed {
         /// The node.
         node: NodeId,
@@ -241,7 +241,6 @@ pub struct Create {
 
 impl Create {
     /// Returns an exclusive create that opens no handle.
-    #[must_use]
     pub const fn new(parent: Lin, name: Name, inode: NewInode) -> Self {
         Self { parent, name, inode, replace: false, open: false, lin: None }
     }
@@ -274,7 +273,6 @@ pub struct NewInode {
 
 impl NewInode {
     /// Returns an empty inode owned by root, with default timestamps.
-    #[must_use]
     pub const fn new(kind: FileKind, mode: u32) -> Self {
         Self {
             kind,

@@ -46,13 +46,12 @@ impl ReplicaSet {
     }
 
     /// Returns whether the set contains the given replica index.
-    #[must_use]
     pub const fn contains(self, replica: usize) -> bool {
         replica < 16 && self.0 & (1 << replica) != 0
     }
 }
 
-/// An extent to publish, with evidence that a quorum has stored its block (rule P12).
+/// An extent to publish, with evidence that a quorum has stored its block (docs/protocols.md#write-quorum).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
     /// The extent.
@@ -65,7 +64,6 @@ pub struct NewExtent {
 
 impl NewExtent {
     /// Returns the replicas of the extent's block.
-    #[must_use]
     pub const fn replicas(&self) -> crate::NewReplicas {
         let &Self { extent: Extent { block, block_length, pg, .. }, pg_version, acknowledged } = self;
         crate::NewReplicas { id: block, length: block_length, pg, pg_version, acknowledged }
@@ -77,7 +75,8 @@ impl NewExtent {
 pub struct PublishedExtent {
     /// The mapping.
     pub extent: Extent,
-    /// The revision that first published the block, which alone determines the snapshots that reference it (rule P7).
+    /// The revision that first published the block, which alone determines the snapshots that reference it
+    /// (docs/protocols.md#birth-revisions).
     pub block_born: Revision,
 }
 
@@ -101,7 +100,6 @@ pub enum FileExtent {
 
 impl FileExtent {
     /// Returns the file offset of the first byte.
-    #[must_use]
     pub const fn offset(&self) -> u64 {
         match self {
             Self::Block(extent) => extent.offset,
@@ -110,7 +108,6 @@ impl FileExtent {
     }
 
     /// Returns the file offset just past the last byte.
-    #[must_use]
     pub const fn end(&self) -> u64 {
         let length = match self {
             Self::Block(extent) => extent.length as u64,
@@ -120,15 +117,14 @@ impl FileExtent {
     }
 
     /// Returns whether the two extents share a byte of the file.
-    #[must_use]
     pub const fn overlaps(&self, other: &Self) -> bool {
         self.offset() < other.end() && other.offset() < self.end()
     }
 
     /// Returns the part within the file range `start..end`, or `None` if it is empty.
-    #[must_use]
     pub fn clip(&self, start: u64, end: u64) -> Option<Self> {
-        let (start, end) = (start.max(self.offset()), end.min(self.end()));
+        let start = start.max(self.offset());
+        let end = end.min(self.end());
         let skipped = u32::try_from(start - self.offset()).ok()?;
         let length = u32::try_from(end.checked_sub(start)?).ok().filter(|&length| length > 0)?;
         Some(match self {
@@ -194,8 +190,8 @@ mod tests {
             digest: Digest::default(),
             pg: PgId(1),
         };
-        let (block, tail) =
-            (FileExtent::Block(extent.clone()), FileExtent::Tail(Tail { offset: 100, bytes: "0123456789".into() }));
+        let block = FileExtent::Block(extent.clone());
+        let tail = FileExtent::Tail(Tail { offset: 100, bytes: "0123456789".into() });
         let inside = Extent { offset: 103, length: 4, block_offset: 10, ..extent };
         assert_eq!(block.clip(103, 107), Some(FileExtent::Block(inside)));
         assert_eq!(tail.clip(103, 107), Some(FileExtent::Tail(Tail { offset: 103, bytes: "3456".into() })));

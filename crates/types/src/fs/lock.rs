@@ -30,7 +30,6 @@ pub enum LockMode {
 
 impl LockMode {
     /// Returns whether two owners may hold overlapping locks in these modes.
-    #[must_use]
     pub const fn is_compatible_with(self, other: Self) -> bool {
         matches!((self, other), (Self::Shared, Self::Shared))
     }
@@ -59,7 +58,6 @@ impl LockRange {
     pub const ALL: Self = Self { start: 0, end: u64::MAX };
 
     /// Returns whether the ranges share a byte.
-    #[must_use]
     pub const fn overlaps(self, other: Self) -> bool {
         self.start < other.end && other.start < self.end
     }

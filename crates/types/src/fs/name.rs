@@ -66,13 +66,11 @@ impl Name {
     }
 
     /// Returns the name as a byte slice.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
     /// Returns the name as [`Bytes`], without copying.
-    #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.0.clone()
     }

@@ -88,7 +88,6 @@ pub struct Quota {
 
 impl Quota {
     /// Returns the bytes left under the limit, or `None` if there is no limit.
-    #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
         self.limits.bytes.map(|limit| limit.saturating_sub(self.used_bytes))
     }

@@ -27,7 +27,6 @@ impl Snapshot {
 
     /// Returns whether clients may read it. The snapshots of backup jobs and journals are hidden: no admin chose to publish
     /// them, and they keep revoked permissions in effect.
-    #[must_use]
     pub fn is_visible(&self) -> bool {
         let is_of_job = self.name.starts_with("backup-") && self.name.contains("-job-");
         self.state == SnapshotState::Live && !is_of_job && !self.name.starts_with(Self::JOURNAL_PREFIX)

@@ -28,7 +28,8 @@ impl WriteBuffer {
 
     /// Returns the range from the first buffered byte to the last.
     pub fn span(&self) -> Option<Range<u64>> {
-        let (first, (last, data)) = (self.ranges.keys().next()?, self.ranges.last_key_value()?);
+        let first = self.ranges.keys().next()?;
+        let (last, data) = self.ranges.last_key_value()?;
         Some(*first..last + data.len() as u64)
     }
 
@@ -54,7 +55,8 @@ impl WriteBuffer {
             let start =
                 previous.filter(|(start, old)| *start + old.len() as u64 >= offset).map_or(offset, |(start, _)| *start);
             let range = self.ranges.entry(start).or_default();
-            let (from, length) = ((offset - start) as usize, range.len());
+            let from = (offset - start) as usize;
+            let length = range.len();
             let (overwritten, appended) = part.split_at(part.len().min(length - from));
             if let Some(old) = range.get_mut(from..from + overwritten.len()) {
                 old.copy_from_slice(overwritten);
@@ -91,7 +93,8 @@ mod tests {
     proptest! {
         #[test]
         fn matches_a_byte_array(writes in prop::collection::vec((0..100_usize, 1..30_usize), 1..20), probe in 0..120_usize) {
-            let (mut buffer, mut model) = (WriteBuffer::default(), [None; 130]);
+            let mut buffer = WriteBuffer::default();
+            let mut model = [None; 130];
             for ((offset, length), value) in writes.into_iter().zip(0_u8..) {
                 buffer.write(offset as u64, &vec![value; length]);
                 model[offset..offset + length].fill(Some(value));

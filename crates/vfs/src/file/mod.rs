@@ -112,13 +112,11 @@ impl FileHandle {
     }
 
     /// Returns the inode.
-    #[must_use]
     pub const fn node(&self) -> Node {
         self.node
     }
 
     /// Returns the requester that opened the handle, if any.
-    #[must_use]
     pub const fn opener(&self) -> Option<&Requester> {
         self.opener.as_ref()
     }

@@ -76,7 +76,8 @@ impl Vfs {
         to: (&FileHandle, u64),
         length: u64,
     ) -> Result<u64> {
-        let ((source, from_offset), (target, to_offset)) = (from, to);
+        let (source, from_offset) = from;
+        let (target, to_offset) = to;
         let to = target.writable()?.lin;
         self.write_back_node(source.node).await;
         self.flush(target).await?;
@@ -93,7 +94,8 @@ impl Vfs {
         if length == 0 || !from_offset.is_multiple_of(CLONE_ALIGNMENT) || !to_offset.is_multiple_of(CLONE_ALIGNMENT) {
             return Err(Errno::OPNOTSUPP.into());
         }
-        let (from, snapshot) = (source.node.lin, source.node.snapshot());
+        let from = source.node.lin;
+        let snapshot = source.node.snapshot();
         let clone = &CloneRange { from, snapshot, from_offset, to, to_offset, length, mtime: None };
         let result = self.after_log(|session| async move { session.clone_range(clone.clone()).await }).await;
         self.invalidate(to);

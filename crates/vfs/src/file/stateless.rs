@@ -6,7 +6,6 @@ use crate::{Node, Result, Stat, Vfs};
 impl Vfs {
     /// Returns a handle without telling the cluster, so it does not keep a removed file alive. For a file that was just
     /// created, `created_in` is its directory.
-    #[must_use]
     pub fn open_stateless(&self, node: Node, created_in: Option<Node>) -> FileHandle {
         let file = node.writable().ok().map(|lin| self.add_handle(lin, false));
         if let (Some(file), Some(directory)) = (&file, created_in) {

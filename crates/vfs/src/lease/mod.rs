@@ -222,7 +222,6 @@ impl Vfs {
     }
 
     /// Returns whether the cluster has answered within the last few seconds.
-    #[must_use]
     pub fn is_connected(&self) -> bool {
         self.leases().is_some()
     }
@@ -331,7 +330,6 @@ impl Vfs {
 
     /// Returns how long the front end may cache that a name refers to `node`, or to nothing. Without a lease, it may not: the
     /// next system call would act on a file that another client has renamed.
-    #[must_use]
     pub fn name_ttl(&self, parent: Node, name: &Name, node: Option<Node>) -> Duration {
         if node.is_some_and(|node| node.view != View::Head) {
             return CACHE_TTL;
@@ -352,7 +350,6 @@ impl Vfs {
     }
 
     /// Returns whether the front end may keep a cached name that a rename has moved into a directory, until it expires.
-    #[must_use]
     pub fn keep_moved_name(&self, directory: Node) -> bool {
         let Some(mut local) = self.leases() else { return false };
         let Some(directory) = local.tree.directory_mut(directory.lin) else { return false };

@@ -276,7 +276,8 @@ impl TryFrom<v1::CloneRange> for CloneRange {
 
 impl From<Append> for v1::Append {
     fn from(append: Append) -> Self {
-        let (content, mtime) = (append.content.into(), append.mtime.map(Into::into));
+        let content = append.content.into();
+        let mtime = append.mtime.map(Into::into);
         Self { lin: append.lin.0, content: Some(content), mtime }
     }
 }

@@ -37,7 +37,8 @@ impl v1::NodeLabels {
 
 impl From<Constraint> for v1::PlacementConstraint {
     fn from(Constraint { rank, locations, organizations, max_distance_us }: Constraint) -> Self {
-        let (locations, organizations) = (Vec::from_iter(locations), Vec::from_iter(organizations));
+        let locations = Vec::from_iter(locations);
+        let organizations = Vec::from_iter(organizations);
         Self { rank: rank.number(), locations, organizations, max_distance_us }
     }
 }

@@ -76,7 +76,8 @@ fn create(content: Content) -> Change {
 
 #[test]
 fn client_changes_round_trip() {
-    let (lin, parent) = (Lin(2), Lin(1));
+    let lin = Lin(2);
+    let parent = Lin(1);
     let range = LockRange { start: 3, end: 9 };
     let lock = Lock { kind: LockKind::Range, owner: 5, range, mode: LockMode::Exclusive };
     let mut changes = vec![
@@ -95,7 +96,10 @@ fn client_changes_round_trip() {
         Change::ClearRange { lin, offset: 0, length: 2, clearing: Clearing::Extend, mtime: Some(time(5)) },
     ];
     changes.extend([None, Some(SnapshotId(0))].map(|snapshot| {
-        let (from_offset, to_offset, length, mtime) = (3, 4, 5, Some(time(6)));
+        let from_offset = 3;
+        let to_offset = 4;
+        let length = 5;
+        let mtime = Some(time(6));
         Change::Clone(CloneRange { from: parent, snapshot, from_offset, to: lin, to_offset, length, mtime })
     }));
     changes.extend(contents().map(create));
@@ -112,7 +116,8 @@ fn client_changes_round_trip() {
     changes.push(Change::ReleaseLeases { recalls: recalls.into() });
     changes.push(Change::Rewrite(Rewrite { lin, offset: 1 << 40, length: 4096, as_of, extents: vec![new] }));
     changes.extend([RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange].map(|mode| {
-        let (from_name, to_name) = (name("from"), name("to"));
+        let from_name = name("from");
+        let to_name = name("to");
         Change::Rename(Rename { from_parent: parent, from_name, to_parent: lin, to_name, mode })
     }));
     for change in changes {

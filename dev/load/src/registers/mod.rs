@@ -82,7 +82,8 @@ fn verdict(registers: Vec<Register>) -> Verdict {
     let all = || registers.iter().flat_map(|register| &register.history);
     let failed_writes = all().filter(|operation| operation.returned_us.is_none()).count();
     let reads = all().filter(|operation| !operation.is_write).count();
-    let (writes, count) = (all().count() - reads - failed_writes, registers.len());
+    let writes = all().count() - reads - failed_writes;
+    let count = registers.len();
     let histories = registers.into_iter().map(|register| register.history);
     let violations = histories.filter(|history| !is_linearizable(history)).collect();
     Verdict { reads, writes, failed_writes, registers: count, violations }
@@ -139,7 +140,8 @@ impl Run<'_> {
     }
 
     async fn read(&self, client: usize, connection: &Client, register: usize) -> Result<()> {
-        let (lin, called_us) = (self.with(register, |register| register.lin), self.now_us());
+        let lin = self.with(register, |register| register.lin);
+        let called_us = self.now_us();
         let value = match connection.describe(lin, Parts { xattrs: true, content: false }, None).await {
             Ok(inode) => inode.xattrs.first().map_or(0, |(_, value)| parse(value)),
             Err(error) if error.kind() == types::ErrorKind::NotFound => NEVER_WRITTEN,

@@ -110,7 +110,8 @@ impl Feed {
         let pg = PgId(1 + u32::try_from(self.block % u64::from(GROUPS)).unwrap_or_default());
         self.block += 1;
         let digest = Digest(self.seed.bytes());
-        let (length, block_length) = (BLOCK_BYTES, BLOCK_BYTES);
+        let length = BLOCK_BYTES;
+        let block_length = BLOCK_BYTES;
         let extent = Extent { offset: 0, length, block, block_offset: 0, block_length, digest, pg };
         Content::Extents(vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) }])
     }

@@ -96,7 +96,10 @@ impl Benchmark<'_> {
     fn fill(&mut self, files: &Files) -> Result<()> {
         let started = self.clock.now();
         let line = (self.plan.files / LINES).max(ENTRY_REQUESTS);
-        let (mut next_line, mut line_began, mut line_files, mut directory_end) = (line, started, 0, 0);
+        let mut next_line = line;
+        let mut line_began = started;
+        let mut line_files = 0;
+        let mut directory_end = 0;
         while self.files < self.plan.files {
             if self.files == directory_end {
                 let number = self.directories.len();
@@ -157,8 +160,10 @@ impl Benchmark<'_> {
 
     /// Measures random lookups followed by `stat`.
     fn lookups(&self) -> Result<()> {
-        let (view, seed) = (self.feed.state.store().view()?, Seed::fixed(self.plan.seed).child("look-ups"));
-        let (started, mut count) = (self.clock.now(), 0_u64);
+        let view = self.feed.state.store().view()?;
+        let seed = Seed::fixed(self.plan.seed).child("look-ups");
+        let started = self.clock.now();
+        let mut count = 0_u64;
         while self.clock.now().duration_since(started) < LOOKUP_DURATION {
             for _ in 0..100 {
                 let lin = self.lin(&view, seed.below(self.files))?;
@@ -176,7 +181,8 @@ impl Benchmark<'_> {
         let view = self.feed.state.store().view()?;
         let directory = *self.directories.first().context("no directory was created")?;
         let (took, entries) = timed(self.clock, || list(&view, directory));
-        let (entries, created) = (entries?, self.plan.largest.max(1).min(self.files));
+        let entries = entries?;
+        let created = self.plan.largest.max(1).min(self.files);
         println!("listing of a directory with {entries} entries: {:.2} s", took.as_secs_f64());
         ensure!(entries == created, "expected {created} entries");
         Ok(())
@@ -196,7 +202,8 @@ impl Benchmark<'_> {
         let (took, installed) = timed(self.clock, || member.install(received));
         installed?;
         println!("installed: {:.2} s", took.as_secs_f64());
-        let (copied, own) = (member.store().view()?, self.feed.state.store().view()?);
+        let copied = member.store().view()?;
+        let own = self.feed.state.store().view()?;
         ensure!(copied.dump_digest()? == own.dump_digest()?, "the installed snapshot differs from the source");
         Ok(())
     }
@@ -210,7 +217,8 @@ impl Benchmark<'_> {
 }
 
 fn list(view: &View, directory: Lin) -> Result<u64> {
-    let (mut after, mut entries) = (None, 0);
+    let mut after = None;
+    let mut entries = 0;
     loop {
         let mut page = view.read_directory(directory, after.as_ref(), PAGE)?;
         entries += page.len() as u64;
@@ -246,7 +254,8 @@ impl Memory {
             let value = status.lines().find_map(|line| line.strip_prefix(key))?;
             Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? >> 10)
         };
-        let (now, peak) = (mib("VmRSS:"), mib("VmHWM:"));
+        let now = mib("VmRSS:");
+        let peak = mib("VmHWM:");
         Ok(Self { now: now.context("find VmRSS")?, peak: peak.context("find VmHWM")? })
     }
 }

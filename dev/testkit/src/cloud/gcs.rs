@@ -50,7 +50,8 @@ fn respond(objects: &mut Objects, request: &Request, body: Vec<u8>) -> Response 
 
 fn read_range(object: &[u8], range: &str) -> Option<Response> {
     let (first, last) = range.split_once('-')?;
-    let (first, last) = (first.parse().ok()?, object.len().checked_sub(1)?.min(last.parse().ok()?));
+    let first = first.parse().ok()?;
+    let last = object.len().checked_sub(1)?.min(last.parse().ok()?);
     let bytes = object.get(first..=last).filter(|bytes| !bytes.is_empty())?;
     Some(Response::new(206, bytes).with("content-range", &format!("bytes {first}-{last}/{}", object.len())))
 }
@@ -63,7 +64,8 @@ fn list(objects: &Objects, query: &str) -> Response {
         rest.filter(|(_, (key, _))| key.starts_with(parameter("prefix")) && key.as_str() > parameter("start-after"));
     let mut xml = String::from("<ListBucketResult>");
     for (_, (key, object)) in rest.by_ref().take(PAGE_MAX.min(parameter("max-keys").parse().unwrap_or(PAGE_MAX))) {
-        let (key, size) = (key.replace('&', "&amp;").replace('<', "&lt;"), object.len());
+        let key = key.replace('&', "&amp;").replace('<', "&lt;");
+        let size = object.len();
         xml += &format!("<Contents><Key>{key}</Key><Size>{size}</Size>");
         xml += "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>";
     }

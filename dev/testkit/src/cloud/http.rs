@@ -18,13 +18,11 @@ pub struct Request {
 
 impl Request {
     /// Returns a header's value, or the empty string.
-    #[must_use]
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 
     /// Returns the body length in bytes.
-    #[must_use]
     pub fn length(&self) -> u64 {
         self.header("content-length").parse().unwrap_or(0)
     }
@@ -48,7 +46,6 @@ pub struct Response {
 
 impl Response {
     /// Creates a response.
-    #[must_use]
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
         let body = body.into();
         Self {
@@ -58,7 +55,6 @@ impl Response {
     }
 
     /// Creates an error in the XML form that the providers share.
-    #[must_use]
     pub fn error(status: u16, code: &str) -> Self {
         Self::new(status, format!("<Error><Code>{code}</Code></Error>"))
     }
@@ -88,7 +84,6 @@ pub struct HttpServer {
 
 impl HttpServer {
     /// Starts a server that handles each request with `respond`.
-    #[must_use]
     pub fn start(respond: impl Fn(&Request, Vec<u8>) -> Response + Send + Sync + 'static) -> Self {
         Self::raw(move |request, client| serve(&request, client, |body| respond(&request, body)))
     }
@@ -97,7 +92,8 @@ impl HttpServer {
         handle: impl Fn(Request, BufReader<TcpStream>) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
         let listener = Arc::new(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port"));
-        let (accepting, handle) = (Arc::clone(&listener), Arc::new(handle));
+        let accepting = Arc::clone(&listener);
+        let handle = Arc::new(handle);
         std::thread::spawn(move || {
             for mut client in accepting.incoming().map_while(Result::ok).map(BufReader::new) {
                 let handle = Arc::clone(&handle);
@@ -109,7 +105,6 @@ impl HttpServer {
     }
 
     /// Returns `http://127.0.0.1:PORT`.
-    #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.listener.local_addr().expect("the listener is bound"))
     }

@@ -39,7 +39,6 @@ pub struct FaultProxy {
 
 impl FaultProxy {
     /// Starts forwarding everything to the host and port of the URL `upstream`.
-    #[must_use]
     pub fn start(upstream: &str) -> Self {
         let upstream = upstream.split('/').nth(2).expect("a URL with a host").to_owned();
         let state = Arc::new(Mutex::new(State { rule: Box::new(|_| Action::Forward), requests: Vec::new() }));
@@ -53,7 +52,6 @@ impl FaultProxy {
     }
 
     /// Returns `http://127.0.0.1:PORT`.
-    #[must_use]
     pub fn endpoint(&self) -> String {
         self.server.endpoint()
     }
@@ -75,7 +73,8 @@ fn relay(mut request: Request, client: BufReader<TcpStream>, upstream: &str, act
         Action::Delay(delay) => std::thread::sleep(delay),
         _ => {}
     }
-    let (server, back) = (TcpStream::connect(upstream)?, client.get_ref().try_clone()?);
+    let server = TcpStream::connect(upstream)?;
+    let back = client.get_ref().try_clone()?;
     server.set_nodelay(true).and(back.set_nodelay(true))?;
     if request.method == "CONNECT" {
         (&back).write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;

@@ -40,32 +40,27 @@ pub struct ObjectStore {
 
 impl ObjectStore {
     /// Starts the S3 server named by `HOLDFAST_S3_SERVER`; by default MinIO, or else moto.
-    #[must_use]
     pub fn s3() -> Option<Self> {
         let default = if program("minio").exists() { "minio" } else { "moto" };
         Self::launch(&std::env::var("HOLDFAST_S3_SERVER").unwrap_or_else(|_| default.to_owned()), "http")
     }
 
     /// Starts MinIO, for tests that need signatures and policies enforced.
-    #[must_use]
     pub fn minio() -> Option<Self> {
         Self::launch("minio", "http")
     }
 
     /// Starts MinIO with TLS, using the certificate in [`Self::ca_file`].
-    #[must_use]
     pub fn minio_with_tls() -> Option<Self> {
         Self::launch("minio", "https")
     }
 
     /// Starts Azurite, Microsoft's Blob Storage emulator.
-    #[must_use]
     pub fn azure() -> Option<Self> {
         Self::launch("azurite", "http")
     }
 
     /// Starts a Google Cloud Storage stub.
-    #[must_use]
     pub fn gcs() -> Self {
         let stub = gcs::start();
         let mut store = Self::new("gcs", stub.endpoint());
@@ -76,13 +71,11 @@ impl ObjectStore {
     }
 
     /// Returns the site URL of a prefix in the bucket.
-    #[must_use]
     pub fn url(&self, prefix: &str) -> String {
         format!("{}://{BUCKET}/{prefix}", self.scheme)
     }
 
     /// Returns the path of the server's TLS certificate.
-    #[must_use]
     pub fn ca_file(&self) -> String {
         self.path("public.crt")
     }
@@ -92,7 +85,8 @@ impl ObjectStore {
     /// # Errors
     /// The output of curl, unless the status is 2xx.
     pub fn request(&self, method: &str, target: &str) -> Result<String, String> {
-        let (mut curl, mut url) = (Command::new("curl"), format!("{}/{BUCKET}{target}", self.endpoint));
+        let mut curl = Command::new("curl");
+        let mut url = format!("{}/{BUCKET}{target}", self.endpoint);
         isolate(&mut curl).args([
             "-sS",
             "--fail-with-body",
@@ -114,9 +108,9 @@ impl ObjectStore {
     }
 
     /// Returns an account SAS for Azurite with these permission letters (Azure REST API, "Create an account SAS").
-    #[must_use]
     pub fn azure_sas(permissions: &str) -> String {
-        let (expiry, version) = ("2099-01-01T00:00:00Z", "2019-12-12");
+        let expiry = "2099-01-01T00:00:00Z";
+        let version = "2019-12-12";
         let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(SECRET).expect("base64"));
         let tag = hmac::sign(&key, format!("{ACCOUNT}\n{permissions}\nb\nsco\n\n{expiry}\n\n\n{version}\n").as_bytes());
         let signature: String = byte_serialize(BASE64_STANDARD.encode(tag).as_bytes()).collect();
@@ -124,7 +118,6 @@ impl ObjectStore {
     }
 
     /// Creates a MinIO user with an IAM policy, and returns its credentials as environment variables.
-    #[must_use]
     pub fn add_user(&self, name: &str, policy: &str) -> Vec<(&'static str, String)> {
         let secret = format!("secret-of-{name}");
         self.write("policy.json", policy);

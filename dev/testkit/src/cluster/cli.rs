@@ -30,19 +30,16 @@ pub struct Output {
 
 impl Cli {
     /// Creates a runner without a cluster. Configuration and state are stored in `home`.
-    #[must_use]
     pub fn without_cluster(program: &Path, home: &Path) -> Self {
         Self { program: program.to_owned(), home: home.to_owned(), socket: None, variables: Vec::new() }
     }
 
     /// Returns a runner that connects to the given admin socket.
-    #[must_use]
     pub fn on(&self, socket: &Path) -> Self {
         Self { socket: Some(socket.to_owned()), ..self.clone() }
     }
 
     /// Returns a runner with these environment variables, such as an object store's credentials.
-    #[must_use]
     pub fn with_variables(&self, variables: &[(&str, String)]) -> Self {
         Self {
             variables: variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
@@ -51,7 +48,6 @@ impl Cli {
     }
 
     /// Builds a command without starting it.
-    #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = Command::new(&self.program);
         if let Some(socket) = &self.socket {
@@ -63,13 +59,11 @@ impl Cli {
 
     /// Builds a command that runs on a pseudo-terminal, using `script`. Its standard input is typed into the terminal,
     /// and its output is what the terminal shows.
-    #[must_use]
     pub fn on_terminal<S: AsRef<OsStr>>(&self, columns: u16, arguments: &[S]) -> Command {
         self.on_terminal_then(columns, arguments, "")
     }
 
     /// Like [`Self::on_terminal`], followed by shell commands on the same terminal.
-    #[must_use]
     pub fn on_terminal_then<S: AsRef<OsStr>>(&self, columns: u16, arguments: &[S], after: &str) -> Command {
         let quoted = |text: &OsStr| format!("'{}'", text.to_string_lossy().replace('\'', r"'\''"));
         let command = self.command(arguments);

@@ -58,13 +58,11 @@ impl Daemon {
     }
 
     /// Returns the loopback port of the Prometheus endpoint.
-    #[must_use]
     pub fn metrics_port(&self) -> u16 {
         self.dir.metrics_port
     }
 
     /// Scrapes one metric, or returns `None` if the node does not export it.
-    #[must_use]
     pub fn metric(&self, name: &str) -> Option<u64> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port)).ok()?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").ok()?;
@@ -168,31 +166,26 @@ impl Daemon {
     }
 
     /// Returns the process ID while running.
-    #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
     /// Returns the path of the admin socket.
-    #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.dir.socket()
     }
 
     /// Returns the node's directory.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.root()
     }
 
     /// Returns the node's log, across all starts.
-    #[must_use]
     pub fn log(&self) -> String {
         self.dir.logged()
     }
 
     /// Returns the last lines of the log.
-    #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -200,7 +193,6 @@ impl Daemon {
     }
 
     /// Returns the node's number, starting at 1.
-    #[must_use]
     pub fn number(&self) -> usize {
         self.number
     }

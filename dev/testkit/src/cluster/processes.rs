@@ -90,13 +90,11 @@ impl Cluster {
     }
 
     /// Returns a CLI connected to a node, numbered from 1.
-    #[must_use]
     pub fn cli(&self, node: usize) -> Cli {
         self.cli.on(&self.dir.path().join(format!("n{node}")).join("admin.sock"))
     }
 
     /// Returns a CLI without a cluster, as used for disaster recovery.
-    #[must_use]
     pub fn cli_without_cluster(&self) -> &Cli {
         &self.cli
     }
@@ -110,13 +108,11 @@ impl Cluster {
     }
 
     /// Returns a path in the cluster's directory for the test's own files.
-    #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Returns the cluster's directory.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }

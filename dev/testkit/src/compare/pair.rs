@@ -111,7 +111,8 @@ impl<'a> Pair<'a> {
         let ranges = |file: &File, side: &Side<'_>| {
             data_ranges(file, length, options.hole_granularity).context(FileOperation::Inspect, side.path)
         };
-        let (left, right) = (ranges(left, &self.left)?, ranges(right, &self.right)?);
+        let left = ranges(left, &self.left)?;
+        let right = ranges(right, &self.right)?;
         if uncovered(&right, &left) > 0 {
             self.record(Aspect::Holes, [format!("data in {left:?}"), format!("data in {right:?}")]);
         }
@@ -119,7 +120,8 @@ impl<'a> Pair<'a> {
     }
 
     fn compare_bytes(&mut self, left: &mut File, right: &mut File) -> Result<(), TestkitError> {
-        let (mut a, mut b) = (Vec::with_capacity(CHUNK), Vec::with_capacity(CHUNK));
+        let mut a = Vec::with_capacity(CHUNK);
+        let mut b = Vec::with_capacity(CHUNK);
         let mut offset = 0;
         loop {
             read_chunk(left, &mut a).context(FileOperation::Read, self.left.path)?;

@@ -75,7 +75,8 @@ impl Walk<'_> {
     }
 
     fn children(&mut self, relative: &Path, paths: &[PathBuf; 2]) -> Result<Vec<PathBuf>, TestkitError> {
-        let (left, right) = (names(&paths[0])?, names(&paths[1])?);
+        let left = names(&paths[0])?;
+        let right = names(&paths[1])?;
         for name in left.difference(&right) {
             self.record_presence(relative.join(name), ["present", "missing"]);
         }

@@ -75,7 +75,6 @@ pub struct Disk {
 
 impl Disk {
     /// Creates an empty disk.
-    #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         let root = Node { mode: 0o755, opens: 0, body: None };
         let nodes = BTreeMap::from([(ROOT, root)]);
@@ -97,7 +96,6 @@ impl Disk {
     }
 
     /// Returns the disk as it could be after a power loss now. `seed` decides which unsynced changes survive.
-    #[must_use]
     pub fn after_power_loss(&self, seed: &Seed) -> Self {
         let names = self.names.after_power_loss(seed, |number| self.directory(number).is_ok());
         let mut left = Self { names, ..self.clone() };
@@ -112,13 +110,11 @@ impl Disk {
     }
 
     /// Returns the number of successful syncs.
-    #[must_use]
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
 
     /// Returns the total and free space, in 4 KiB pages.
-    #[must_use]
     pub fn space(&self) -> (u64, u64) {
         (self.capacity_pages, self.capacity_pages.saturating_sub(self.used()))
     }

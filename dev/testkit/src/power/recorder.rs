@@ -48,7 +48,6 @@ struct State {
 ///
 /// # Panics
 /// The directory cannot be created.
-#[must_use]
 pub fn dir() -> TempDir {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     in_memory.or_else(|_| tempfile::tempdir()).expect("cannot create a temporary directory")
@@ -67,7 +66,6 @@ impl Moment {
 
 impl Recorder {
     /// Starts recording an empty directory.
-    #[must_use]
     pub fn new(root: &Path) -> Arc<Self> {
         Self::of(root, Disk::new(CAPACITY_BYTES))
     }
@@ -88,19 +86,16 @@ impl Recorder {
     }
 
     /// Returns the file API whose changes are recorded.
-    #[must_use]
     pub fn files(self: &Arc<Self>) -> Files {
         Files::with_hook(Arc::clone(self) as Arc<dyn FileHook>)
     }
 
     /// Returns the current moment.
-    #[must_use]
     pub fn now(&self) -> Moment {
         Moment(self.state().history.len())
     }
 
     /// Returns the disk at a moment, including unsynced changes. A future moment yields the current disk.
-    #[must_use]
     pub fn disk(&self, moment: Moment) -> Disk {
         let state = self.state();
         state.history.get(moment.0).map_or(&state.disk, |(disk, _)| disk).clone()
@@ -180,7 +175,8 @@ fn mirror(disk: &mut Disk, change: FileChange<'_>, path: &Path, root: &Path) -> 
         FileChange::Synced(_) | FileChange::SyncedDir(_) => disk.sync(find(disk, path)?),
         FileChange::Renamed { to, .. } => {
             let to = to.strip_prefix(root).map_err(|_| FsError::Invalid)?;
-            let (from, to) = (split_path(disk, path)?, split_path(disk, to)?);
+            let from = split_path(disk, path)?;
+            let to = split_path(disk, to)?;
             disk.rename(from, to, OnConflict::Replace)
         }
         FileChange::Removed(_) => {
@@ -385,7 +381,8 @@ mod tests {
 
     #[test]
     fn materialized_disk_matches_recording() {
-        let (before, after) = (dir(), dir());
+        let before = dir();
+        let after = dir();
         let recorder = Recorder::new(before.path());
         let files = recorder.files();
         let deep = before.path().join("a/b");

@@ -53,7 +53,6 @@ pub enum PinnedError {
 
 impl PinnedError {
     /// Returns the error's category.
-    #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Unreachable { .. } => ErrorKind::Unavailable,

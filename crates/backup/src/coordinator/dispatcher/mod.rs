@@ -53,7 +53,6 @@ struct DispatcherState {
 
 impl Dispatcher {
     /// Creates a dispatcher. `reported` lists the objects that earlier coordinators recorded.
-    #[must_use]
     pub fn new(context: BackupContext, job: &Job, spool: SpoolReader, reported: &[ObjectReport]) -> Self {
         let names = reported.iter().flat_map(|object| &object.units);
         let queues = Queues::new(names.map(|name| UnitName::from_report(name)).collect());
@@ -185,7 +184,8 @@ impl Dispatcher {
 
     /// Requeues the units of workers that are offline or have been silent for `silence`. Returns their number.
     pub fn requeue_lost(&self, silence: Duration) -> usize {
-        let (peers, now) = (&self.context.peers, self.context.clock.now());
+        let peers = &self.context.peers;
+        let now = self.context.clock.now();
         let is_offline = |node: NodeId| node != self.context.node && !peers.is_alive(node);
         let mut state = self.state.lock();
         let DispatcherState { queues, last_seen, .. } = &mut *state;
@@ -282,13 +282,11 @@ pub struct DispatcherGuard {
 
 impl Dispatchers {
     /// Creates an empty registry.
-    #[must_use]
     pub fn new(node: NodeId, clock: Clock) -> Self {
         Self { node, clock, by_job: watch::Sender::new(BTreeMap::new()) }
     }
 
     /// Registers a dispatcher until the guard is dropped.
-    #[must_use]
     pub fn register(&self, dispatcher: Arc<Dispatcher>) -> DispatcherGuard {
         self.by_job.send_modify(|by_job| drop(by_job.insert(dispatcher.job, Arc::clone(&dispatcher))));
         DispatcherGuard { dispatchers: self.clone(), dispatcher }

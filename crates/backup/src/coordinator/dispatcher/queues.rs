@@ -99,7 +99,6 @@ pub struct Queues<P> {
 
 impl<P: Clone> Queues<P> {
     /// Creates empty queues. Units in `reported_before` were finished under an earlier coordinator.
-    #[must_use]
     pub fn new(reported_before: HashSet<UnitName>) -> Self {
         Self {
             waiting: BTreeMap::new(),
@@ -217,25 +216,21 @@ impl<P: Clone> Queues<P> {
     }
 
     /// Returns a unit on which workers failed at least `failures_max` times. Process crashes do not count.
-    #[must_use]
     pub fn failing_unit(&self, failures_max: u32) -> Option<&UnitName> {
         self.failures.iter().find(|(_, failures)| **failures >= failures_max).map(|(name, _)| name)
     }
 
     /// Returns whether every unit is done.
-    #[must_use]
     pub fn is_finished(&self) -> bool {
         self.plan_complete && self.done == self.planned
     }
 
     /// Returns the number of finished and of planned units.
-    #[must_use]
     pub const fn progress(&self) -> (u64, u64) {
         (self.done, self.planned)
     }
 
     /// Returns the number of waiting and of assigned units.
-    #[must_use]
     pub fn lengths(&self) -> (usize, usize) {
         (self.waiting.values().map(|queue| queue.units.len()).sum(), self.assigned.len())
     }

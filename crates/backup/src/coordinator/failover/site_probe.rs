@@ -87,7 +87,8 @@ pub async fn check_rejections(
 }
 
 async fn probe_nodes(context: &BackupContext, site: &Site, others: Vec<NodeId>) -> Probe {
-    let (mut problems, mut outcome) = (Vec::new(), None);
+    let mut problems = Vec::new();
+    let mut outcome = None;
     for node in others.into_iter().filter(|node| context.peers.is_alive(*node)) {
         match probe_node(context, node, site).await {
             Ok(None) => return Probe::Node(node),

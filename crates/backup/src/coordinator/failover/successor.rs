@@ -27,9 +27,6 @@ pub enum Successor {
 }
 
 /// Finds a node that has the job's keys, trying this node first.
-///
-/// # Errors
-/// The state cannot be read.
 pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Successor, CoordinatorError> {
     let (site, others) = site_and_others(context, job).await?;
     if context.writer_keys(&site).is_some() {
@@ -59,7 +56,9 @@ pub async fn fail_over_commit(
 /// Returns the job's site and the other nodes in ring order after this one, so that repeated failovers visit every
 /// node.
 pub async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>), CoordinatorError> {
-    let (state, site, here) = (context.state.clone(), job.site, context.node);
+    let state = context.state.clone();
+    let site = job.site;
+    let here = context.node;
     let read = move || {
         let view = state.view().map_err(CoordinatorError::from)?;
         let mut others: Vec<_> = view.nodes()?.into_iter().map(|node| node.id).filter(|node| *node != here).collect();

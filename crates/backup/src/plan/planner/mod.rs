@@ -119,9 +119,6 @@ impl<'a> Planner<'a> {
     }
 
     /// Emits all units.
-    ///
-    /// # Errors
-    /// `emit` or the store failed.
     pub fn run(mut self) -> Result<PlanTotals, PlanError> {
         match self.base.take() {
             Some(mut base) => self.nominate_differences(&mut base)?,
@@ -235,7 +232,8 @@ impl<'a> Planner<'a> {
 
     /// Queues an inode, unless it is in neither set.
     fn nominate(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
-        let (before, now) = (base.links(lin)?, self.now.links(lin)?);
+        let before = base.links(lin)?;
+        let now = self.now.links(lin)?;
         self.totals.count_move(!before.is_empty(), !now.is_empty());
         let link = now.into_iter().chain(before).next();
         if link.is_none() && lin != Lin::ROOT {
@@ -266,7 +264,6 @@ impl<'a> Planner<'a> {
 
 impl PlanTotals {
     /// Returns the number of inodes in the set, given their number at the base.
-    #[must_use]
     pub const fn lins_in_set(&self, at_base: u64) -> u64 {
         at_base.saturating_add(self.lins_entered).saturating_sub(self.lins_left)
     }

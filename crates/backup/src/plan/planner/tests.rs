@@ -60,7 +60,8 @@ fn set(lins: &[Lin]) -> BTreeSet<Lin> {
 #[test]
 fn full_backup_nominates_set_once_in_directory_order() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let outside = fixture.mkdir(Lin::ROOT, "out");
     let b = fixture.mkdir(inside, "b");
     let below = fixture.file(b, "x", b"1");
     let a = fixture.file(inside, "a", b"2");
@@ -87,7 +88,8 @@ fn overlapping_roots_are_nominated_once() {
 #[test]
 fn incremental_nominates_only_changes_in_set() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let outside = fixture.mkdir(Lin::ROOT, "out");
     let kept = fixture.file(inside, "kept", b"1");
     let changed = fixture.file(inside, "changed", b"1");
     let gone = fixture.file(inside, "gone", b"1");
@@ -109,7 +111,8 @@ fn incremental_nominates_only_changes_in_set() {
 #[test]
 fn directory_crossing_set_boundary_nominates_subtree() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let outside = fixture.mkdir(Lin::ROOT, "out");
     let entering = fixture.mkdir(outside, "entering");
     let entering_below = fixture.mkdir(entering, "d");
     let entering_file = fixture.file(entering_below, "f", b"1");
@@ -130,7 +133,8 @@ fn directory_crossing_set_boundary_nominates_subtree() {
 #[test]
 fn combined_moves_nominate_each_inode_once() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let outside = fixture.mkdir(Lin::ROOT, "out");
     let a = fixture.mkdir(outside, "a");
     let b = fixture.mkdir(a, "b");
     let c = fixture.mkdir(b, "c");
@@ -151,7 +155,8 @@ fn combined_moves_nominate_each_inode_once() {
 #[test]
 fn unlinking_last_name_in_set_nominates_file() {
     let mut fixture = Fixture::new();
-    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let outside = fixture.mkdir(Lin::ROOT, "out");
     let half = fixture.file(inside, "half", b"1");
     fixture.link(half, outside, "half");
     let base = fixture.snapshot("base");
@@ -167,7 +172,8 @@ fn unlinking_last_name_in_set_nominates_file() {
 fn open_unlinked_file_is_not_in_set() {
     let mut fixture = Fixture::new();
     let inside = fixture.mkdir(Lin::ROOT, "in");
-    let (held, root) = (fixture.file(inside, "held", b"1"), fixture.file(Lin::ROOT, "root", b"1"));
+    let held = fixture.file(inside, "held", b"1");
+    let root = fixture.file(Lin::ROOT, "root", b"1");
     let base = fixture.snapshot("base");
     let temporary = fixture.file(inside, "fleeting", b"1");
     for (parent, name, lin) in [(inside, "held", held), (inside, "fleeting", temporary), (Lin::ROOT, "root", root)] {

@@ -31,7 +31,8 @@ impl Cluster {
             return Content::Inline(Bytes::copy_from_slice(content));
         }
         let group = self.view().placement_groups().unwrap().remove(0);
-        let (mut extents, mut blocks) = (Vec::new(), Vec::new());
+        let mut extents = Vec::new();
+        let mut blocks = Vec::new();
         let mut at = offset;
         for plain in content.chunks(300_000) {
             let encoded = block::encode(plain).unwrap();
@@ -62,7 +63,10 @@ impl Cluster {
         self.sequence += 1;
         let id = BlockId { session: self.session, sequence: self.sequence };
         let length = u32::try_from(content.len()).unwrap();
-        let (offset, block_offset, block_length, pg) = (0, 0, length, group.id);
+        let offset = 0;
+        let block_offset = 0;
+        let block_length = length;
+        let pg = group.id;
         let extent = Extent { offset, length, block: id, block_offset, block_length, digest, pg };
         let stored = block::encode(content).unwrap().stored;
         self.shared.blocks.put(vec![NewBlock { id, pg, digest, stored }]).await.unwrap();
@@ -70,7 +74,8 @@ impl Cluster {
     }
 
     pub fn create(&self, parent: Lin, name: &str, kind: FileKind, content: Content, size: u64, target: &str) -> Lin {
-        let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        let uid = rustix::process::getuid().as_raw();
+        let gid = rustix::process::getgid().as_raw();
         let mtime = Some(Timestamp { seconds: 1_600_000_000, nanoseconds: 123_456_789 });
         let target = Bytes::from(target.to_owned());
         let inode = NewInode { uid, gid, mtime, target, content, size, ..NewInode::new(kind, 0o750) };
@@ -105,7 +110,8 @@ impl Cluster {
                         _ => self.shared.blocks.get(extent.block).await.unwrap().unwrap().stored,
                     };
                     let plain = block::decode(&stored, &extent.digest).unwrap();
-                    let (to, from) = (usize::try_from(extent.offset).unwrap(), extent.block_offset as usize);
+                    let to = usize::try_from(extent.offset).unwrap();
+                    let from = extent.block_offset as usize;
                     let length = extent.length as usize;
                     content[to..to + length].copy_from_slice(&plain[from..from + length]);
                 }

@@ -45,7 +45,8 @@ pub struct Cluster {
 impl Cluster {
     pub async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (seed, tasks) = (Seed::from_os(), testkit::tasks());
+        let seed = Seed::from_os();
+        let tasks = testkit::tasks();
         let store = Store::open(dir.path().join("state")).unwrap();
         let site_dir = dir.path().join("site");
         std::fs::create_dir(&site_dir).unwrap();

@@ -115,7 +115,8 @@ impl Shared {
 impl Node {
     /// Returns access to tiered blocks with empty caches, and its scratch directory.
     pub fn cloud(&self) -> (CloudTier, tempfile::TempDir) {
-        let (host, dir) = (Arc::new(self.clone()), tempfile::tempdir().unwrap());
+        let host = Arc::new(self.clone());
+        let dir = tempfile::tempdir().unwrap();
         let context = TierContext {
             state: host.clone(),
             blocks: host.clone(),

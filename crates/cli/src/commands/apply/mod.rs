@@ -64,7 +64,8 @@ enum Desired {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let source = Source::read(arguments.file)?;
     let declared = source.parse()?;
-    let (client, format) = (invocation.connect().await?, invocation.output.format());
+    let client = invocation.connect().await?;
+    let format = invocation.output.format();
     // Not an error: a new cluster is often configured before its data arrives.
     for path in declared.policy.values().flat_map(|policy| policy.paths.get_ref()) {
         if let Err(error) = policy::check_root(&client, &path.0).await {
@@ -95,17 +96,20 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 
 /// Compares the file with the cluster. Sites come first, because policies refer to them.
 async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Vec<(Diff, Desired)>, CliError> {
-    let (sites, policies, schedules) =
-        (client.sites().await?, client.policies().await?, client.snapshot_schedules().await?);
+    let sites = client.sites().await?;
+    let policies = client.policies().await?;
+    let schedules = client.snapshot_schedules().await?;
     let is_planned =
         |steps: &[(Diff, _)], kind, name: &str| steps.iter().any(|(diff, _)| diff.kind == kind && diff.name == name);
     let mut steps = Vec::new();
     for (name, entry) in declared.site {
-        let (current, span) = (sites.iter().find(|site| site.name == name.0), entry.url.span());
+        let current = sites.iter().find(|site| site.name == name.0);
+        let span = entry.url.span();
         steps.push(plan_site(&name.0, entry, current).map_err(|error| source.error(span, error))?);
     }
     for (name, entry) in declared.policy {
-        let (names, span) = (entry.site.get_ref().as_slice().to_vec(), entry.site.span());
+        let names = entry.site.get_ref().as_slice().to_vec();
+        let span = entry.site.span();
         let is_known = |site: &str| is_planned(&steps, "site", site) || sites.iter().any(|known| known.name == site);
         if let Some(site) = names.iter().find(|site| !is_known(site)) {
             return Err(source.error(span, format!("unknown site {site:?}: declare [site.{site}]")));
@@ -125,7 +129,8 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
     for (name, entry) in declared.snapshot_schedule {
         let current = schedules.iter().find(|schedule| schedule.name == name.0);
         let spec = entry.into_spec(name.0, current);
-        let (old, new) = (current.map(snapshot_schedule_fields), snapshot_schedule_fields(&spec));
+        let old = current.map(snapshot_schedule_fields);
+        let new = snapshot_schedule_fields(&spec);
         steps.push((Diff::new("snapshot_schedule", &spec.name, old, new), Desired::SnapshotSchedule(spec)));
     }
     let existing = (sites.iter().map(|site| ("site", &site.name)))
@@ -206,7 +211,8 @@ async fn execute(
 ) -> Result<(), CliError> {
     match (desired, diff.action) {
         (Desired::Site(entry, spec), action) => {
-            let (name, format) = (&diff.name, invocation.output.format());
+            let name = &diff.name;
+            let format = invocation.output.format();
             let passphrase = entry.passphrase_file.clone().map_or_else(|| passphrase.clone(), PassphraseSource::from);
             if action == Action::Create {
                 site::add(client, name, spec, &entry.options, &passphrase).await?;

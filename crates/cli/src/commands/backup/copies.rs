@@ -54,7 +54,8 @@ pub async fn follow(
 /// Fails unless enough jobs have made a complete copy or are still making one.
 async fn check_copies(policy: &Policy, jobs: &[Job], client: &Client) -> Result<(), CliError> {
     let is_copy = |job: &&Job| !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled);
-    let (made, required) = (jobs.iter().filter(is_copy).count(), policy.spec.required_copies());
+    let made = jobs.iter().filter(is_copy).count();
+    let required = policy.spec.required_copies();
     if made >= required {
         return jobs.iter().filter(is_copy).try_for_each(check_outcome);
     }

@@ -23,7 +23,8 @@ fn recovery_line(recovery: v1::RecoveryProgress) -> Option<String> {
         || "nothing is being copied".to_owned(),
         |left| format!("copying {}/s, about {} left", text::bytes(bytes_per_second), text::between(at(0), at(left))),
     );
-    let (missing, misplaced) = (text::bytes(under_replicated_bytes), text::bytes(misplaced_bytes));
+    let missing = text::bytes(under_replicated_bytes);
+    let misplaced = text::bytes(misplaced_bytes);
     Some(format!("recovery: {missing} under-replicated, {misplaced} to move; {pace}"))
 }
 

@@ -201,7 +201,8 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
 
 /// Describes a clock jump, if any, and the command that accepts it.
 fn clock_jump_hint(status: &v1::ClusterStatus) -> Option<String> {
-    let (state, shown) = (format_time(status.state_time)?, format_time(status.time_jump?.shown)?);
+    let state = format_time(status.state_time)?;
+    let shown = format_time(status.time_jump?.shown)?;
     Some(format!(
         "  cluster time is {state}, but the leader's clock shows {shown}; if the clock is correct, run:\n  holdfast \
          cluster accept-time {shown}"

@@ -31,8 +31,10 @@ pub struct Arguments {
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let reading = arguments.at.open("fs cat", invocation).await?;
-    let (client, snapshot) = (&reading.client, reading.snapshot);
-    let (start, length) = (arguments.offset, arguments.length.unwrap_or(u64::MAX));
+    let client = &reading.client;
+    let snapshot = reading.snapshot;
+    let start = arguments.offset;
+    let length = arguments.length.unwrap_or(u64::MAX);
     let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let path = path(text)?;

@@ -31,7 +31,8 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let session = invocation.open_session().await?;
     let client = session.client();
-    let (from, to) = (path(&arguments.source)?, path(&arguments.destination)?);
+    let from = path(&arguments.source)?;
+    let to = path(&arguments.destination)?;
     let snapshot = arguments.at.pin("fs clone", &session).await?;
     let source = client.resolve(&from, LastLink::Follow, snapshot).await.map_err(CliError::at(&from))?;
     if source.kind != FileKind::File {

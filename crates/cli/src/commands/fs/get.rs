@@ -39,7 +39,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         return Err(CliError::Usage { message });
     }
     let reading = arguments.at.open("fs get", invocation).await?;
-    let (client, snapshot) = (reading.client.clone(), reading.snapshot);
+    let client = reading.client.clone();
+    let snapshot = reading.snapshot;
     let progress = Arc::new(Progress::new("downloaded", &invocation.output));
     let tasks = invocation.tasks.clone();
     let get = Get { client, tasks, snapshot, to, recursive: arguments.recursive, progress: Arc::clone(&progress) };
@@ -75,7 +76,8 @@ impl Get<'_> {
         }
         let (dir, relative) = local_destination(self.to, &source, is_directory)?;
         let target = LocalTarget::open(&dir, Existing::Overwrite)?;
-        let (client, tasks) = (self.client.clone(), self.tasks.clone());
+        let client = self.client.clone();
+        let tasks = self.tasks.clone();
         let download = Download::new(client, tasks, self.snapshot, target, Arc::clone(&self.progress));
         download.run(found.lin, relative).await
     }
@@ -106,7 +108,8 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
 }
 
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
-    let (mut line, mut value) = (format!("downloaded {}", report.copied.line()), report.copied.value());
+    let mut line = format!("downloaded {}", report.copied.line());
+    let mut value = report.copied.value();
     add_warnings(&report.warnings, &mut line, &mut value);
     value.insert("failed".to_owned(), report.failed.into());
     output.summary(line, &value.into())

@@ -39,7 +39,8 @@ struct Lister<'a> {
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let reading = arguments.at.open("fs ls", invocation).await?;
-    let (client, snapshot) = (reading.client.clone(), reading.snapshot);
+    let client = reading.client.clone();
+    let snapshot = reading.snapshot;
     let style = if arguments.long { Style::Long } else { Style::Short };
     let mut lister = Lister { client, output: &mut invocation.output, snapshot, style };
     for_each_path(&arguments.paths, lister.output.format(), async |text| {
@@ -50,7 +51,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
                 true => lister.client.describe(found.lin, Parts::default(), snapshot).await?.device,
                 false => None,
             };
-            let (path, attributes) = (path.as_bytes(), &found);
+            let path = path.as_bytes();
+            let attributes = &found;
             return ListEntry { path, name: path, attributes, target: None, device }.show(style, lister.output);
         }
         if arguments.recursive {
@@ -82,7 +84,8 @@ impl Lister<'_> {
                     let detail = details.get(lin);
                     let target = detail.filter(|_| *kind == FileKind::Symlink).map(|inode| &inode.target[..]);
                     let device = detail.and_then(|inode| inode.device);
-                    let (path, name) = (child.as_bytes(), name.as_bytes());
+                    let path = child.as_bytes();
+                    let name = name.as_bytes();
                     ListEntry { path, name, attributes, target, device }.show(self.style, self.output)?;
                 }
                 if *kind == FileKind::Directory {

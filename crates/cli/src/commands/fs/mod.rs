@@ -199,7 +199,8 @@ fn path(text: &OsString) -> Result<FilePath, CliError> {
 
 /// Returns an empty inode owned by the effective user and group.
 fn new_inode(kind: FileKind, mode: u32) -> NewInode {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     NewInode { uid, gid, ..NewInode::new(kind, mode) }
 }
 

@@ -137,7 +137,8 @@ fn is_directory(path: &Path) -> Result<bool, CliError> {
 }
 
 fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
-    let (mut line, mut value) = (format!("uploaded {}", report.copied.line()), report.copied.value());
+    let mut line = format!("uploaded {}", report.copied.line());
+    let mut value = report.copied.value();
     value.insert("changed_while_read".to_owned(), report.changed.into());
     value.insert("failed".to_owned(), report.failed.into());
     if report.changed > 0 {

@@ -49,7 +49,8 @@ async fn exchange(paths: &[OsString], invocation: &mut Invocation) -> Result<(),
         return Err(CliError::Usage { message: "--exchange requires exactly two paths".to_owned() });
     };
     let session = invocation.open_session().await?;
-    let (one, other) = (path(one)?, path(other)?);
+    let one = path(one)?;
+    let other = path(other)?;
     let (Location { parent: from_parent, name: from_name }, _) = Location::existing(session.client(), &one).await?;
     let (Location { parent: to_parent, name: to_name }, _) = Location::existing(session.client(), &other).await?;
     let rename = Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Exchange };

@@ -31,7 +31,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let path = path(text)?;
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
-        let (mut lines, mut value) = (lines(&path, &inode), value(&path, &inode));
+        let mut lines = lines(&path, &inode);
+        let mut value = value(&path, &inode);
         let tiering = client.file_tiering(found.lin, snapshot).await?;
         lines.extend(tiering_lines(&tiering));
         if let Some(object) = value.as_object_mut() {

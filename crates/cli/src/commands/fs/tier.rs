@@ -38,7 +38,9 @@ pub struct PinArguments {
 
 pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let reading = arguments.at.open("fs tier", invocation).await?;
-    let (client, snapshot, output) = (&reading.client, reading.snapshot, &mut invocation.output);
+    let client = &reading.client;
+    let snapshot = reading.snapshot;
+    let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
         arguments.key.grant(&sites_for(client, &path).await?, client, output.format()).await?;
@@ -53,7 +55,9 @@ pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Resu
 
 pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let reading = arguments.at.open("fs recall", invocation).await?;
-    let (client, snapshot, output) = (&reading.client, reading.snapshot, &mut invocation.output);
+    let client = &reading.client;
+    let snapshot = reading.snapshot;
+    let output = &mut invocation.output;
     let sites = client.tiering_status().await?.sites;
     let mut sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
     // Any site may have a copy of what another has lost.
@@ -70,7 +74,8 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
 }
 
 pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (client, output) = (&invocation.connect().await?, &mut invocation.output);
+    let client = &invocation.connect().await?;
+    let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, None).await?;
         let pinned = client.set_pin(lin, pin).await.map_err(CliError::at(&path))?;

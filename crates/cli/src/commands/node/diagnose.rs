@@ -60,8 +60,9 @@ fn cells(criterion: &v1::Criterion) -> Vec<String> {
 }
 
 fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
-    let (name, rank, labels) =
-        (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
+    let name = &report.name;
+    let rank = rank(report.rank).unwrap_or_default();
+    let labels = labels::of(report.labels.as_ref());
     let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.probers.join(", "));
     let found = found + &report.quote.as_ref().map(quote).unwrap_or_default();
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);

@@ -123,7 +123,8 @@ async fn set_mode(
         client = invocation.connect().await?;
     }
     if wait && mode != NodeMode::Maintenance {
-        let (subject, request) = (format!("node {name}"), v1::DrainProgressRequest { node: id, volume: String::new() });
+        let subject = format!("node {name}");
+        let request = v1::DrainProgressRequest { node: id, volume: String::new() };
         let drain = Drain { subject, request, until_removed: is_removal, asks_subject: status.answered_by == id };
         drain.wait(&client, &invocation.output).await?;
     }
@@ -164,8 +165,8 @@ async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
 fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
     let v1::Node { id, name, address, .. } = status.node.clone().unwrap_or_default();
     let role = if leader == Some(id) { "leader" } else { role_name(status.role()) };
-    let (mode, groups) =
-        (mode_name(status.mode()), status.volumes.iter().map(|volume| volume.placement_groups).sum::<u32>());
+    let mode = mode_name(status.mode());
+    let groups = status.volumes.iter().map(|volume| volume.placement_groups).sum::<u32>();
     let health = match status.health() {
         v1::NodeHealth::Out => "out",
         v1::NodeHealth::Down => "down",

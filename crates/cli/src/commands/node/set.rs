@@ -27,7 +27,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let client = invocation.connect().await?;
     let names = NodeNames::fetch(&client).await?;
     let node = names.resolve(&arguments.node)?;
-    let (name, labels) = (names.name(node.0), labels::of(Some(&client.set_labels(node, changes).await?)));
+    let name = names.name(node.0);
+    let labels = labels::of(Some(&client.set_labels(node, changes).await?));
     warn_of_unmet_rules(&client, invocation.output.format()).await;
     let line = format!("node {name}: {labels}, building {}, power {}", labels.building, labels.power);
     invocation.output.summary(line, &json!({ "node": node.0, "name": name, "labels": labels::value(&labels) }))

@@ -39,7 +39,8 @@ pub struct Arguments {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (repository, spool) = (self.repository.open_head(&invocation.output).await?, Spool::new());
+        let repository = self.repository.open_head(&invocation.output).await?;
+        let spool = Spool::new();
         let old = Box::pin(self.plan(&repository, self.old, spool.options("old"))).await?;
         let new = Box::pin(self.plan(&repository, self.new, spool.options("new"))).await?;
         let Some(mut diff) = Diff::new(old.as_ref(), new.as_ref()).await? else {

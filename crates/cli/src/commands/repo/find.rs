@@ -50,7 +50,8 @@ impl Arguments {
 fn show(version: &FileVersion<'_>, width: usize, output: &mut Output) -> Result<(), CliError> {
     let FileVersion { path, lin, inode, backups } = version;
     let (Some(first), Some(last)) = (backups.first(), backups.last()) else { return Ok(()) };
-    let (path, attributes) = (path.absolute(), inode.attributes(*lin));
+    let path = path.absolute();
+    let attributes = inode.attributes(*lin);
     if output.format() == Format::Json {
         let mut value = text::attributes(&attributes);
         let numbers: Vec<_> = backups.iter().map(|backup| backup.epoch).collect();

@@ -50,7 +50,8 @@ struct Totals {
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let inventory = Inventory::of(&Box::pin(self.repository.list()).await?);
-        let (client, output) = (invocation.connect().await?, &mut invocation.output);
+        let client = invocation.connect().await?;
+        let output = &mut invocation.output;
         let snapshot = match self.snapshot {
             Some(name) => {
                 let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.name == name);
@@ -60,7 +61,9 @@ impl Arguments {
         };
         let request =
             v1::FindLostBlocksRequest { path: self.path.into_encoded_bytes().into(), snapshot, quick: self.quick };
-        let (mut found, mut batch, mut totals) = (client.lost_blocks(&request).await?, Vec::new(), Totals::default());
+        let mut found = client.lost_blocks(&request).await?;
+        let mut batch = Vec::new();
+        let mut totals = Totals::default();
         while let Some(block) = found.next().await? {
             batch.push(block);
             if batch.len() == BATCH {
@@ -91,7 +94,8 @@ async fn heal(
 ) -> Result<(), CliError> {
     let digests: BTreeSet<_> = extents.iter().map(|(_, extent)| inventory.keys().keyed(&extent.digest)).collect();
     let copies = inventory.find_blocks(&digests).await?;
-    let (mut blocks, mut files) = (BTreeMap::new(), BTreeMap::new());
+    let mut blocks = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for (path, extent) in extents {
         let id = extent.block;
         if let Entry::Vacant(outcome) = blocks.entry(id) {

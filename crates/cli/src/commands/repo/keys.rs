@@ -69,7 +69,8 @@ pub async fn run(command: Command, output: &mut Output) -> Result<(), CliError> 
 
 /// Opens the repository and lists its keys, each with whether the passphrase in use opens it.
 async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository, Vec<(StoredKey, bool)>), CliError> {
-    let (site, unlock) = (options.site().await?, options.unlock().await?);
+    let site = options.site().await?;
+    let unlock = options.unlock().await?;
     let repository = Repository::open(&site, unlock.clone()).await?;
     warn_about_damage(&repository, output);
     let mut keys = Vec::new();
@@ -86,7 +87,8 @@ async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repositor
 async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
     let (_, keys) = open(options, output).await?;
     let row = |(key, is_current): &(StoredKey, bool)| {
-        let (label, created) = (key.object.label.as_deref(), key.object.created);
+        let label = key.object.label.as_deref();
+        let created = key.object.created;
         let cells = vec![
             key.id.clone(),
             if *is_current { "yes" } else { "-" }.to_owned(),
@@ -100,7 +102,8 @@ async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), Cl
 
 impl NewKey {
     async fn add_to(self, repository: &Repository) -> Result<StoredKey, CliError> {
-        let (passphrase, now) = (read_new(self.new_passphrase_file.as_deref()).await?, Clock::real().wall());
+        let passphrase = read_new(self.new_passphrase_file.as_deref()).await?;
+        let now = Clock::real().wall();
         let created = Timestamp { seconds: now.seconds, nanoseconds: 0 };
         let new = NewPassphrase { passphrase, label: self.label, created, cost: PassphraseCost::RECOMMENDED };
         Ok(repository.add_passphrase(new, &Seed::from_os()).await?)
@@ -149,7 +152,7 @@ async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> R
     }
 }
 
-/// Prints plain SQL even with `--json`, because keys must never appear in JSON output (rule P32).
+/// Prints plain SQL even with `--json`, because keys must never appear in JSON output (docs/protocols.md#secrets).
 async fn duckdb(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
     let repository = options.list().await?;
     let url = repository.site().url().trim_end_matches('/');

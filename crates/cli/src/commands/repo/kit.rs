@@ -106,7 +106,8 @@ async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation
     let site = open_site(&read_kit(file)?.url, None, access).await?;
     let repository = open_with_kit(file, &site).await?.list().await?;
     warn_about_damage(&repository, &invocation.output);
-    let (id, count) = (repository.id(), repository.backups().len());
+    let id = repository.id();
+    let count = repository.backups().len();
     let line =
         format!("the kit is valid for repository {id}, which has {}", text::count(count as u64, "backup", "backups"));
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))

@@ -1,4 +1,5 @@
-//! Opens the repositories of several kits, and finds the copies of one backup in them (rule P39).
+//! Opens the repositories of several kits, and finds the copies of one backup in them
+//! (docs/protocols.md#independent-copies).
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ pub async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec
         (index, options, repository)
     };
     let mut pending: FuturesUnordered<_> = kits.iter().cloned().enumerate().map(open).collect();
-    let (mut opened, mut failure) = (Vec::new(), None);
+    let mut opened = Vec::new();
+    let mut failure = None;
     loop {
         let limit = if opened.is_empty() { Duration::from_hours(24) } else { GRACE };
         match Clock::real().timeout(limit, pending.next()).await {
@@ -67,7 +69,8 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
         return Ok(Copies { sources: vec![wanted.clone()], repositories: Vec::new() });
     }
     let opened = open_all(&kits, output).await?;
-    let (mut found, mut failure) = (Vec::<(BackupInfo, usize, BackupOptions)>::new(), None);
+    let mut found = Vec::<(BackupInfo, usize, BackupOptions)>::new();
+    let mut failure = None;
     for site in opened.iter().filter(|site| site.index == 0 || !wanted.is_numbered()) {
         let source = wanted.at_repository(site.options.clone(), None);
         match Box::pin(source.open(output)).await {

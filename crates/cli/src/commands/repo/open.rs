@@ -341,11 +341,14 @@ fn locate(
 /// Opens a site with this user's credentials, timeouts and retries.
 pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
     let (location, settings) = locate(url, kit_url, access)?;
-    let (options, url) = (SiteOptions::from(access.clone()), location.clone());
+    let options = SiteOptions::from(access.clone());
+    let url = location.clone();
     let load = move || Ok(Config { settings: settings.clone(), credentials: options.credentials(&url)? });
     let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST).before_contact(RETRIES_BEFORE_CONTACT);
     let open = || {
-        let (location, load, version_at) = (location.clone(), load.clone(), access.version_at);
+        let location = location.clone();
+        let load = load.clone();
+        let version_at = access.version_at;
         blocking(move || match version_at {
             Some(time) => Site::connect_at(&location, time, load),
             None => Site::connect(&location, load),

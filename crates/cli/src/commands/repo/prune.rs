@@ -58,7 +58,8 @@ impl Arguments {
 
 impl SweepArguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (repository, Deletion { dry_run, grace }) = (self.repository.list().await?, self.deletion);
+        let repository = self.repository.list().await?;
+        let Deletion { dry_run, grace } = self.deletion;
         let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
         let report = Box::pin(repository.sweep(SweepOptions { grace, now, dry_run })).await?;
         warn_about_damage(&repository, &invocation.output);

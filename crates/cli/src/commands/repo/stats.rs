@@ -45,8 +45,8 @@ impl Arguments {
         let newest: BTreeMap<_, _> = backups.iter().map(|backup| (&backup.policy, backup)).collect();
         let mut values = Vec::new();
         for (policy, backup) in newest {
-            let (source, spool) =
-                (Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch }, Spool::new());
+            let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
+            let spool = Spool::new();
             let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
             let summary = plan.summary().await?;
             lines.push(format!(
@@ -78,7 +78,8 @@ impl Arguments {
 }
 
 async fn stored(site: &Site) -> Result<Stored, CliError> {
-    let (mut stored, mut after) = (Stored::default(), None);
+    let mut stored = Stored::default();
+    let mut after = None;
     loop {
         let page = site.list("", after.as_deref(), site.page_max()).await?;
         for object in &page {

@@ -30,7 +30,8 @@ pub struct Arguments {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (client, output) = (invocation.connect().await?, &mut invocation.output);
+        let client = invocation.connect().await?;
+        let output = &mut invocation.output;
         let site = find_site(&client, &self.site).await?.id.0;
         let read_data = self.read_data.map(|amount| v1::ReadData { amount: Some(amount) });
         if let Some(interval_seconds) = self.every {
@@ -82,7 +83,8 @@ fn counts(report: &v1::VerifyReport) -> String {
         0 => String::new(),
         count => format!(", skipped {count} in an archive class"),
     };
-    let (objects, bytes) = (text::count(report.objects, "object", "objects"), text::bytes(report.bytes));
+    let objects = text::count(report.objects, "object", "objects");
+    let bytes = text::bytes(report.bytes);
     format!("{objects} ({bytes}), read {} ({}){archived}", report.objects_read, text::bytes(report.bytes_read))
 }
 

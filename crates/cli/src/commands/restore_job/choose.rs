@@ -98,9 +98,11 @@ async fn points(
     backups.retain(|backup| until.is_none_or(|until| is_before(backup.snapshot_time, until)));
     backups.sort_by_key(|backup| (backup.snapshot_time, backup.epoch));
     let newest: BTreeMap<_, _> = backups.into_iter().map(|backup| (&backup.policy, backup)).collect();
-    let (journals, mut points) = (Box::pin(site.repository.journals()).await?, BTreeMap::new());
+    let journals = Box::pin(site.repository.journals()).await?;
+    let mut points = BTreeMap::new();
     for (policy, backup) in newest {
-        let (mut until, mut has_gap) = (until, false);
+        let mut until = until;
+        let mut has_gap = false;
         let replayed = loop {
             match Box::pin(replay_newest(&site.repository, &journals, backup, until)).await {
                 Err(RepoError::JournalGap { name, reason, intact, .. }) if until != Some(intact) => {

@@ -48,7 +48,9 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     let mut others = arguments.repository.each()?;
     let newest =
         if others.len() > 1 { Box::pin(newest_site(&others, arguments.at, &invocation.output)).await? } else { 0 };
-    let (options, adopt, at) = (others.remove(newest), !arguments.no_adopt, arguments.at.map(Into::into));
+    let options = others.remove(newest);
+    let adopt = !arguments.no_adopt;
+    let at = arguments.at.map(Into::into);
     let cluster = v1::RecoverCluster { adopt, instant: arguments.instant, at, has_kit: options.kit()?.is_some() };
     let request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
     if let Some(kit) = options.kit()?.filter(|_| adopt)
@@ -84,7 +86,8 @@ fn renew_kit(
     target: Option<&Path>,
     request: &v1::StartRestoreRequest,
 ) -> Result<Option<String>, CliError> {
-    let (kit, settings): (_, SiteSettings) = (read_kit(file)?, request.settings.clone().unwrap_or_default().into());
+    let kit = read_kit(file)?;
+    let settings: SiteSettings = request.settings.clone().unwrap_or_default().into();
     let (location, old) = from_kit_url(&kit.url)?;
     if (&location.to_string(), &old.endpoint, &old.account) == (&request.url, &settings.endpoint, &settings.account) {
         return Ok(None);
@@ -98,6 +101,7 @@ fn renew_kit(
     Files::real().write_atomic(&target, renewed.to_text().as_bytes(), KIT_MODE).map_err(|error| CliError::Usage {
         message: format!("cannot write a recovery kit for the new location: {error}; choose a file with --new-kit"),
     })?;
-    let (file, target) = (file.display(), target.display());
+    let file = file.display();
+    let target = target.display();
     Ok(Some(format!("{file} still leads to {location}: replace all its copies with the new recovery kit {target}")))
 }

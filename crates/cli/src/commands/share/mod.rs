@@ -99,13 +99,15 @@ const UNCONFINED_WARNING: &str = "an admin's link publishes every file beneath t
 async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
     let path = absolute_path(path)?;
     invocation.select_export(export)?;
-    let (client, is_confined) = (invocation.connect().await?, invocation.has_export());
+    let client = invocation.connect().await?;
+    let is_confined = invocation.has_export();
     let lifetime_seconds = expires.map(|lifetime| lifetime.as_secs());
     // Only selects the advice. The server reports what is wrong with the path.
     let kind = client.resolve(&path, LastLink::Keep, None).await.ok().map(|attributes| attributes.kind);
     let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime_seconds };
     let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
-    let (share, output) = (share.unwrap_or_default(), &mut invocation.output);
+    let share = share.unwrap_or_default();
+    let output = &mut invocation.output;
     if output.format() == Format::Text && output.verbosity() == Verbosity::Normal {
         match kind {
             Some(FileKind::File) => print_stderr(format_args!("{FILE_NOTE}")),
@@ -113,7 +115,8 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
             _ => {}
         }
         let until = time(share.expires).unwrap_or_else(|| "it is revoked".to_owned());
-        let (path, id) = (printable(&share.path), &share.id);
+        let path = printable(&share.path);
+        let id = &share.id;
         print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
     }
     output.result(&url, &with(value(&share), [("url", json!(url))]))

@@ -72,7 +72,8 @@ pub struct Book {
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (client, output) = (invocation.connect().await?, &mut invocation.output);
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
     match command {
         Command::Offer { link: Link { link }, price, title } => {
             let request = v1::OfferSlotRequest { link, price, title: title.unwrap_or_default() };

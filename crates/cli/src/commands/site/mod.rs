@@ -238,7 +238,8 @@ async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError>
 async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = find_site(&client, name).await?;
-    let (tests, names) = (client.test_site(site.id).await?, NodeNames::fetch(&client).await.unwrap_or_default());
+    let tests = client.test_site(site.id).await?;
+    let names = NodeNames::fetch(&client).await.unwrap_or_default();
     let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &names), test_value(test))).collect();
     invocation
         .output

@@ -56,9 +56,12 @@ pub struct Adopt {
 impl Rebuild {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
-        let (name, format) = (&self.name, invocation.output.format());
+        let name = &self.name;
+        let format = invocation.output.format();
         let request = self.request(&client).await?;
-        let (mut copied, mut bytes, mut skipped) = (0, 0, 0);
+        let mut copied = 0;
+        let mut bytes = 0;
+        let mut skipped = 0;
         let show = |event| match event {
             Event::Copied(v1::CopiedBackup { backup, policy, time_seconds, source, bytes_uploaded }) => {
                 (copied, bytes) = (copied + 1, bytes + bytes_uploaded);
@@ -93,14 +96,16 @@ impl Rebuild {
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
-        let (name, site) = (&self.name, find_site(client, &self.name).await?);
+        let name = &self.name;
+        let site = find_site(client, &self.name).await?;
         let usage = |message| Err(CliError::Usage { message });
         if site.awaits_adoption() {
             return usage(format!(
                 "site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE` first"
             ));
         }
-        let (mut request, mut own) = (v1::RebuildRequest { site: site.id.0, ..Default::default() }, None);
+        let mut request = v1::RebuildRequest { site: site.id.0, ..Default::default() };
+        let mut own = None;
         for file in &self.kit {
             let (source, kit) = site_of_kit(client, file).await?;
             if source.id == site.id {
@@ -120,7 +125,8 @@ impl Rebuild {
                 "site {name} has lost its keys: add its own --kit, or else add a new site and rebuild that"
             ));
         };
-        let (passphrase, cost) = (self.passphrase.read(Prompt::Confirm).await?, PassphraseCost::RECOMMENDED);
+        let passphrase = self.passphrase.read(Prompt::Confirm).await?;
+        let cost = PassphraseCost::RECOMMENDED;
         let key = blocking(move || KeyObject::wrap(&private, repository, &passphrase, cost, &Seed::from_os())).await?;
         Ok(v1::RebuildRequest { key_object: Some(key.encode()), ..request })
     }
@@ -130,7 +136,8 @@ impl Adopt {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let Self { name, kit, credentials_file, profile, instance_role } = self;
         let client = invocation.connect().await?;
-        let (site, found) = (find_site(&client, &name).await?, read_kit(&kit)?.repository);
+        let site = find_site(&client, &name).await?;
+        let found = read_kit(&kit)?.repository;
         if site.repository != found {
             return Err(CliError::Usage { message: format!("{} is not the kit of site {name}", kit.display()) });
         }
@@ -145,7 +152,8 @@ impl Adopt {
 /// Adopts the site of a kit, and returns its name.
 pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<String, CliError> {
     let (site, kit) = site_of_kit(client, kit).await?;
-    let (keys, location) = (ReaderKeys::derive(kit.private).writer, site.url.parse::<site::Location>()?);
+    let keys = ReaderKeys::derive(kit.private).writer;
+    let location = site.url.parse::<site::Location>()?;
     // The options may be meant for the other sites of a recovery.
     let options = if location.provider().is_some() { options } else { SiteOptions::default() };
     let credentials =

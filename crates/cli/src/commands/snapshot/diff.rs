@@ -30,7 +30,8 @@ pub async fn run(client: &Client, from: &Snapshot, to: &Snapshot, output: &mut O
 }
 
 fn print(change: &v1::PathChange, output: &mut Output) -> Result<(), CliError> {
-    let (old, new) = (&change.old_path[..], &change.new_path[..]);
+    let old = &change.old_path[..];
+    let new = &change.new_path[..];
     let (symbol, verb, path, renamed_from) = match (old, new) {
         ([], _) => ('+', "added", new, None),
         (_, []) => ('-', "removed", old, None),

@@ -74,7 +74,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
         }
         Command::Diff { from, to } => {
-            let (from, to) = (find(&client, from).await?, find(&client, to).await?);
+            let from = find(&client, from).await?;
+            let to = find(&client, to).await?;
             diff::run(&client, &from, &to, &mut invocation.output).await
         }
         Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,

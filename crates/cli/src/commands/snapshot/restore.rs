@@ -26,7 +26,8 @@ pub struct Arguments {
 
 pub async fn run(Arguments { name, path, to }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let parse = |path: &OsStr| FilePath::new(path.as_bytes().to_vec());
-    let (source, destination) = (parse(&path)?, parse(to.as_ref().unwrap_or(&path))?);
+    let source = parse(&path)?;
+    let destination = parse(to.as_ref().unwrap_or(&path))?;
     let session = invocation.open_session().await?;
     let snapshot = super::find(session.client(), name).await?.id;
     let started = Box::pin(session.restore_from_snapshot(snapshot, &source, &destination)).await;

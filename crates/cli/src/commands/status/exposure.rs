@@ -33,7 +33,8 @@ pub fn summary(exposure: &Exposure) -> String {
     if !exposure.changed {
         return "nothing".to_owned();
     }
-    let (files, bytes) = (text::count(exposure.files, "file", "files"), text::bytes(exposure.bytes));
+    let files = text::count(exposure.files, "file", "files");
+    let bytes = text::bytes(exposure.bytes);
     format!("{} s, {}{files}, {bytes}", exposure.seconds, if exposure.truncated { "at least " } else { "" })
 }
 

@@ -19,9 +19,11 @@ use crate::ui::output::{Format, Output};
 pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"];
 
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
-    let (client, output) = (invocation.connect().await?, &mut invocation.output);
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
     let mut status = SystemStatus { cluster: client.status().await?, ..SystemStatus::default() };
-    let (health, is_known) = (status.cluster.health_name(), status.cluster.ready);
+    let health = status.cluster.health_name();
+    let is_known = status.cluster.ready;
     if is_known {
         status.schedules = client.schedule_status().await?;
         status.jobs = client.unresolved_jobs().await?;

@@ -12,7 +12,8 @@ use crate::ui::text;
 
 pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliError> {
     let path = FilePath::new(path).map_err(|error| CliError::Usage { message: error.to_string() })?.absolute();
-    let (path, name) = (path.as_bytes(), printable(path.as_bytes()));
+    let name = printable(path.as_bytes());
+    let path = path.as_bytes();
     let v1::DescribePathResponse { exists, policies } =
         invocation.connect().await?.path_protection(path.to_vec().into()).await?;
     if !exists && policies.is_empty() {

@@ -17,7 +17,8 @@ pub fn with_short_path<T>(path: &Path, access: impl FnOnce(&Path) -> io::Result<
     if path.as_os_str().len() < PATH_MAX {
         return access(path);
     }
-    let (mut short, mut anchor) = (PathBuf::new(), None);
+    let mut short = PathBuf::new();
+    let mut anchor = None;
     for name in path {
         if short.as_os_str().len() + 1 + name.len() >= PATH_MAX {
             let directory =

@@ -322,7 +322,8 @@ mod tests {
     #[test]
     fn hard_links_share_an_id() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (dir.path().join("a"), dir.path().join("b"));
+        let first = dir.path().join("a");
+        let second = dir.path().join("b");
         runtime::Files::real().write_atomic(&first, b"x", 0o600).unwrap();
         assert_eq!(inspect(&first).unwrap().link_id, None);
         std::fs::hard_link(&first, &second).unwrap();

@@ -34,8 +34,9 @@ pub async fn create_all(
     // Without privileges, a directory must stay writable until it is filled.
     let owner_bits = if is_unprivileged(session) { 0o700 } else { 0 };
     let create = |NewDirectory { parent, name, inode, .. }: &NewDirectory| {
-        let (parent, name, inode) =
-            (*parent, name.clone(), NewInode { mode: inode.mode | owner_bits, ..inode.clone() });
+        let parent = *parent;
+        let name = name.clone();
+        let inode = NewInode { mode: inode.mode | owner_bits, ..inode.clone() };
         Change::Create(Create::new(parent, name, inode))
     };
     let results = session.execute(new.iter().map(create).collect()).await?;

@@ -24,7 +24,8 @@ pub fn metadata_changes(current: &Inode, wanted: &NewInode) -> Vec<Change> {
 fn xattr_changes(current: &Inode, wanted: &NewInode) -> Vec<Change> {
     let lin = current.attributes.lin;
     let by_name = |xattrs: &[(Bytes, Bytes)]| xattrs.iter().cloned().collect::<BTreeMap<_, _>>();
-    let (old, new) = (by_name(&current.xattrs), by_name(&wanted.xattrs));
+    let old = by_name(&current.xattrs);
+    let new = by_name(&wanted.xattrs);
     let stale = old.keys().filter(|name| !new.contains_key(*name));
     let removed = stale.map(|name| Change::RemoveXattr { lin, name: name.clone() });
     let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));

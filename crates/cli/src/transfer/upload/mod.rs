@@ -192,8 +192,10 @@ impl Upload {
 
     async fn add_large(&mut self, origin: Origin, target: Create) -> Result<(), CliError> {
         self.wait_for_slot().await?;
-        let (session, progress) = (self.session.clone(), Arc::clone(&self.tally.progress));
-        let (tasks, path) = (self.tasks.clone(), origin.path.clone());
+        let session = self.session.clone();
+        let progress = Arc::clone(&self.tally.progress);
+        let tasks = self.tasks.clone();
+        let path = origin.path.clone();
         let copy = async move { large::copy(&session, &tasks, path, target, &progress).await };
         self.in_flight.push_back(InFlight::Large(origin, Pending::start(&self.tasks, "upload a file", copy)));
         Ok(())
@@ -205,7 +207,8 @@ impl Upload {
             return Ok(());
         }
         self.wait_for_slot().await?;
-        let (files, origins) = (mem::take(&mut self.batch), mem::take(&mut self.origins));
+        let files = mem::take(&mut self.batch);
+        let origins = mem::take(&mut self.origins);
         self.batch_bytes = 0;
         let session = self.session.clone();
         let send = async move { session.create_small_files(files).await };

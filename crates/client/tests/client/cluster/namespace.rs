@@ -90,7 +90,8 @@ impl Namespace for Node {
         let state = self.state();
         let file = state.files.values().find(|file| file.lin.0 == lin).unwrap();
         let extents = extents(file).filter(|extent| extent.end() > offset).map(Into::into).collect();
-        let (changed, size) = (file.changed, file.size);
+        let changed = file.changed;
+        let size = file.size;
         Ok(Response::new(v1::ListExtentsResponse { extents, changed, size, ..Default::default() }))
     }
 

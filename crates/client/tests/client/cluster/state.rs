@@ -201,7 +201,9 @@ impl State {
 
     fn set_size(&mut self, lin: Lin, size: Option<u64>) -> Result<Outcome, OperationError> {
         if let Some(needed) = size.filter(|size| *size > self.length_max) {
-            let (account, resource, limit) = (Account::User(0), Resource::Bytes, self.length_max);
+            let account = Account::User(0);
+            let resource = Resource::Bytes;
+            let limit = self.length_max;
             return Err(OperationError::OverQuota { account, resource, used: 0, needed, limit });
         }
         let file = self.changed(lin);
@@ -217,7 +219,8 @@ impl State {
             self.exchange(files);
         }
         assert_eq!(clone.from_offset, clone.to_offset);
-        let (start, end) = (clone.from_offset, clone.from_offset + clone.length);
+        let start = clone.from_offset;
+        let end = clone.from_offset + clone.length;
         let source = self.file(clone.from).clone();
         if end > source.size || (end < source.size && !clone.length.is_multiple_of(CLONE_ALIGNMENT)) {
             return Err(OperationError::NotCloneable { lin: clone.from, reason: CloneFault::Unaligned });
@@ -277,7 +280,8 @@ impl State {
         }
         let gaps_max = self.gaps_max;
         let blocks = self.sessions.get_mut(&session).unwrap();
-        let (mark, published) = (blocks.mark, blocks.published.clone());
+        let mark = blocks.mark;
+        let published = blocks.published.clone();
         for new in extents {
             if let Err(rejected) = blocks.claim(new.extent.block, gaps_max, session) {
                 (blocks.mark, blocks.published) = (mark, published);
@@ -288,7 +292,8 @@ impl State {
     }
 
     fn check_replicas(&self, new: &NewExtent) -> Result<(), OperationError> {
-        let (pg, given) = (new.extent.pg, new.pg_version);
+        let pg = new.extent.pg;
+        let given = new.pg_version;
         let current = *self.groups.get(&pg).unwrap();
         if given != current {
             return Err(OperationError::StalePlacement { pg, given, current });

@@ -60,7 +60,6 @@ struct Samples {
 
 impl StateSamples {
     /// Returns the samples, oldest first.
-    #[must_use]
     pub fn samples(&self) -> Vec<v1::StateSample> {
         self.inner.lock().samples.iter().cloned().collect()
     }
@@ -128,7 +127,6 @@ impl Task for ConsistencyChecker {
 
 impl ConsistencyChecker {
     /// Creates the task, which publishes its samples in `samples`.
-    #[must_use]
     pub const fn new(state: ReplicatedState, survey: Survey, samples: Arc<StateSamples>) -> Self {
         Self { state, survey, samples, leader: LeaderState::new() }
     }

@@ -1,9 +1,9 @@
 //! Replica repair: fetches the blocks that this node should have but lacks.
 //!
 //! The replicated state holds a repair queue for each node, ordered so that blocks with the fewest remaining replicas
-//! come first (rule P12). Each node works through its own queue. It copies the encoded bytes from another node, the
-//! volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a crash the entries
-//! remain and the next pass finds the blocks already on disk.
+//! come first (docs/protocols.md#write-quorum). Each node works through its own queue. It copies the encoded bytes from
+//! another node, the volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a
+//! crash the entries remain and the next pass finds the blocks already on disk.
 //!
 //! Transfers are rate-limited, and while clients are active they get only a share of the time. Each block comes from the
 //! nearest replica that has it. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
@@ -81,7 +81,6 @@ pub struct Repairer {
 
 impl Repairer {
     /// Creates the task and registers its metrics.
-    #[must_use]
     pub fn new(context: RepairContext, clock: &Clock, metrics: &Metrics) -> Self {
         Self {
             context,
@@ -95,8 +94,10 @@ impl Repairer {
 impl Task for Repairer {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let Self { context, pass, .. } = self;
-        let (state, now) = (&context.state, clock.now());
-        let (node, after) = (state.node, pass.position(now));
+        let state = &context.state;
+        let now = clock.now();
+        let node = state.node;
+        let after = pass.position(now);
         if after.is_none() {
             pass.search.begin_pass(context.online_peers(), now);
         }
@@ -154,7 +155,8 @@ impl RepairContext {
             (block, destination.repair(pg, block, Box::pin(self.fetch(batch, pg, block, scope))).await)
         });
         let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
-        let (mut repaired, mut bytes) = (Vec::new(), 0);
+        let mut repaired = Vec::new();
+        let mut bytes = 0;
         for (block, Attempt { fetched_bytes, result }) in attempts {
             bytes += fetched_bytes;
             match result {

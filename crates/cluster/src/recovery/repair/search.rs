@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn search_backs_off_until_online_nodes_change() {
-        let (mut search, begin) = (StraySearch::default(), Clock::real().now());
+        let mut search = StraySearch::default();
+        let begin = Clock::real().now();
         assert_eq!(searches(&mut search, &[2, 3], begin, 0..1000), [0, 10, 30, 70, 150, 310, 610, 910]);
         assert_eq!(searches(&mut search, &[2, 3, 4], begin, 1000..1050), [1000, 1010, 1030]);
         assert_eq!(searches(&mut search, &[2, 3], begin, 1050..1055), [1050]);
@@ -78,7 +79,8 @@ mod tests {
 
     #[test]
     fn interrupted_pass_does_not_back_off() {
-        let (mut search, begin) = (StraySearch::default(), Clock::real().now());
+        let mut search = StraySearch::default();
+        let begin = Clock::real().now();
         for second in [0, 60, 180] {
             search.begin_pass(vec![NodeId(2)], begin + Duration::from_secs(second));
             assert_eq!(search.scope(), SearchScope::OnlineNodes);

@@ -80,7 +80,8 @@ impl Log {
 /// Reads all records of a log.
 pub(super) fn contents(journal: &Journal) -> Vec<Record> {
     let table = journal.table();
-    let (mut found, mut from) = (Vec::new(), table.read().first());
+    let mut found = Vec::new();
+    let mut from = table.read().first();
     let end = table.read().end();
     while from < end {
         let (span, next) = table.read().span(from, end, 1 << 20).unwrap();
@@ -334,7 +335,8 @@ fn crash_during_purge_leaves_no_gap() {
     let seen = removals.0.lock().clone();
     assert!(seen.iter().flatten().count() >= 4, "expected several removals: {seen:?}");
     for crash in 0..=seen.len() {
-        let (mut removed, mut unsynced) = (BTreeSet::new(), Vec::new());
+        let mut removed = BTreeSet::new();
+        let mut unsynced = Vec::new();
         for event in &seen[..crash] {
             match event {
                 Some(name) => unsynced.push(name.clone()),

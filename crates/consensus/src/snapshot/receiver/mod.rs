@@ -108,8 +108,10 @@ impl SnapshotReceiver {
         transfers.last_id += 1;
         let received = Received::Parts(self.open_parts(&manifest.files, &verified)?);
         let active = ActiveTransfer { number: transfers.last_id, manifest, received };
-        let (number, lengths) = (active.number, active.lengths());
-        let (received_bytes, total) = (lengths.iter().sum::<u64>(), active.manifest.length());
+        let number = active.number;
+        let lengths = active.lengths();
+        let received_bytes = lengths.iter().sum::<u64>();
+        let total = active.manifest.length();
         // Free the previous store now: no entry may be applied before this snapshot is installed.
         self.store.remove_previous();
         self.check_space(total.saturating_sub(received_bytes), self.reserve)?;
@@ -176,7 +178,8 @@ impl SnapshotReceiver {
 
     /// Opens or creates the parts of an offer, and removes all others.
     fn open_parts(&self, entries: &[FileEntry], verified: &BTreeSet<PathBuf>) -> Result<Vec<Part>, StateError> {
-        let (dir, names) = (self.store.parts_dir(), part_names(entries));
+        let dir = self.store.parts_dir();
+        let names = part_names(entries);
         self.files.create_dirs(&dir)?;
         let wanted: BTreeSet<_> = names.iter().map(|name| dir.join(name)).collect();
         for found in self.files.list(&dir)? {

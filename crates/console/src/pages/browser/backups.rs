@@ -25,7 +25,8 @@ pub struct Filter {
 pub async fn list(page: Page) -> PageResult {
     let location = Location::parse(Source::Live, &page.query("path").unwrap_or_default())?;
     let filter = Filter { location, policy: page.query("policy"), before: number(&page, "before")? };
-    let (site, mut sites) = (number(&page, "site")?, page.client().await?.sites().await?);
+    let site = number(&page, "site")?;
+    let mut sites = page.client().await?.sites().await?;
     sites.retain(|other| site.is_none_or(|site| other.id.0 == site));
     if site.is_some() && sites.is_empty() {
         return Err(PageError::not_found("There is no such site."));

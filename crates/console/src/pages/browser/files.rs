@@ -16,7 +16,8 @@ use crate::{Page, PageError, PageResult};
 const ENTRIES_PER_PAGE: u32 = 100;
 
 pub async fn show(page: Page) -> PageResult {
-    let (location, from) = (Location::of(&page)?, page.query("from").unwrap_or_default());
+    let location = Location::of(&page)?;
+    let from = page.query("from").unwrap_or_default();
     let mut listing = match Listing::read(&page, &location, &from, ENTRIES_PER_PAGE).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => return Ok(missing(&page, &location, &error)),
         listing => listing?,

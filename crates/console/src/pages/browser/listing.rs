@@ -127,7 +127,8 @@ async fn from_namespace(
     limit: u32,
 ) -> Result<Listing, PageError> {
     let mut found = Entry::new(existing(client, location, snapshot).await?);
-    let (mut entries, mut next) = (Vec::<(Name, Entry)>::new(), None);
+    let mut entries = Vec::<(Name, Entry)>::new();
+    let mut next = None;
     if found.attributes.kind == FileKind::Directory && limit > 0 {
         let after = predecessor(from);
         let mut listed = client.read_entries(found.attributes.lin, after.as_ref(), limit + 1, snapshot).await?.0;
@@ -167,7 +168,8 @@ async fn from_backup(
     from: &[u8],
     limit: u32,
 ) -> Result<Listing, PageError> {
-    let (path, from) = (location.path().into(), from.to_vec().into());
+    let path = location.path().into();
+    let from = from.to_vec().into();
     let request = v1::BrowseRequest { site: site.0, backup: backup.0, path, from, limit };
     let response = CatalogClient::new(page.api()).browse(request).await?.into_inner();
     let sites = page.client().await?.sites().await?;

@@ -19,7 +19,8 @@ pub async fn show(page: Page) -> PageResult {
     let client = page.client().await?;
     let may_read_files = page.may("Namespace/Lookup");
     let snapshots = if may_read_files { snapshots(&page, &client, &location).await? } else { Markup::default() };
-    let (sites, filter) = (client.sites().await?, Filter { location: location.clone(), policy: None, before: None });
+    let sites = client.sites().await?;
+    let filter = Filter { location: location.clone(), policy: None, before: None };
     let backups = backups::cards(&page, &sites, &filter).await;
     let live = html! { @if may_read_files { a.button href=(location.url("/files")) { "Live files" } } };
     let body = html! { (location.breadcrumbs("/files/versions")) (snapshots) (backups) };
@@ -56,7 +57,8 @@ async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<
 }
 
 fn row(page: &Page, location: &Location, snapshot: &Snapshot, attributes: &Attributes) -> Markup {
-    let (location, taken) = (location.within(Source::Snapshot(snapshot.id)), snapshot.created.seconds);
+    let location = location.within(Source::Snapshot(snapshot.id));
+    let taken = snapshot.created.seconds;
     html! {
         tr {
             td { (ui::name(snapshot.name.as_bytes())) }

@@ -76,7 +76,8 @@ fn totals(job: &Job, seconds: f64) -> Markup {
 }
 
 fn progress(page: &Page, job: &Job) -> Markup {
-    let (done, planned) = (job.totals.units_done, job.totals.units);
+    let done = job.totals.units_done;
+    let planned = job.totals.units;
     let is_committing = matches!(job.phase, JobPhase::Committing(_));
     let question = "Cancel this job? It will make no backup.";
     html! {

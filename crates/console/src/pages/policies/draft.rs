@@ -48,7 +48,8 @@ impl Draft {
     ///
     /// Fields that the user has not changed are updated to `current`, so that the form can be shown again.
     pub fn apply(&mut self, current: Option<&PolicySpec>) -> (PolicySpec, Errors) {
-        let (mut spec, mut errors) = (current.cloned().unwrap_or_default(), Errors::new());
+        let mut spec = current.cloned().unwrap_or_default();
+        let mut errors = Errors::new();
         if current.is_none() {
             match self.text(NAME).trim().parse::<settings::Name>() {
                 Ok(name) => spec.name = name.0,

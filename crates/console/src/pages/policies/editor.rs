@@ -133,7 +133,8 @@ impl Editor {
     }
 
     async fn save(&self, spec: PolicySpec) -> PageResult {
-        let (mut policies, message) = (PoliciesClient::new(self.page.api()), Some(v1::PolicySpec::from(spec.clone())));
+        let mut policies = PoliciesClient::new(self.page.api());
+        let message = Some(v1::PolicySpec::from(spec.clone()));
         let Some(current) = &self.current else {
             let request = v1::CreatePolicyRequest { spec: message, ..Default::default() };
             let policy = Policy::from(policies.create(request).await?.into_inner());
@@ -197,7 +198,9 @@ impl Editor {
     }
 
     fn field(&self, field: &Field, draft: &Draft, errors: &Errors) -> Markup {
-        let (key, text, error) = (field.key, draft.text(field.key), errors.get(field.key));
+        let key = field.key;
+        let text = draft.text(field.key);
+        let error = errors.get(field.key);
         let invalid = error.map(|_| "true");
         let input = |placeholder: &str, mode: &str| {
             html! {

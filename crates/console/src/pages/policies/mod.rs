@@ -44,7 +44,8 @@ async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
 }
 
 async fn list(page: Page) -> PageResult {
-    let (inventory, statuses) = (Inventory::fetch(&page).await?, statuses(&page).await?);
+    let inventory = Inventory::fetch(&page).await?;
+    let statuses = statuses(&page).await?;
     let rows = html! {
         @for status in &statuses {
             @if let Some(policy) = inventory.policy_named(&status.name) {
@@ -76,7 +77,8 @@ async fn list(page: Page) -> PageResult {
 async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     let inventory = Inventory::fetch(&page).await?;
     let policy = inventory.policy(PolicyId(id))?;
-    let (statuses, jobs) = (statuses(&page).await?, jobs::fetch(&page, Some(policy.id)).await?);
+    let statuses = statuses(&page).await?;
+    let jobs = jobs::fetch(&page, Some(policy.id)).await?;
     let status = statuses.into_iter().find(|status| status.name == policy.spec.name).unwrap_or_default();
     let exact = |time: Option<v1::Timestamp>| html! { @if let Some(time) = time { (ui::time(time.seconds)) } };
     let live = html! {

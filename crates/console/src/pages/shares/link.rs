@@ -59,7 +59,8 @@ async fn details(page: &Page, link: String, error: Option<PageError>) -> PageRes
 }
 
 fn offer_form(page: &Page, share: &v1::Share) -> Markup {
-    let (slot, base) = (share.slot.clone().unwrap_or_default(), format!("/shares/links/{}", share.id));
+    let slot = share.slot.clone().unwrap_or_default();
+    let base = format!("/shares/links/{}", share.id);
     let price = html! { input name="price" value=(slot.price) inputmode="decimal" required; };
     let title = html! { input name="title" value=(slot.title) maxlength="200"; };
     let fields = html! {

@@ -165,8 +165,8 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
     }
 }
 
-/// Fixes the commit, provided that it builds on the set's last backup (rule P20) and directly follows the site's last
-/// confirmed commit (rule P22).
+/// Fixes the commit, provided that it builds on the set's last backup (docs/protocols.md#linear-history) and directly
+/// follows the site's last confirmed commit (docs/protocols.md#commit-protocol).
 fn prepare_commit(
     mut records: Records,
     parent: Option<u64>,
@@ -174,7 +174,9 @@ fn prepare_commit(
 ) -> Result<Transition, OperationError> {
     let Records { job, site, policy } = &mut records;
     if site.state.has_pending_commit() || site.state.is_queued(job.epoch) {
-        let (what, name, by) = (RecordKind::Site, site.name.clone(), UseKind::Commit);
+        let what = RecordKind::Site;
+        let name = site.name.clone();
+        let by = UseKind::Commit;
         let user = site.state.pending.map_or_else(|| "prune".to_owned(), |other| other.to_string());
         return Err(OperationError::InUse { what, name, by, user });
     }

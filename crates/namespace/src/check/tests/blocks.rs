@@ -43,7 +43,9 @@ fn detects_wrong_clone_references() {
 #[test]
 fn detects_invalid_search() {
     let fixture = Fixture::new();
-    let (mapping, (pg, block_length)) = (fixture.mapping(fixture.file), (PgId(1), 5000));
+    let mapping = fixture.mapping(fixture.file);
+    let pg = PgId(1);
+    let block_length = 5000;
     let put = |rows: &mut Rows<'_>, mapping: &MappingKey, searched, from| {
         rows.put::<Searches>(mapping, &SearchRow { pg, block_length, searched, from });
     };

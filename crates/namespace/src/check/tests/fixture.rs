@@ -113,7 +113,8 @@ impl Driver {
     /// Registers three nodes and a pool, and opens a session.
     fn bootstrap(&mut self) -> SessionId {
         let nodes = (1..=3_u128).map(|number| {
-            let (address, volumes) = (format!("n{number}:1"), vec![VolumeId(Uuid::from_u128(number))]);
+            let address = format!("n{number}:1");
+            let volumes = vec![VolumeId(Uuid::from_u128(number))];
             let node = NewNode { name: "node".to_owned(), address, volumes, key_fingerprint: number.to_string() };
             match self.run(Operation::Register(Registration::AddNode(node))) {
                 Outcome::Node(node) => node.id,
@@ -152,7 +153,8 @@ impl Fixture {
         let file = driver.create(directory, "f", FileKind::File);
         driver.write(file, Content::Extents(vec![extent(session, 1, 0, 5000), extent(session, 2, 5000, 100)]));
         driver.change(Change::Link { lin: file, parent: Lin::ROOT, name: name("second") });
-        let (xattr, mode) = (Bytes::from_static(b"user.x"), XattrMode::Any);
+        let xattr = Bytes::from_static(b"user.x");
+        let mode = XattrMode::Any;
         driver.change(Change::SetXattr { lin: file, name: xattr.clone(), value: Bytes::new(), mode });
         driver.change(Change::SetXattr { lin: directory, name: xattr.clone(), value: Bytes::new(), mode });
         for (text, kind) in SPECIAL {
@@ -171,7 +173,9 @@ impl Fixture {
         driver.write(freed, Content::Extents(vec![extent(session, 4, 0, 10)]));
         driver.change(remove("freed"));
         let clone = driver.create(directory, "clone", FileKind::File);
-        let (from_offset, to_offset, length) = (0, 0, CLONE_ALIGNMENT);
+        let from_offset = 0;
+        let to_offset = 0;
+        let length = CLONE_ALIGNMENT;
         let range = CloneRange { from: file, snapshot: None, from_offset, to: clone, to_offset, length, mtime: None };
         driver.change(Change::Clone(range));
         let tailed = driver.create(directory, "tailed", FileKind::File);

@@ -23,7 +23,8 @@ fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
 fn detects_unflagged_change() {
     let fixture = Fixture::new();
     let reason = "change is not flagged in the change index";
-    let (file, directory) = (fixture.changed(fixture.file), fixture.changed(fixture.directory));
+    let file = fixture.changed(fixture.file);
+    let directory = fixture.changed(fixture.directory);
     for (key, flags, family) in [
         (file, ChangeFlags::CONTENT, Family::Extent),
         (file, ChangeFlags::CONTENT, Family::ExtentHistory),
@@ -56,7 +57,8 @@ fn detects_unflagged_change_before_removal() {
     let fixture = Fixture::new();
     let removed = ChangedKey::decode(&fixture.dead(Family::Changed).key).unwrap();
     let reason = "change is not flagged in the change index";
-    let (key, first) = (XattrKey { lin: removed.lin, name: Bytes::from_static(b"user.x") }, fixture.first.0);
+    let key = XattrKey { lin: removed.lin, name: Bytes::from_static(b"user.x") };
+    let first = fixture.first.0;
     // One xattr is written after the snapshot and dies with the LIN; the other is removed earlier.
     for lived in [(first + 1, removed.revision.0), (removed.lin.0, first + 1)] {
         let old = |rows: &mut Rows<'_>| rows.put_old::<Xattrs>(&key, lived, Bytes::new());

@@ -35,7 +35,9 @@ use crate::storage::overlay::Overlay;
 #[test]
 fn detects_entry_link_mismatch() {
     let fixture = Fixture::new();
-    let (f, file, directory) = (fixture.entry("f"), fixture.file, fixture.directory);
+    let f = fixture.entry("f");
+    let file = fixture.file;
+    let directory = fixture.directory;
     let link = |lin| LinkKey { lin, parent: directory, name: name("f") };
     fixture.assert_detects(|rows| rows.delete::<Entries>(&f), Family::Link, "link has no directory entry");
     fixture.assert_detects(|rows| rows.delete::<Links>(&link(file)), Family::Dentry, "entry has no link row");
@@ -60,7 +62,8 @@ fn xattr(lin: Lin) -> XattrKey {
 #[test]
 fn detects_broken_ancestor_chain() {
     let fixture = Fixture::new();
-    let (directory, below) = (fixture.directory, fixture.below);
+    let directory = fixture.directory;
+    let below = fixture.below;
     let link = |lin, parent, text| LinkKey { lin, parent, name: name(text) };
     let again = |rows: &mut Rows<'_>| rows.put_head::<Links>(&link(below, Lin::ROOT, "b"), Revision(1), Present);
     fixture.assert_detects(again, Family::Inode, "directory has 2 parent links");
@@ -77,7 +80,8 @@ fn detects_broken_ancestor_chain() {
 #[test]
 fn detects_wrong_inode_counts() {
     let fixture = Fixture::new();
-    let (directory, file) = (fixture.directory, fixture.file);
+    let directory = fixture.directory;
+    let file = fixture.file;
     let size = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&directory, |inode| inode.row.size += 1);
     fixture.assert_detects(size, Family::Inode, "entries");
     let nlink = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&directory, |inode| inode.row.nlink += 1);
@@ -126,7 +130,8 @@ fn detects_body_kind_mismatch() {
 fn detects_invalid_extents() {
     let fixture = Fixture::new();
     let extents = fixture.extents(fixture.file);
-    let (first, last) = (extents[0].0, extents.last().unwrap().0);
+    let first = extents[0].0;
+    let last = extents.last().unwrap().0;
     let longer = |rows: &mut Rows<'_>, key, by| rows.edit_extent(key, |extent| extent.length += by);
     let reason = "extent does not fit its block";
     fixture.assert_detects(|rows| longer(rows, first, 1), Family::Extent, reason);
@@ -185,7 +190,9 @@ fn detects_row_on_wrong_deadlist() {
     let later = (key.content.since.0, fixture.second.0 + 1);
     let outlives = |rows: &mut Rows<'_>| {
         rows.put_old::<Extents>(&key, later, row.row);
-        let (snapshot, key, birth) = (fixture.first, key.encode(), Revision(later.0));
+        let snapshot = fixture.first;
+        let key = key.encode();
+        let birth = Revision(later.0);
         rows.put::<Deadlist>(&DeadKey { snapshot, family: Family::ExtentHistory, key, birth }, &Present);
     };
     fixture.assert_detects(outlives, Family::Deadlist, "row is also visible in newer snapshot");
@@ -220,8 +227,10 @@ fn detects_overlapping_versions() {
     let fixture = Fixture::new();
     let dead = fixture.dead(Family::ExtentHistory);
     let key = ExtentKey::decode(&dead.key).unwrap();
-    let (row, head) = (fixture.extents(fixture.file).remove(0).1.row, fixture.extents(fixture.file));
-    let (birth, death) = (dead.birth.0, fixture.second.0);
+    let row = fixture.extents(fixture.file).remove(0).1.row;
+    let head = fixture.extents(fixture.file);
+    let birth = dead.birth.0;
+    let death = fixture.second.0;
     let within = |rows: &mut Rows<'_>| rows.put_old::<Extents>(&key, (birth + 1, death), row.clone());
     fixture.assert_detects(within, Family::ExtentHistory, "lifetime overlaps the previous version");
     let backward = |rows: &mut Rows<'_>| rows.put_old::<Extents>(&key, (death, death), row.clone());

@@ -66,7 +66,8 @@ fn damaged(database: &Database, family: Family, key: Vec<u8>, value: Option<Vec<
 #[test]
 fn detects_wrong_usage() {
     let (_dir, database, directory, _) = prepared();
-    let (user, account) = (Account::User(7), Account::Directory(directory));
+    let user = Account::User(7);
+    let account = Account::Directory(directory);
     let more = encode(&AccountUsage { inodes: 2, bytes: 11 });
     let inconsistencies = damaged(&database, Family::Usage, user.encode(), Some(more));
     assert!(inconsistencies.contains("user 7 has recorded usage"), "{inconsistencies}");
@@ -171,7 +172,8 @@ fn detects_zero_usage_row() {
 #[test]
 fn detects_unlinked_quota_directory_and_future_recount() {
     let fixture = Fixture::new();
-    let (removed, reason) = (fixture.removed, "directory does not exist or is unlinked");
+    let removed = fixture.removed;
+    let reason = "directory does not exist or is unlinked";
     let quota = QuotaRow { limits: Limits::default(), since: Revision(2) };
     let limited = |rows: &mut Rows<'_>| rows.put::<Quotas>(&Account::Directory(removed), &quota);
     fixture.assert_detects(limited, Family::Quota, reason);

@@ -29,7 +29,8 @@ fn name(named: Named, name: &str) -> NameKey {
 
 /// Writes the audit record of a creation.
 fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
-    let (revision, event) = (Revision(created), AuditEvent { action, resource: String::new() });
+    let revision = Revision(created);
+    let event = AuditEvent { action, resource: String::new() };
     let record = AuditRecord { at: Timestamp::default(), author: None, event, error: None };
     rows.put::<AuditLog>(&revision, &record);
     rows.edit_progress(|progress| {
@@ -48,7 +49,8 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
     let proposed = Site::proposed("site".into(), "file:///s".into(), RepositoryId(Uuid::nil()), Generation(1));
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
     rows.put::<Names>(&name(Named::Site, "site"), &SITE.0);
-    let (base, base_snapshot) = (Some(Epoch(1)), Some(fixture.first));
+    let base = Some(Epoch(1));
+    let base_snapshot = Some(fixture.first);
     let set = SetId(POLICY.0);
     let policy = Policy { base, base_snapshot, ..Policy::new(POLICY, set, PolicySpec::new("policy", SITE, &["/"])) };
     rows.put::<Policies>(&POLICY, &PolicyRow { policy, open_job: Some(JOB) });

@@ -13,7 +13,9 @@ use crate::storage::read::Read as _;
 fn detects_invalid_freed_and_missing_replicas() {
     let fixture = Fixture::new();
     let (freed, _) = fixture.database.rows::<Freed>(KeyRange::all()).next().unwrap().unwrap();
-    let (pg, block, node) = (PgId(1), freed.replica.block, freed.node);
+    let pg = PgId(1);
+    let block = freed.replica.block;
+    let node = freed.node;
     let both = |rows: &mut Rows<'_>| {
         rows.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &MissingRow { replicas_left: 2 })
     };

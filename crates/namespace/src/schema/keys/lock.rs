@@ -66,7 +66,8 @@ impl Key for LockKey {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let (lin, kind) = (Lin(reader.number()?), kind(&mut reader)?);
+        let lin = Lin(reader.number()?);
+        let kind = kind(&mut reader)?;
         let owner = LockOwner { lin, kind, session: SessionId(reader.number()?), owner: reader.number()? };
         let key = Self { owner, start: reader.number()? };
         reader.end(key)
@@ -99,7 +100,8 @@ impl Key for LockedKey {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let (session, lin) = (SessionId(reader.number()?), Lin(reader.number()?));
+        let session = SessionId(reader.number()?);
+        let lin = Lin(reader.number()?);
         let key = Self { session, lin, kind: kind(&mut reader)? };
         reader.end(key)
     }

@@ -56,7 +56,9 @@ mod tests {
 
     fn extent(offset: u64, block_offset: u32) -> (ExtentKey, BlockExtentRow) {
         let block = BlockId { session: SessionId(2), sequence: 3 };
-        let (digest, pg, block_born) = (Digest::default(), PgId(1), Revision(3));
+        let digest = Digest::default();
+        let pg = PgId(1);
+        let block_born = Revision(3);
         let row = BlockExtentRow { length: 10, block, block_offset, block_length: LENGTH, digest, pg, block_born };
         (ExtentKey { content: ContentKey { lin: Lin(5), since: Revision(6) }, offset }, row)
     }

@@ -133,7 +133,8 @@ impl Key for LinkKey {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let (lin, parent) = (Lin(reader.number()?), Lin(reader.number()?));
+        let lin = Lin(reader.number()?);
+        let parent = Lin(reader.number()?);
         let name = Name::new(Bytes::copy_from_slice(reader.last_name()?)).ok()?;
         Some(Self { lin, parent, name })
     }

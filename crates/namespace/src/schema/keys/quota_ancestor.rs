@@ -21,7 +21,8 @@ impl Key for QuotaAncestorKey {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let (directory, [levels]) = (Lin(reader.number()?), reader.bytes()?);
+        let directory = Lin(reader.number()?);
+        let [levels] = reader.bytes()?;
         let key = Self { directory, levels, child: Lin(reader.number()?) };
         reader.end(key)
     }

@@ -63,7 +63,8 @@ impl Key for RepairKey {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let (node, [replicas_left]) = (NodeId(reader.number()?), reader.bytes()?);
+        let node = NodeId(reader.number()?);
+        let [replicas_left] = reader.bytes()?;
         let pg = PgId(u32::from_be_bytes(reader.bytes()?));
         let key = Self { node, replicas_left, pg, block: BlockId::from_bytes(reader.bytes()?) };
         reader.end(key)

@@ -216,7 +216,8 @@ pub struct BlockExtentRow {
     /// Digest of the uncompressed block.
     pub digest: Digest,
     pub pg: PgId,
-    /// The revision at which the block was first published; inherited by splits and clones (rule P7).
+    /// The revision at which the block was first published; inherited by splits and clones
+    /// (docs/protocols.md#birth-revisions).
     pub block_born: Revision,
 }
 

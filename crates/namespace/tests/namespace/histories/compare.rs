@@ -53,7 +53,8 @@ impl History {
         let mut freed: Vec<_> = view.nodes().unwrap().iter().map(|node| freed_of(node.id)).collect();
         assert!(freed.windows(2).all(|pair| pair[0] == pair[1]), "all nodes must free the same blocks");
         let freed = freed.swap_remove(0);
-        let (unused, dead) = (self.model.unused_blocks(), self.model.dead_blocks());
+        let unused = self.model.unused_blocks();
+        let dead = self.model.dead_blocks();
         assert!(freed.is_subset(&unused), "freed and still used: {:?}", &freed - &unused);
         assert!(dead.is_subset(&freed), "dead and not freed: {:?}", &dead - &freed);
         let untouched = &self.model.untouched;
@@ -166,11 +167,13 @@ impl History {
                     page.changes.iter().map(|change| (change.lin, change.flags)).collect();
                 for (lin, expected) in differences(&base.tree, &to.tree) {
                     let flags = found.get(&lin).copied().unwrap_or_default();
-                    let (base, to) = (base.snapshot.id, to.snapshot.id);
+                    let base = base.snapshot.id;
+                    let to = to.snapshot.id;
                     assert!(flags.contains(expected), "{lin} from {base} to {to}: {flags:?} lacks {expected:?}");
                 }
                 for (lin, flags) in &found {
-                    let (before, after) = (base.tree.0.contains_key(lin), to.tree.0.contains_key(lin));
+                    let before = base.tree.0.contains_key(lin);
+                    let after = to.tree.0.contains_key(lin);
                     assert!(before || after, "{lin} is in the diff but in neither snapshot");
                     assert_eq!(flags.contains(ChangeFlags::CREATED), !before, "{lin}: {flags:?}");
                     assert_eq!(flags.contains(ChangeFlags::REMOVED), !after, "{lin}: {flags:?}");

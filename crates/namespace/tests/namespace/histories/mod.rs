@@ -33,7 +33,8 @@ const REQUESTS_MAX: u64 = 5;
 fn random_histories_match_model() {
     let seeds = testkit::seeds(SEEDS);
     let is_replay = seeds.len() == 1;
-    let (mut unlinked, mut removed) = (0, 0);
+    let mut unlinked = 0;
+    let mut removed = 0;
     for seed in seeds {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
@@ -131,7 +132,8 @@ impl History {
 
     /// Measures the deadlists that the entry's drop steps will process, since their results depend on the size.
     fn count_rows_to_drop(&mut self, requests: &[Request]) {
-        let (view, dying) = (self.fixture.view(), self.model.dying().collect::<Vec<_>>());
+        let view = self.fixture.view();
+        let dying = self.model.dying().collect::<Vec<_>>();
         for request in requests {
             if let Operation::Change(Change::DropStep { snapshot, .. }) = request.operation
                 && dying.contains(&snapshot)

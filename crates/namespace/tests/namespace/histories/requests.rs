@@ -151,10 +151,12 @@ impl History {
     }
 
     pub fn change(&mut self) -> Change {
-        let (parent, name) = (self.directory(), self.name());
+        let parent = self.directory();
+        let name = self.name();
         match self.below(31) {
             0..=3 => {
-                let (replace, open) = (self.below(3) == 0, self.below(4) == 0);
+                let replace = self.below(3) == 0;
+                let open = self.below(4) == 0;
                 Change::Create(Create { replace, open, ..Create::new(parent, name, self.inode()) })
             }
             4 => Change::Link { lin: self.lin(), parent, name },
@@ -175,7 +177,8 @@ impl History {
             12 => Change::RemoveXattr { lin: self.lin(), name: self.xattr().0 },
             13 | 14 => {
                 let lin = if self.below(10) == 0 { self.lin() } else { self.file() };
-                let (offset, length) = (self.below(FILE_BYTES_MAX), self.below(FILE_BYTES_MAX));
+                let offset = self.below(FILE_BYTES_MAX);
+                let length = self.below(FILE_BYTES_MAX);
                 let clearing = [Clearing::KeepLength, Clearing::Extend][self.below(2) as usize];
                 let mtime = (self.below(2) == 0).then(|| self.time());
                 Change::ClearRange { lin, offset, length, clearing, mtime }

@@ -336,7 +336,8 @@ impl History {
 
 /// Splits a change into its completed prefix and the remaining `left` bytes.
 fn split(change: &Change, left: u64) -> (Change, Change) {
-    let (mut front, mut rest) = (change.clone(), change.clone());
+    let mut front = change.clone();
+    let mut rest = change.clone();
     match (&mut front, &mut rest) {
         (Change::ClearRange { length: done, .. }, Change::ClearRange { offset, length, .. }) => {
             *done -= left;

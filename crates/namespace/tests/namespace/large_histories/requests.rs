@@ -49,7 +49,8 @@ impl History {
             per_block: LARGE_FILE_EXTENTS,
         }));
         let inode = NewInode { content, size: LARGE_FILE_EXTENTS, ..new_inode(FileKind::File) };
-        let (parent, name) = (Lin::ROOT, name("long"));
+        let parent = Lin::ROOT;
+        let name = name("long");
         self.run(Operation::Change(Change::Create(Create::new(parent, name.clone(), inode))));
         let removal = without_key(Operation::Change(Change::Remove { parent, name, expect: Removal::NotDirectory }));
         self.apply([self.expensive_requests(), self.expensive_requests(), vec![removal]].concat());
@@ -70,7 +71,8 @@ impl History {
         let bytes = inode.bytes.iter().skip(offset as usize).take(REWRITTEN_MAX);
         let length = bytes.take_while(|byte| byte.is_some()).count() as u64;
         if length > 0 {
-            let (as_of, extents) = (self.model.revision, vec![self.whole_block(offset, length)]);
+            let as_of = self.model.revision;
+            let extents = vec![self.whole_block(offset, length)];
             self.run(Operation::Change(Change::Rewrite(Rewrite { lin, offset, length, as_of, extents })));
         }
     }
@@ -115,7 +117,8 @@ impl History {
 
     /// Returns the deletion of a remaining entry, snapshot or session.
     pub fn removal(&self) -> Option<Operation> {
-        let (parent, expect) = (Lin::ROOT, Removal::NotDirectory);
+        let parent = Lin::ROOT;
+        let expect = Removal::NotDirectory;
         let name = self.model.head.0[&parent].entries.keys().next().cloned();
         let live = self.model.live().next().map(|taken| taken.snapshot.id);
         let changes = [
@@ -141,7 +144,8 @@ impl History {
     }
 
     fn change(&mut self) -> Change {
-        let (lin, offset) = (self.file(), self.below(OFFSET_MAX));
+        let lin = self.file();
+        let offset = self.below(OFFSET_MAX);
         match self.below(24) {
             0..=5 => Change::Write { lin, content: Content::Extents(self.extents(offset)), mtime: None },
             6..=8 => {
@@ -170,7 +174,8 @@ impl History {
         let extents = self.extents(offset);
         let size = extents.last().map_or(0, |new| new.extent.offset + u64::from(new.extent.length));
         let inode = NewInode { content: Content::Extents(extents), size, ..new_inode(FileKind::File) };
-        let (replace, open) = (self.below(2) == 0, self.below(3) == 0);
+        let replace = self.below(2) == 0;
+        let open = self.below(3) == 0;
         Create { replace, open, ..Create::new(Lin::ROOT, self.name(), inode) }
     }
 
@@ -200,7 +205,8 @@ impl History {
             let length = 1 + self.below(OFFSET_MAX / 2);
             return vec![self.whole_block(start, length)];
         }
-        let (count, stride) = (300 + self.below(5000), 1 + self.below(2));
+        let count = 300 + self.below(5000);
+        let stride = 1 + self.below(2);
         let per_block = [1, 100, count][self.below(3) as usize];
         self.fragments(&Fragments { start, count, stride, per_block })
     }
@@ -209,7 +215,8 @@ impl History {
     /// many such blocks would make GC searches very slow.
     fn fragments(&mut self, fragments: &Fragments) -> Vec<NewExtent> {
         let Fragments { start, count, stride, per_block } = *fragments;
-        let (session, first) = (self.session, self.block);
+        let session = self.session;
+        let first = self.block;
         self.block += count.div_ceil(per_block);
         let length = if per_block < count { u32::try_from(per_block * stride).unwrap() } else { BLOCK_LENGTH_MAX };
         let byte = |index: u64| {

@@ -141,7 +141,8 @@ impl Model {
 
     /// Applies an operation atomically.
     fn atomically(&mut self, operation: &Operation) -> OperationResult {
-        let (head, published) = (self.head.clone(), self.published.clone());
+        let head = self.head.clone();
+        let published = self.published.clone();
         let leases = self.leases.clone();
         let mut result = self.perform(operation);
         if result.is_err() {

@@ -54,7 +54,8 @@ impl Model {
     /// Marks a snapshot as deleting unless it is pinned. Idempotent.
     pub fn delete(&mut self, id: SnapshotId) -> OperationResult {
         if let Some((session, label)) = self.reader(id) {
-            let (name, label) = (self.snapshots[&id].snapshot.name.clone(), label.to_owned());
+            let name = self.snapshots[&id].snapshot.name.clone();
+            let label = label.to_owned();
             return Err(OperationError::SnapshotPinned { name, session, label });
         }
         let missing = OperationError::NoRecord { what: RecordKind::Snapshot, name: id.to_string() };
@@ -73,7 +74,9 @@ impl Model {
         match self.snapshots.get(&id).map(|taken| &taken.snapshot) {
             None => assert_eq!(*result, Ok(Outcome::Remaining(0)), "snapshot {id} does not exist"),
             Some(Snapshot { state: SnapshotState::Live, name, .. }) => {
-                let (what, by, user) = (RecordKind::Snapshot, UseKind::Live, String::new());
+                let what = RecordKind::Snapshot;
+                let by = UseKind::Live;
+                let user = String::new();
                 assert_eq!(*result, Err(OperationError::InUse { what, name: name.clone(), by, user }));
             }
             Some(Snapshot { state: SnapshotState::Deleting, .. }) => self.drop_rows(id, rows_max, result),
@@ -86,8 +89,10 @@ impl Model {
         let taken = self.snapshots.get_mut(&id).unwrap();
         let touched: BTreeSet<BlockId> = taken.tree.blocks().collect();
         self.untouched.retain(|block| !touched.contains(block));
-        let (limit, extra) = (u64::from(rows_max.clamp(1, STEP_ROWS_MAX)), taken.tree.weight_of_tails());
-        let (least, most) = (*taken.rows.start(), *taken.rows.end());
+        let limit = u64::from(rows_max.clamp(1, STEP_ROWS_MAX));
+        let extra = taken.tree.weight_of_tails();
+        let least = *taken.rows.start();
+        let most = *taken.rows.end();
         match result {
             Ok(Outcome::Remaining(0)) if least < limit => drop(self.snapshots.remove(&id)),
             Ok(Outcome::Remaining(1)) if most > 0 && most.saturating_add(extra) >= limit => {

@@ -41,7 +41,8 @@ impl StateTime {
 
     /// Observes the clock of a new entry.
     pub fn observe(&mut self, clock: Timestamp) {
-        let (leader_clock, limit) = (milliseconds(clock), self.confirmed + SLACK_MS);
+        let leader_clock = milliseconds(clock);
+        let limit = self.confirmed + SLACK_MS;
         if leader_clock <= self.now {
             self.jump = None;
         } else if let Some(jump) = &mut self.jump {

@@ -70,7 +70,8 @@ fn rejections_map_to_linux_errnos() {
 
 #[test]
 fn internal_rejections_have_no_errno() {
-    let (name, user) = (a(), String::new());
+    let name = a();
+    let user = String::new();
     let cut = OperationError::InUse { what: RecordKind::File, name, by: UseKind::Truncations, user };
     let nowhere = OperationError::NoRecord { what: RecordKind::PlacementGroup, name: a() };
     assert_eq!((cut.errno(), nowhere.errno()), (None, None));

@@ -33,7 +33,8 @@ fn rejections() -> Vec<Stored> {
 }
 
 fn first_rejections() -> [Stored; 26] {
-    let (parent, what) = (Lin::ROOT, RecordKind::Site);
+    let parent = Lin::ROOT;
+    let what = RecordKind::Site;
     [
         (OperationError::NoInode { lin: Lin(300) }, &[0, 1, 172, 2]),
         (OperationError::NoEntry { parent, name: a() }, &[1, 3, 1, 1, b'a']),
@@ -65,10 +66,13 @@ fn first_rejections() -> [Stored; 26] {
 }
 
 fn later_rejections() -> [Stored; 32] {
-    let (session, limit, account) = (SESSION, 6, Account::User(7));
+    let session = SESSION;
+    let limit = 6;
+    let account = Account::User(7);
     let range = LockRange { start: 0, end: 5 };
     let lock = Lock { kind: LockKind::Whole, owner: 8, range, mode: LockMode::Exclusive };
-    let (resource, part) = (Resource::Inodes, CommitPart::Parent);
+    let resource = Resource::Inodes;
+    let part = CommitPart::Parent;
     [
         (OperationError::NoRecoveryKit { site: a() }, &[24, 1, 1, b'a']),
         (OperationError::NoNode { node: NODE }, &[25, 1, 4]),

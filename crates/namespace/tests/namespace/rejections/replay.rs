@@ -20,7 +20,8 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 ///
 /// Nodes compare this digest. If it changes, this release and the previous one derive different states from the same
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. An intended
-/// one needs a new format level, and must keep the old behaviour until the cluster is raised to it (rule P46).
+/// one needs a new format level, and must keep the old behaviour until the cluster is raised to it
+/// (docs/protocols.md#format-growth).
 const GOLDEN_DIGEST: &str = "30ffedc3f00b5e36e147613b51497b42ce6bb44ed4fcd8722871bcbdae295723";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
@@ -118,7 +119,8 @@ impl Replay {
         let directory = self.fixture.directory(Lin::ROOT, "ruled");
         let rule = types::PlacementRule { pool };
         self.done(types::RecordUpdate::default().put(&directory.to_string(), &rule, types::Condition::Any).into());
-        let (lin, session) = (self.fixture.file(directory, "file"), self.fixture.open_session());
+        let lin = self.fixture.file(directory, "file");
+        let session = self.fixture.open_session();
         let mut new = extent(session, 1, 0, 10);
         new.extent.pg = PgId(2);
         self.reject_write(lin, vec![new]);
@@ -165,8 +167,10 @@ impl Replay {
 
     fn change_the_tree(&mut self) {
         let root = Lin::ROOT;
-        let (d, f) = (self.fixture.directory(root, "d"), self.fixture.file(root, "f"));
-        let (e, pipe) = (self.fixture.directory(d, "e"), self.fixture.make(root, "pipe", FileKind::Pipe));
+        let d = self.fixture.directory(root, "d");
+        let f = self.fixture.file(root, "f");
+        let e = self.fixture.directory(d, "e");
+        let pipe = self.fixture.make(root, "pipe", FileKind::Pipe);
         self.reject_change(resize(Lin(MISSING), 1));
         self.reject_change(resize(pipe, 1));
         self.reject_change(resize(d, 1));
@@ -213,7 +217,8 @@ impl Replay {
     }
 
     fn publish(&mut self) {
-        let (session, lin) = (self.session, self.fixture.file(Lin::ROOT, "blocks"));
+        let session = self.session;
+        let lin = self.fixture.file(Lin::ROOT, "blocks");
         let block = |sequence| extent(session, sequence, 0, 10_000);
         self.done(Operation::Change(Change::Write { lin, content: Content::Extents(vec![block(1)]), mtime: None }));
         self.reject_write(lin, vec![block(1)]);
@@ -240,7 +245,8 @@ impl Replay {
     }
 
     fn append_and_clone(&mut self) {
-        let (log, short) = (self.fixture.file(Lin::ROOT, "log"), self.fixture.file(Lin::ROOT, "short"));
+        let log = self.fixture.file(Lin::ROOT, "log");
+        let short = self.fixture.file(Lin::ROOT, "short");
         let blocks = self.fixture.view().lookup(Lin::ROOT, &name("blocks")).unwrap().lin;
         self.fixture.append(log, inline(65_000)).unwrap();
         self.fixture.write(short, inline(5)).unwrap();
@@ -249,7 +255,8 @@ impl Replay {
         self.reject_change(Change::Rewrite(rewrite(20, Vec::new())));
         self.reject_change(Change::Rewrite(rewrite(10, vec![extent(self.session, 2, 0, 10)])));
         let range = |from, from_offset, length| {
-            let (to, to_offset) = (blocks, 0);
+            let to = blocks;
+            let to_offset = 0;
             Change::Clone(CloneRange { from, snapshot: None, from_offset, to, to_offset, length, mtime: None })
         };
         self.reject_change(range(log, 0, 4096));
@@ -262,7 +269,8 @@ impl Replay {
     fn lock_and_count(&mut self) {
         let lin = self.fixture.file(Lin::ROOT, "locked");
         let lock = |kind, owner, start, end| {
-            let (range, mode) = (LockRange { start, end }, LockMode::Exclusive);
+            let range = LockRange { start, end };
+            let mode = LockMode::Exclusive;
             Operation::Change(Change::Lock { lin, lock: Lock { kind, owner, range, mode } })
         };
         self.done(lock(LockKind::Range, 1, 0, 10));
@@ -270,7 +278,8 @@ impl Replay {
         self.reject(lock(LockKind::Range, 1, 4, 4));
         self.reject(lock(LockKind::Whole, 1, 0, 5));
 
-        let (directory, user) = (self.fixture.directory(Lin::ROOT, "quota"), Account::User(7));
+        let directory = self.fixture.directory(Lin::ROOT, "quota");
+        let user = Account::User(7);
         let set =
             |account, inodes| Operation::Quota(QuotaOperation::Set { account, limits: Limits { bytes: None, inodes } });
         self.done(set(Account::Directory(directory), None));
@@ -328,12 +337,14 @@ impl Replay {
             made.id
         });
         self.reject(Operation::Schedule(ScheduleOperation::Delete { name: "hourly".to_owned() }));
-        let (kind, name, condition) = ("export".to_owned(), "home".to_owned(), types::Condition::Present);
+        let kind = "export".to_owned();
+        let name = "home".to_owned();
+        let condition = types::Condition::Present;
         let writes = vec![types::RecordWrite { kind, name, condition, value: None }];
         self.reject(types::RecordUpdate { writes, audit: None }.into());
         let lock = |value: Option<&'static str>| {
-            let (kind, name) =
-                (<types::ImportLock as types::Record>::KIND.to_owned(), types::ImportLock::RECOVERY.to_owned());
+            let kind = <types::ImportLock as types::Record>::KIND.to_owned();
+            let name = types::ImportLock::RECOVERY.to_owned();
             let write =
                 types::RecordWrite { kind, name, condition: types::Condition::Any, value: value.map(Into::into) };
             Operation::from(types::RecordUpdate { writes: vec![write], audit: None })
@@ -371,7 +382,8 @@ impl Replay {
         self.reject_job(fix(job, fence, None, 1));
         self.reject_job(JobOperation::ForgetObjects { job, rows_max: 1 });
         let report = |name: &str, size| {
-            let (name, units) = (name.to_owned(), Vec::new());
+            let name = name.to_owned();
+            let units = Vec::new();
             let object = ObjectReport {
                 name,
                 size,
@@ -410,7 +422,8 @@ impl Replay {
         let others: Vec<_> = others.into_iter().map(|node| self.fixture.volume(node)).collect();
         let change =
             |change| Operation::Pool(PoolOperation::Change(types::GroupChange { pg, version: group.version, change }));
-        let (to, missing) = (others[0], NodeId(MISSING));
+        let to = others[0];
+        let missing = NodeId(MISSING);
         let add = |to| change(ReplicaChange::Add { to, replaces: None });
         self.reject(add(types::NodeVolume { volume: VolumeId(Uuid::nil()), ..to }));
         self.reject(add(types::NodeVolume { node: missing, ..to }));
@@ -418,7 +431,8 @@ impl Replay {
         self.reject(change(ReplicaChange::Replace { from: missing, to }));
         self.reject(change(ReplicaChange::Remove { node: member.node }));
         self.reject(Operation::Replicas(ReplicaOperation::Backfill { groups: vec![pg; 1025], blocks_max: 1 }));
-        let (pool, existing) = (PoolId::DEFAULT, self.fixture.view().placement_groups().unwrap().len() as u32);
+        let pool = PoolId::DEFAULT;
+        let existing = self.fixture.view().placement_groups().unwrap().len() as u32;
         self.reject(Operation::Pool(PoolOperation::AddGroups { pool, existing, groups: vec![others] }));
         self.reject(Operation::Pool(PoolOperation::Delete { pool }));
         self.done(change(ReplicaChange::Replace { from: member.node, to }));
@@ -434,13 +448,15 @@ fn resize(lin: Lin, size: u64) -> Change {
 }
 
 fn xattr(lin: Lin, name: &[u8], length: usize) -> Change {
-    let (name, value) = (Bytes::copy_from_slice(name), vec![7; length].into());
+    let name = Bytes::copy_from_slice(name);
+    let value = vec![7; length].into();
     Change::SetXattr { lin, name, value, mode: XattrMode::Create }
 }
 
 /// Returns a rename of the non-empty directory `d`.
 fn rename_d(to_parent: Lin) -> Change {
-    let (from_name, to_name) = (name("d"), name("d"));
+    let from_name = name("d");
+    let to_name = name("d");
     Change::Rename(Rename { from_parent: Lin::ROOT, from_name, to_parent, to_name, mode: RenameMode::Replace })
 }
 

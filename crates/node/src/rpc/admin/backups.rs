@@ -18,9 +18,11 @@ impl Backups for BackupsService {
     /// The node that receives the request coordinates the job, since it is known to be alive.
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Result<Response<v1::BackupJob>, Status> {
         let key = idempotency_key(&request.get_ref().request_id)?;
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::RunBackupRequest { policy, accept_shrunk, full, .. } = request.into_inner();
-        let (coordinator, policy) = (member.node(), PolicyId(policy));
+        let coordinator = member.node();
+        let policy = PolicyId(policy);
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
         // The state machine would reject this too, but without the reasons. It reports an unknown policy.
         let destinations = member.state.read(move |view| view.destinations(policy)).await.ok();

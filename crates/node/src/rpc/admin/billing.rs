@@ -14,7 +14,8 @@ impl Billing for BillingService {
         &self,
         request: Request<v1::ConfigureBillingRequest>,
     ) -> Result<Response<v1::PriceList>, Status> {
-        let (billing, principal) = (self.daemon.member()?.billing(), principal(&request)?);
+        let billing = self.daemon.member()?.billing();
+        let principal = principal(&request)?;
         Ok(Response::new(billing.configure(principal, request.into_inner()).await?))
     }
 

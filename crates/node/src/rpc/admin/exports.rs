@@ -22,10 +22,13 @@ service!(ExportsService);
 #[tonic::async_trait]
 impl Exports for ExportsService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> Result<Response<v1::Export>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash } = request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
-        let (id, root, clients) = (member.platform.seed.u64(), Lin(root), networks(&clients)?);
+        let id = member.platform.seed.u64();
+        let root = Lin(root);
+        let clients = networks(&clients)?;
         let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash };
         member.state.flush_holders().await?;
         let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
@@ -35,7 +38,8 @@ impl Exports for ExportsService {
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> Result<Response<v1::Export>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::UpdateExportRequest { name, clients, read_only, root_squash } = request.into_inner();
         let clients = clients.map(|clients| networks(&clients.networks)).transpose()?;
         let stored = member.state.read(move |view| existing::<Export>(&view, &name)).await?;
@@ -69,7 +73,8 @@ impl Exports for ExportsService {
         &self,
         request: Request<v1::DeleteExportRequest>,
     ) -> Result<Response<v1::DeleteExportResponse>, Status> {
-        let (principal, name) = (principal(&request)?, request.into_inner().name);
+        let principal = principal(&request)?;
+        let name = request.into_inner().name;
         check_name("export", &name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
         // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
@@ -117,14 +122,16 @@ fn message(view: &View, export: Export) -> Result<v1::Export, ClusterError> {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
     };
-    let (current_path, clients) = (current_path.unwrap_or_default(), clients.into_iter().map(Into::into).collect());
+    let current_path = current_path.unwrap_or_default();
+    let clients = clients.into_iter().map(Into::into).collect();
     Ok(v1::Export { name, id, root: root.0, path, current_path, clients, read_only, root_squash })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.
 fn summary(Export { name, path, clients, read_only, root_squash, .. }: &Export) -> String {
     let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
-    let (access, squash) = (if *read_only { "ro" } else { "rw" }, if *root_squash { "" } else { ",no_root_squash" });
+    let access = if *read_only { "ro" } else { "rw" };
+    let squash = if *root_squash { "" } else { ",no_root_squash" };
     format!("{name}: {path} {}({access}{squash})", clients.join(","))
 }
 

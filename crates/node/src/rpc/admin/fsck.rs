@@ -25,7 +25,8 @@ pub fn start(state: &ReplicatedState, tasks: &Tasks, slot: &Arc<Semaphore>) -> R
         Failure::new(ErrorKind::Conflict, "fsck_running", message)
     })?;
     let (sender, reports) = mpsc::channel(1);
-    let (state, shutdown) = (state.clone(), tasks.shutdown());
+    let state = state.clone();
+    let shutdown = tasks.shutdown();
     tasks.spawn("fsck", OnError::Log, async move {
         let cancelled = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&cancelled);

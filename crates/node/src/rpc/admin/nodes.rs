@@ -67,7 +67,8 @@ impl Nodes for NodesService {
         request: Request<v1::RetireVolumeRequest>,
     ) -> Result<Response<v1::RetireVolumeResponse>, Status> {
         let change = request.get_ref();
-        let (admin, volume) = (self.admin(&request, change.node)?, VolumeId(wire::uuid("volume", &change.volume)?));
+        let admin = self.admin(&request, change.node)?;
+        let volume = VolumeId(wire::uuid("volume", &change.volume)?);
         admin.retire_volume(volume, change.accept_loss).await?;
         Ok(Response::new(v1::RetireVolumeResponse {}))
     }

@@ -17,7 +17,8 @@ service!(PlacementService);
 #[tonic::async_trait]
 impl Placement for PlacementService {
     async fn set_labels(&self, request: Request<v1::SetLabelsRequest>) -> Result<Response<v1::NodeLabels>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::SetLabelsRequest { node, labels } = request.into_inner();
         let node = NodeId(node);
         let read = move |view: View| -> Result<_, ClusterError> {
@@ -36,7 +37,8 @@ impl Placement for PlacementService {
     }
 
     async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> Result<Response<v1::PlacementRule>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::SetRuleRequest { directory, constraint } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
@@ -52,7 +54,8 @@ impl Placement for PlacementService {
         &self,
         request: Request<v1::UnsetRuleRequest>,
     ) -> Result<Response<v1::UnsetRuleResponse>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         rules::unset(&member.state, principal, Lin(request.into_inner().directory)).await?;
         member.state.flush_holders().await?;
         Ok(Response::new(v1::UnsetRuleResponse {}))

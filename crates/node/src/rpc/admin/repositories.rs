@@ -41,9 +41,13 @@ impl Repositories for RepositoriesService {
     type RebuildStream = ReceiverStream<Result<v1::RebuildProgress, Status>>;
 
     async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<Self::RebuildStream>, Status> {
-        let (member, principal, maintainer) = (self.daemon.member()?, principal(&request)?, self.maintainer()?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let maintainer = self.maintainer()?;
         let v1::RebuildRequest { site, private_keys, key_object } = request.into_inner();
-        let (site, verifier, mut kits) = (SiteId(site), verifier(member)?, Vec::new());
+        let site = SiteId(site);
+        let verifier = verifier(member)?;
+        let mut kits = Vec::new();
         for (source, key) in private_keys.into_iter().filter(|(source, _)| *source != site.0) {
             let types::Site { url, repository, .. } = member.state.read(move |view| view.site(SiteId(source))).await?;
             let key = <[u8; 32]>::try_from(&key[..]).map_err(|_| invalid_setting("a private key has 32 bytes"))?;
@@ -89,7 +93,8 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<v1::PreviewRetentionRequest>,
     ) -> Result<Response<v1::PreviewRetentionResponse>, Status> {
-        let (maintainer, spec) = (self.maintainer()?, request.into_inner().spec.unwrap_or_default());
+        let maintainer = self.maintainer()?;
+        let spec = request.into_inner().spec.unwrap_or_default();
         let decisions = Box::pin(maintainer.preview_retention(spec.into())).await.map_err(Failure::from)?;
         Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(Into::into).collect() }))
     }
@@ -98,14 +103,16 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<v1::EditBackupRequest>,
     ) -> Result<Response<v1::EditBackupResponse>, Status> {
-        let (principal, request) = (principal(&request)?, request.into_inner());
+        let principal = principal(&request)?;
+        let request = request.into_inner();
         let (edit, action) = match request.edit() {
             WireEdit::Hold => (Edit::Hold, Action::HoldBackup),
             WireEdit::Release => (Edit::Release, Action::ReleaseBackup),
             WireEdit::Delete => (Edit::Delete, Action::DeleteBackup),
             WireEdit::Unspecified => return Err(invalid_setting("specify hold, release or delete").into()),
         };
-        let (site, backup) = (SiteId(request.site), Epoch(request.backup));
+        let site = SiteId(request.site);
+        let backup = Epoch(request.backup);
         self.maintainer()?.edit(site, backup, edit).await.map_err(Failure::from)?;
         self.audit(principal, action, site, &format!(": backup {backup}")).await?;
         Ok(Response::new(v1::EditBackupResponse {}))

@@ -12,7 +12,8 @@ service!(RestoresService);
 #[tonic::async_trait]
 impl Restores for RestoresService {
     async fn start(&self, request: Request<v1::StartRestoreRequest>) -> Result<Response<v1::RestoreJob>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         member.require_formed().await?;
         member.state.flush_holders().await?;
         respond(Box::pin(member.recovery().start(principal, request.into_inner())).await)

@@ -84,7 +84,8 @@ impl Sites for SitesService {
         let record = types::Site { organization, location, settings, ..current.clone() };
         let (credentials, stored) = with_timeout(member, async {
             let given = Credentials::decode(&credentials)?;
-            let (keystore, current) = (member.keystore.clone(), current.clone());
+            let keystore = member.keystore.clone();
+            let current = current.clone();
             let stored = blocking(move || site_credentials(&keystore, &current)).await;
             // A rotation must also repair a site whose credentials are lost.
             let stored = if given.identity.is_some() { stored.unwrap_or_default() } else { stored? };
@@ -108,10 +109,11 @@ impl Sites for SitesService {
     }
 
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> Result<Response<v1::Site>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
-        let (id, starting) =
-            (SiteId(site), || Failure::new(ErrorKind::Unavailable, "starting", "the node is starting"));
+        let id = SiteId(site);
+        let starting = || Failure::new(ErrorKind::Unavailable, "starting", "the node is starting");
         let maintainer = member.maintainer.get().ok_or_else(starting)?;
         let record = member.state.read(move |view| view.site(id)).await?;
         let keys = writer_keys(&record, &metadata_key, &digest_key)?;
@@ -213,7 +215,8 @@ impl Sites for SitesService {
     }
 }
 
-/// Fences a repository's old owner (rule P21). Returns the new generation, and then the largest epoch and the head.
+/// Fences a repository's old owner (docs/protocols.md#repository-owner). Returns the new generation, and then the
+/// largest epoch and the head.
 async fn take_over(
     repository: Repository,
     cluster: ClusterId,
@@ -245,9 +248,10 @@ async fn take_back(
     }
     let repository = Repository::with_keys(&site, record.repository, keys);
     let (generation, epoch, head) = take_over(repository.clone(), member.identity.cluster).await.map_err(failed)?;
-    let (repository, policies) =
-        (repository.list().await.map_err(failed)?, member.state.read(|view| view.policies()).await?);
-    let (manifest, known) = (repository.manifest(), record.state.head.as_ref().map(|head| head.number));
+    let repository = repository.list().await.map_err(failed)?;
+    let policies = member.state.read(|view| view.policies()).await?;
+    let manifest = repository.manifest();
+    let known = record.state.head.as_ref().map(|head| head.number);
     let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
     let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
         && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
@@ -279,7 +283,8 @@ async fn check_name_free(member: &Arc<Member>, record: &types::Site) -> Result<(
     let is_another = |site: &types::Site| site.name == record.name && site.repository != record.repository;
     match member.state.read(|view| view.sites()).await?.iter().any(is_another) {
         true => {
-            let (what, name) = (types::RecordKind::Site, record.name.clone());
+            let what = types::RecordKind::Site;
+            let name = record.name.clone();
             Err(types::OperationError::RecordExists { what, name }.into())
         }
         false => Ok(()),
@@ -311,7 +316,9 @@ async fn open_proposed(member: &Member, record: &types::Site, credentials: Crede
 
 /// Opens a registered site.
 async fn open(member: &Arc<Member>, record: &types::Site) -> Result<Site, SiteError> {
-    let (state, keystore, record) = (member.state.clone(), member.keystore.clone(), record.clone());
+    let state = member.state.clone();
+    let keystore = member.keystore.clone();
+    let record = record.clone();
     Ok(with_retries(member, &blocking(move || open_site(&state, &keystore, &record)).await?))
 }
 
@@ -361,7 +368,8 @@ fn occupied(url: &str) -> Failure {
 }
 
 async fn test_local(member: &Arc<Member>, record: &types::Site) -> Result<v1::SiteTest, ClusterError> {
-    let (keystore, repository) = (member.keystore.clone(), record.repository);
+    let keystore = member.keystore.clone();
+    let repository = record.repository;
     let keys = blocking(move || keystore.repository(repository)).await?;
     let mut test = v1::SiteTest {
         node: member.node().0,

@@ -63,13 +63,16 @@ impl Snapshots for SnapshotsService {
 
     /// All pages come from one view, so no path is repeated even if the file system changes meanwhile.
     async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> Result<Response<Self::DiffStream>, Status> {
-        let (from, to) = (SnapshotId(request.get_ref().from), SnapshotId(request.get_ref().to));
+        let from = SnapshotId(request.get_ref().from);
+        let to = SnapshotId(request.get_ref().to);
         let view = self.daemon.member()?.state.read(Ok::<_, StoreError>).await?;
-        let (older, newer) = (view.at(from).map_err(ClusterError::from)?, view.at(to).map_err(ClusterError::from)?);
+        let older = view.at(from).map_err(ClusterError::from)?;
+        let newer = view.at(to).map_err(ClusterError::from)?;
         // One inode at a time, because each may have thousands of links.
         let responses = changed_inodes(view, from, to)
             .and_then(move |lin| {
-                let (older, newer) = (older.clone(), newer.clone());
+                let older = older.clone();
+                let newer = newer.clone();
                 blocking(move || {
                     let changes = older.path_changes(&newer, lin)?;
                     Ok(stream::iter(changes).map(move |change| Ok::<_, ClusterError>(message(lin, change))))
@@ -96,6 +99,7 @@ fn changed_inodes(view: View, from: SnapshotId, to: SnapshotId) -> BoxStream<'st
 }
 
 fn message(lin: Lin, PathChange { old, new, kind }: PathChange) -> v1::PathChange {
-    let (old_path, new_path) = (old.unwrap_or_default(), new.unwrap_or_default());
+    let old_path = old.unwrap_or_default();
+    let new_path = new.unwrap_or_default();
     v1::PathChange { old_path, new_path, kind: kind.number(), lin: lin.0 }
 }

@@ -37,7 +37,8 @@ impl Tiering for TieringService {
         &self,
         request: Request<v1::GrantReadKeyRequest>,
     ) -> Result<Response<v1::GrantReadKeyResponse>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let v1::GrantReadKeyRequest { site, private_key } = request.into_inner();
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
         if ReadKey::verify(&site, &private_key).is_none() {
@@ -67,7 +68,8 @@ impl Tiering for TieringService {
     }
 
     async fn set_pin(&self, request: Request<v1::SetPinRequest>) -> Result<Response<v1::SetPinResponse>, Status> {
-        let (state, principal) = (&self.daemon.member()?.state, principal(&request)?);
+        let state = &self.daemon.member()?.state;
+        let principal = principal(&request)?;
         let v1::SetPinRequest { lin, pinned } = request.into_inner();
         let update = state.read(move |view| tiering::set_pin(&view, Lin(lin), pinned)).await?;
         state.propose_for(principal, update.into()).await?;
@@ -81,7 +83,8 @@ impl Tiering for TieringService {
     ) -> Result<Response<v1::FileTiering>, Status> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
-        let (lin, snapshot) = (Lin(request.get_ref().lin), request.get_ref().snapshot.map(SnapshotId));
+        let lin = Lin(request.get_ref().lin);
+        let snapshot = request.get_ref().snapshot.map(SnapshotId);
         let read = move |head: View| {
             admission.authorize(&at(&head, snapshot)?, lin, Need::Attributes)?;
             tiering::describe(&head, lin, snapshot)
@@ -97,7 +100,9 @@ impl TieringService {
         direction: Direction,
     ) -> Result<Response<ProgressStream>, Status> {
         let member = self.daemon.member()?;
-        let (root, snapshot, tiering) = (Lin(request.lin), request.snapshot.map(SnapshotId), member.tiering());
+        let root = Lin(request.lin);
+        let snapshot = request.snapshot.map(SnapshotId);
+        let tiering = member.tiering();
         member.state.flush_holders().await?;
         member.state.read(move |head| at(&head, snapshot)?.attributes(root).map_err(ClusterError::from)).await?;
         let (sender, messages) = mpsc::channel(QUEUE);

@@ -26,7 +26,8 @@ service!(UsersService);
 #[tonic::async_trait]
 impl Users for UsersService {
     async fn create(&self, request: Request<v1::CreateUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let request = request.into_inner();
         let user = new_user(&request, member.platform.wall())?;
         let signer = Signer::new(member, request.certificate_request_pem).await?;
@@ -39,7 +40,8 @@ impl Users for UsersService {
     }
 
     async fn renew(&self, request: Request<v1::RenewUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
         let v1::RenewUserRequest { name, certificate_request_pem } = request.into_inner();
         let stored = member.state.read(move |view| renewable(&view, &caller, &name)).await?;
@@ -57,7 +59,8 @@ impl Users for UsersService {
     }
 
     async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> Result<Response<v1::User>, Status> {
-        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
         let name = request.into_inner().name;
         let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
         // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
@@ -80,7 +83,9 @@ struct Signer {
 impl Signer {
     async fn new(member: &Arc<Member>, request: String) -> Result<Self, Status> {
         Authority::verify_request(&request).map_err(invalid_setting)?;
-        let (keystore, cluster, node) = (member.keystore.clone(), member.identity.cluster, member.node());
+        let keystore = member.keystore.clone();
+        let cluster = member.identity.cluster;
+        let node = member.node();
         let authority = blocking(move || keystore.authority(cluster)).await.map_err(NodeError::from)?;
         // Reported as transient, so that the client tries the next node.
         let missing = || Failure { kind: ErrorKind::Unavailable, ..NodeError::NotAuthority { node }.into() };
@@ -88,7 +93,8 @@ impl Signer {
     }
 
     fn sign(self, member: &Member, user: User) -> Result<Response<v1::UserCertificate>, Status> {
-        let (serial, now) = (member.platform.seed.bytes(), member.platform.wall());
+        let serial = member.platform.seed.bytes();
+        let now = member.platform.wall();
         let certificate = self.authority.sign_user(&self.request, &user, serial, now).map_err(NodeError::from)?;
         Ok(Response::new(v1::UserCertificate {
             user: Some(message(user)),
@@ -118,7 +124,9 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     let mut exports = request.exports.clone();
     exports.sort();
     exports.dedup();
-    let (name, lifetime_seconds, expires) = (request.name.clone(), lifetime.as_secs(), now.plus(lifetime));
+    let name = request.name.clone();
+    let lifetime_seconds = lifetime.as_secs();
+    let expires = now.plus(lifetime);
     Ok(User { name, role, generation: 1, exports, run_as, lifetime_seconds, expires, revoked: false })
 }
 

@@ -104,7 +104,8 @@ impl Verification for VerificationService {
     ) -> Result<Response<Self::FindLostBlocksStream>, Status> {
         let member = self.daemon.member()?;
         let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
-        let (names, verifier) = (components(&path)?, verifier(member)?);
+        let names = components(&path)?;
+        let verifier = verifier(member)?;
         member.state.flush_holders().await?;
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
@@ -159,7 +160,8 @@ pub(super) fn spawn_until_closed<T: Send + 'static>(
     sender: mpsc::Sender<Result<T, Status>>,
     work: impl Future<Output = ()> + Send + 'static,
 ) {
-    let (shutdown, work) = (member.background.shutdown(), Box::pin(work));
+    let shutdown = member.background.shutdown();
+    let work = Box::pin(work);
     member.background.spawn(name, OnError::Log, async move {
         tokio::select! {
             () = work => {}

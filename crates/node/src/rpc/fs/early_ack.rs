@@ -24,7 +24,8 @@ pub fn replicate(member: &Member, put: &Put) -> Option<ReplicaSet> {
         return None;
     }
     let all = (0..put.group.replicas.len()).fold(ReplicaSet::default(), ReplicaSet::with);
-    let (writer, put) = (member.writer.clone(), put.clone());
+    let writer = member.writer.clone();
+    let put = put.clone();
     later(member, async move { drop(writer.replicate(put).await) });
     Some(all)
 }
@@ -35,13 +36,15 @@ pub fn execute(member: &Member, requests: &[Request]) -> Option<v1::ExecuteRespo
     if !(sets_xattr && is_enabled()) {
         return None;
     }
-    let (state, requests) = (member.state.clone(), requests.to_vec());
+    let state = member.state.clone();
+    let requests = requests.to_vec();
     later(member, async move { drop(state.consensus.propose(requests).await) });
     Some(v1::ExecuteResponse { results: vec![Ok::<_, types::OperationError>(Outcome::Done).into()] })
 }
 
 fn later(member: &Member, write: impl Future<Output = ()> + Send + 'static) {
-    let (clock, write) = (member.platform.clock.clone(), Box::pin(write));
+    let clock = member.platform.clock.clone();
+    let write = Box::pin(write);
     member.background.spawn("early-ack", OnError::Log, async move {
         clock.sleep(DELAY).await;
         write.await;

@@ -148,7 +148,8 @@ async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result
 
 async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<(), Error> {
     let node = caller.access().await?.resolve(request.path.as_bytes()).await?.node;
-    let (mut offset, end) = (request.offset, request.offset.saturating_add(request.length.unwrap_or(u64::MAX)));
+    let mut offset = request.offset;
+    let end = request.offset.saturating_add(request.length.unwrap_or(u64::MAX));
     loop {
         let (_, data) = caller.access().await?.read(node, offset, (end - offset).min(CHUNK_BYTES) as u32).await?;
         if data.is_empty() {

@@ -93,7 +93,8 @@ impl Namespace for NamespaceService {
         match member.state.propose_for(owner, open).await? {
             Outcome::Session(session) => {
                 let lease = std::time::Duration::from_secs(member.config.sessions.lease_seconds.into()).try_into().ok();
-                let (session, gear_seed) = (session.0, member.gear_seed);
+                let session = session.0;
+                let gear_seed = member.gear_seed;
                 Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease }))
             }
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
@@ -132,7 +133,8 @@ impl Namespace for NamespaceService {
         if request.changes.len() > CHANGES_MAX {
             return Err(too_many("changes", request.changes.len()).into());
         }
-        let (session, count) = (SessionId(request.session), request.changes.len());
+        let session = SessionId(request.session);
+        let count = request.changes.len();
         let mut requests = keyed_requests(request, admission.subject.as_ref())?;
         match admission.check_session(member, session).await {
             // Reported for each change, as the state machine would.
@@ -184,7 +186,8 @@ impl Namespace for NamespaceService {
             true => None,
             false => names_of("after", vec![request.after.clone()])?.pop(),
         };
-        let (limit, snapshot) = (request.limit.clamp(1, PAGE_MAX) as usize, request.snapshot);
+        let limit = request.limit.clamp(1, PAGE_MAX) as usize;
+        let snapshot = request.snapshot;
         let read = move |view: View| reads::directory(&view, &admission, &request, after.as_ref(), limit);
         Ok(Response::new(self.read_at(snapshot, read).await?))
     }
@@ -240,7 +243,8 @@ impl Namespace for NamespaceService {
         request: Request<v1::ListLocksRequest>,
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
         let admission = self.admit(&request).await?;
-        let (lin, hides_labels) = (Lin(request.into_inner().lin), admission.client.is_some());
+        let lin = Lin(request.into_inner().lin);
+        let hides_labels = admission.client.is_some();
         let read = move |view: View| {
             admission.authorize_read(&view, lin, Need::Open)?;
             Ok::<_, ClusterError>(view.locks(lin)?)
@@ -281,7 +285,8 @@ impl Namespace for NamespaceService {
         }
         let space = cluster::balance::pool_space(&member.state, &member.survey, directory.unwrap_or(Lin::ROOT)).await?;
         let usage = member.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
-        let (capacity_bytes, available_bytes) = (space.capacity_bytes, space.free_bytes);
+        let capacity_bytes = space.capacity_bytes;
+        let available_bytes = space.free_bytes;
         // The size and number of the files in other exports are not a client's business.
         let (used_bytes, inodes) = match root {
             Some(_) => (capacity_bytes.saturating_sub(available_bytes), 0),
@@ -326,12 +331,14 @@ pub fn check_space(member: &Member, local: Result<(), ClusterError>) -> Result<(
     })
 }
 
-/// Attaches to each change the session key that makes a retry return the first result (rule P3).
+/// Attaches to each change the session key that makes a retry return the first result
+/// (docs/protocols.md#idempotent-retries).
 fn keyed_requests(
     request: v1::ExecuteRequest,
     subject: Option<&Subject>,
 ) -> Result<Vec<types::Request>, InvalidMessage> {
-    let (session, low_water) = (SessionId(request.session), request.low_water);
+    let session = SessionId(request.session);
+    let low_water = request.low_water;
     let keyed = |numbered: v1::NumberedChange| {
         let change = numbered.change.ok_or(InvalidMessage::Missing { field: "change" })?;
         let key = RequestKey { session, sequence: numbered.sequence, low_water };

@@ -112,7 +112,8 @@ async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> 
 }
 
 async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint, NodeError> {
-    let (member, secret) = (Arc::clone(member), request.secret.clone());
+    let member = Arc::clone(member);
+    let secret = request.secret.clone();
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {
         let fingerprint = Authority::verify_request(&certificate_request)?;

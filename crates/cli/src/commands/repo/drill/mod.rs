@@ -60,7 +60,9 @@ impl Arguments {
         for options in self.repository.each()? {
             let kit = options.kit()?.ok_or_else(|| CliError::Usage { message: "a drill needs --kit".to_owned() })?;
             let (site, _) = site_of_kit(session.client(), kit).await?;
-            let (tasks, output, failures) = (&invocation.tasks, &invocation.output, Vec::new());
+            let tasks = &invocation.tasks;
+            let output = &invocation.output;
+            let failures = Vec::new();
             let mut drill = Drill {
                 arguments: &self,
                 session: &session,
@@ -152,7 +154,8 @@ impl Drill<'_> {
     ) -> Result<(), CliError> {
         let Arguments { sample, max_bytes, .. } = *self.arguments;
         let sample = Box::pin(choose(repository, info, sample as usize, max_bytes)).await?;
-        let (backup, cache) = (repository.at(info.set, info.epoch)?, BlockCache::new(self.tasks.clone()));
+        let backup = repository.at(info.set, info.epoch)?;
+        let cache = BlockCache::new(self.tasks.clone());
         let checker = &Checker { backup, cache, client: self.session.client().clone(), snapshot };
         let checks = stream::iter(&sample).map(|item| async move { (item, Box::pin(checker.check(item)).await) });
         let mut checks = checks.buffer_unordered(CHECKS_MAX);

@@ -31,11 +31,13 @@ pub async fn choose(
     count: usize,
     mut bytes_max: u64,
 ) -> Result<Vec<Item>, CliError> {
-    let (spool, seed) = (Spool::new(), Seed::from_os());
+    let spool = Spool::new();
+    let seed = Seed::from_os();
     let source = Source { repository: repository.clone(), set: info.set, epoch: info.epoch };
     let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
     let Some(mut listing) = Diff::new(None, Some(&plan)).await? else { return Ok(Vec::new()) };
-    let (mut sample, mut seen) = (Vec::new(), 0);
+    let mut sample = Vec::new();
+    let mut seen = 0;
     while let Some(Difference { path, inode, .. }) = listing.next().await? {
         let size = if inode.kind == FileKind::File { inode.size } else { 0 };
         let item = Item { path, inode, range: 0..size };
@@ -87,7 +89,8 @@ impl Checker {
             FileKind::File => self.check_content(item, entry.lin, original.map(|original| original.lin)).await,
             // If the policy may exclude entries, their number says nothing.
             FileKind::Directory if item.inode.nlink != InodeRecord::UNCOUNTED => {
-                let (mut entries, mut count) = (self.backup.directory(entry.lin).await?, 0);
+                let mut entries = self.backup.directory(entry.lin).await?;
+                let mut count = 0;
                 while entries.next().await?.is_some() {
                     count += 1;
                 }

@@ -20,8 +20,10 @@ const DISK_BYTES: u64 = 1 << 30;
 
 #[test]
 fn rejects_snapshot_with_wrong_position() {
-    let (files, random) = (Files::real(), Seed::fixed(9));
-    let (mut leader, mut follower) = (Side::new(), Side::new());
+    let files = Files::real();
+    let random = Seed::fixed(9);
+    let mut leader = Side::new();
+    let mut follower = Side::new();
     (0..2).for_each(|_| leader.fill(&random, 10));
     follower.fill(&random, 10);
     let own = follower.digest();
@@ -85,7 +87,8 @@ fn install_is_atomic_and_durable_across_power_loss() {
     install(&leader, &store, &receiver, &disk);
     let old = leader.digest();
     leader.fill(&seed, 20);
-    let (new, installed) = (leader.digest(), install(&leader, &store, &receiver, &disk));
+    let new = leader.digest();
+    let installed = install(&leader, &store, &receiver, &disk);
     // The next apply would remove the old store.
     store.remove_previous();
     drop((store, receiver));
@@ -114,7 +117,8 @@ fn first_store_survives_power_loss_after_flush() {
     let store = StateStore::open(&Files::real(), &dir.path().join("state")).unwrap();
     let mut member = Side { store, dir, entries: 0 };
     member.fill(&seed, 20);
-    let (flushed, disk) = (member.digest(), mount.disk());
+    let flushed = member.digest();
+    let disk = mount.disk();
     drop(member.store);
     mount.unmount().unwrap();
     for number in 0..20 {

@@ -70,7 +70,8 @@ impl Side {
 fn create(name: &str, seed: &Seed) -> Request {
     let mut bytes = vec![0; 2048];
     seed.fill(&mut bytes);
-    let (size, content) = (bytes.len() as u64, Content::Inline(bytes.into()));
+    let size = bytes.len() as u64;
+    let content = Content::Inline(bytes.into());
     let inode = NewInode { size, content, ..NewInode::new(FileKind::File, 0o644) };
     let name = Name::new(name.to_owned()).unwrap();
     let create = Create::new(Lin::ROOT, name, inode);
@@ -237,7 +238,8 @@ impl FileHook for ReadRecorder {
 
 #[test]
 fn inherited_digests_avoid_rereading_ssts() {
-    let (dir, reads) = (tempfile::tempdir().unwrap(), Arc::new(ReadRecorder::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let reads = Arc::new(ReadRecorder::default());
     let files = Files::with_hook(Arc::clone(&reads) as Arc<dyn FileHook>);
     let store = StateStore::open(&files, &dir.path().join("state")).unwrap();
     let mut leader = Side { store, dir, entries: 0 };
@@ -263,9 +265,11 @@ fn inherited_digests_avoid_rereading_ssts() {
 /// Simulates one transient misread of an SST.
 #[tokio::test]
 async fn rejected_digest_is_recomputed() {
-    let (mut leader, follower) = (Side::new(), Side::new());
+    let mut leader = Side::new();
+    let follower = Side::new();
     leader.fill(&Seed::fixed(13), 100);
-    let (cache, metrics) = (SnapshotCache::new(Clock::real()), Metrics::new(&runtime::Metrics::new()));
+    let cache = SnapshotCache::new(Clock::real());
+    let metrics = Metrics::new(&runtime::Metrics::new());
     let machine = StateMachine::new(leader.store.clone(), cache, Clock::real(), metrics, BusyTimer::default());
     let mut machine = machine.unwrap();
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap().snapshot;
@@ -353,7 +357,8 @@ fn offer_frees_previous_store() {
     let Some(disk) = SmallDisk::mount(&place.path().join("disk"), 96) else {
         return testkit::skip("cannot mount a small file system on this machine");
     };
-    let (mut leader, mut follower) = (Side::new(), Side::new());
+    let mut leader = Side::new();
+    let mut follower = Side::new();
     follower.store = StateStore::open(&Files::real(), &disk.path("state")).unwrap();
     follower.fill(&random, 2000);
     let own = follower.store.checkpoint().unwrap().manifest().unwrap().length();
@@ -407,7 +412,8 @@ fn part_is_resent_after_failed_sync() {
     let snapshot = leader.store.checkpoint().unwrap();
     let manifest = snapshot.manifest().unwrap().clone();
     let number = (0..manifest.files.len()).max_by_key(|number| manifest.files[*number].length).unwrap();
-    let (largest, name) = (&manifest.files[number], part_names(&manifest.files).remove(number));
+    let largest = &manifest.files[number];
+    let name = part_names(&manifest.files).remove(number);
     let follower = Side::new();
     let disk = OneFailure { name, has_failed: AtomicBool::new(false) };
     let receiver = SnapshotReceiver::new(Files::with_hook(Arc::new(disk)), follower.store.clone(), Clock::real(), 0);

@@ -43,7 +43,8 @@ pub async fn show(page: Page) -> PageResult {
 }
 
 pub async fn submit(page: Page, Extension(restores): Extension<Arc<SnapshotRestores>>, form: Multipart) -> PageResult {
-    let (location, fields) = (Location::of(&page)?, Fields::read(form).await?);
+    let location = Location::of(&page)?;
+    let fields = Fields::read(form).await?;
     match Box::pin(start(&page, &restores, &location, &fields)).await {
         Ok(url) => Ok(page.redirect(&url, "")),
         Err(error) => {
@@ -79,7 +80,8 @@ async fn start(
     if !fields.destination.starts_with('/') {
         return Err(PageError::invalid("The destination must be an absolute path."));
     }
-    let (client, destination) = (page.client().await?, Location::parse(Source::Live, &unescape(&fields.destination))?);
+    let client = page.client().await?;
+    let destination = Location::parse(Source::Live, &unescape(&fields.destination))?;
     if listing::find(&client, &destination.names, None).await?.is_some() {
         let message = "The destination exists and will not be overwritten. Choose another path.";
         return Err(PageError::new(StatusCode::CONFLICT, message));

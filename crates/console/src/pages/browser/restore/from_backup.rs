@@ -21,7 +21,8 @@ pub async fn start(
     destination: &Location,
     kit: Option<RecoveryKit>,
 ) -> Result<u64, PageError> {
-    let (path, destination) = (source.path().into(), destination.path().into());
+    let path = source.path().into();
+    let destination = destination.path().into();
     let path = v1::RestorePath { backup: backup.0, path, destination, interval: None };
     let request = v1::StartRestoreRequest {
         site: Some(site.0),
@@ -36,7 +37,9 @@ pub async fn start(
         client.acknowledge_restore(job.id).await?;
         job = client.start_restore(request).await?;
     }
-    let (id, clock, shutdown) = (job.id, page.clock().clone(), page.app.tasks.shutdown());
+    let id = job.id;
+    let clock = page.clock().clone();
+    let shutdown = page.app.tasks.shutdown();
     let work = async move {
         if let Some(Err(error)) = shutdown.unless_cancelled(acknowledge_end(&client, &clock, id)).await {
             tracing::info!(job = id, %error, "failed to acknowledge a restore job");

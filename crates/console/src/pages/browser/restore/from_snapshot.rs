@@ -44,8 +44,11 @@ impl SnapshotRestores {
         destination: &Location,
     ) -> Result<u64, PageError> {
         let version = Listing::read(page, source, &[], 0).await?.version;
-        let (from, to, client) = (source.file_path()?, destination.file_path()?, page.client().await?);
-        let (path, destination) = (source.path().into(), destination.path().into());
+        let from = source.file_path()?;
+        let to = destination.file_path()?;
+        let client = page.client().await?;
+        let path = source.path().into();
+        let destination = destination.path().into();
         let id = self.insert(RestoreJob {
             url: version.map(|version| version.label).unwrap_or_default(),
             scope: Some(restore_job::Scope::Path(v1::RestorePath { path, destination, ..Default::default() })),
@@ -53,12 +56,13 @@ impl SnapshotRestores {
             started: Some(now(page)),
             ..Default::default()
         })?;
-        let (restores, owner) = (Arc::clone(self), page.clone());
+        let restores = Arc::clone(self);
+        let owner = page.clone();
         let work = async move {
             let result = match client.open_session("console").await {
                 Ok(session) => {
-                    let (shutdown, run) =
-                        (owner.app.tasks.shutdown(), restores.run(id, &session, snapshot, &from, &to));
+                    let shutdown = owner.app.tasks.shutdown();
+                    let run = restores.run(id, &session, snapshot, &from, &to);
                     let result = shutdown.unless_cancelled(Box::pin(run)).await;
                     let limit = if result.is_some() { Duration::MAX } else { CLOSE_TIMEOUT };
                     let _ = owner.clock().timeout(limit, session.close()).await;

@@ -104,7 +104,8 @@ fn badge(job: &RestoreJob) -> Markup {
 }
 
 fn verdict(job: &RestoreJob) -> Markup {
-    let (problem, failed) = (ui::message(&job.problem), format::plural(job.failed, "path", "paths"));
+    let problem = ui::message(&job.problem);
+    let failed = format::plural(job.failed, "path", "paths");
     match job.phase() {
         RestorePhase::Finished if job.failed == 0 => {
             ui::alert(Tone::Good, html! { "Restored " (destination(job)) "." })
@@ -119,7 +120,8 @@ fn verdict(job: &RestoreJob) -> Markup {
 }
 
 fn facts(job: &RestoreJob) -> Markup {
-    let (done, total) = (job.restored.unwrap_or_default(), job.total.unwrap_or_default());
+    let done = job.restored.unwrap_or_default();
+    let total = job.total.unwrap_or_default();
     let mut facts = vec![("State", badge(job))];
     facts.extend(scope(job).map(|scope| ("Path", ui::name(&scope.path))));
     facts.extend([("From", origin(job)), ("To", destination(job)), ("Restored", counts(job.restored))]);

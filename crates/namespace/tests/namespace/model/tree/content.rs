@@ -106,7 +106,8 @@ impl Tree {
         if length == 0 {
             return Ok(Outcome::Remaining(0));
         }
-        let (start, end) = (usize::try_from(offset).unwrap(), usize::try_from(offset + length).unwrap());
+        let start = usize::try_from(offset).unwrap();
+        let end = usize::try_from(offset + length).unwrap();
         if clearing == Clearing::Extend && inode.bytes.len() < end {
             inode.bytes.resize(end, None);
         }

@@ -290,7 +290,8 @@ impl Tree {
     fn rename(&mut self, rename: &Rename, now: Timestamp) -> Checked {
         self.directory(rename.from_parent)?;
         self.expect_named_directory(rename.to_parent)?;
-        let (from, to) = ((rename.from_parent, &rename.from_name), (rename.to_parent, &rename.to_name));
+        let from = (rename.from_parent, &rename.from_name);
+        let to = (rename.to_parent, &rename.to_name);
         let moved = self.existing(from.0, from.1)?;
         let target = self.entry(to.0, to.1);
         match (rename.mode, target) {

@@ -26,7 +26,8 @@ pub fn walk(
     let mut at = view.stat(start)?;
     let mut steps = Vec::with_capacity(names.len() + 1);
     for name in names {
-        let (lin, kind) = (at.lin, at.kind);
+        let lin = at.lin;
+        let kind = at.kind;
         steps.push(at.into());
         if kind != FileKind::Directory {
             return Ok(steps);
@@ -92,7 +93,9 @@ pub fn describe(
     subject: Option<&Subject>,
     request: &v1::DescribeRequest,
 ) -> Result<v1::DescribeResponse, ClusterError> {
-    let (mut results, mut length, mut is_full) = (Vec::new(), 0, false);
+    let mut results = Vec::new();
+    let mut length = 0;
+    let mut is_full = false;
     let mut after = Some(&request.xattrs_after).filter(|name| !name.is_empty());
     for &lin in &request.lins {
         if is_full {

@@ -72,7 +72,8 @@ fn large_xattrs_are_paginated() {
     let mut fixture = Fixture::new();
     let lin = fixture.file_with_xattrs("file", 200);
     let view = fixture.view();
-    let (mut names, mut after) = (Vec::new(), Bytes::new());
+    let mut names = Vec::new();
+    let mut after = Bytes::new();
     loop {
         let (inodes, remaining) = describe_xattrs(&view, &[lin], after);
         let [inode] = &inodes[..] else { panic!("{} inodes", inodes.len()) };
@@ -106,7 +107,8 @@ fn directory_pages_are_bounded() {
     }
     let view = fixture.view();
     let request = v1::ReadDirectoryRequest { lin: Lin::ROOT.0, with_attributes: true, ..Default::default() };
-    let (mut after, mut names) = (None, Vec::new());
+    let mut after = None;
+    let mut names = Vec::new();
     loop {
         let page = directory(&view, &Admission::default(), &request, after.as_ref(), 1024).unwrap();
         assert!(page.entries.len() <= 1024 && page.encoded_len() < 512 << 10, "{} bytes", page.encoded_len());
