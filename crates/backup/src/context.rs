@@ -13,7 +13,7 @@ use site::{Retry, Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId};
 
-use crate::rpc::{PeerError, Work};
+use crate::run::rpc::{PeerError, Work};
 use crate::{BackupMetrics, Options};
 
 /// Requests to other nodes.

@@ -10,10 +10,10 @@ use runtime::Shutdown;
 use types::{FileKind, Lin, Policy, Timestamp};
 use wire::v1;
 
-use crate::journal::{Journal, Point, active_policies};
-use crate::plan::{Item, Membership, Piece, is_within, optional};
+use crate::continuous::{Journal, Point, active_policies};
+use crate::run::plan::{Item, Membership, Piece, is_within, optional};
+use crate::run::worker::diff::{Differ, Difference};
 use crate::verify::Verification;
-use crate::worker::diff::{Differ, Difference};
 use crate::{BackupContext, PlanError};
 
 /// Changed inodes that are examined. Beyond them, the counts are lower bounds.

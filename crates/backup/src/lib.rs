@@ -10,45 +10,43 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. Both run as [`jobs`].
-//! A [`journal`] holds the changes between backups, and [`exposure`] measures those that have not reached a site.
+//! [`prune`] expires backups and reclaims their space. [`verify`] finds and heals damage. Both run as [`jobs`].
+//! [`continuous`] uploads the changes between backups, and [`exposure`] measures those that have not reached a site.
 //! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
 mod catalog;
 mod configuration;
 mod context;
-mod coordinator;
-mod dedup;
+mod continuous;
 mod exposure;
 #[cfg(test)]
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod jobs;
-mod journal;
-mod maintenance;
 mod metrics;
 mod options;
-mod plan;
-mod rpc;
+mod prune;
+mod run;
 mod runner;
 mod site_access;
 mod storage_system;
 pub mod tier;
 pub mod verify;
-mod worker;
 
 pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
-pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;
+pub use run::coordinator::{Dispatcher, Dispatchers};
 
-pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason, RebuildEvent};
 pub use metrics::BackupMetrics;
 pub use options::Options;
-pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};
-pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
+pub use prune::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason, RebuildEvent};
+pub use run::plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};
+pub use run::rpc::{
+    PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId,
+};
 pub use runner::Runner;

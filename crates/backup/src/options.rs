@@ -6,7 +6,7 @@ use repo::ObjectOptions;
 use runtime::Clock;
 use site::Retry;
 
-use crate::plan::UnitOptions;
+use crate::run::plan::UnitOptions;
 
 /// A node's backup settings.
 #[derive(Clone, Copy, Debug)]

@@ -15,16 +15,16 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
-use crate::coordinator::{
+use crate::jobs::{Prune, Verify};
+use crate::prune::{Maintainer, runnable_jobs};
+use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
-use crate::dedup::IndexCache;
-use crate::jobs::{Prune, Verify};
-use crate::maintenance::{Maintainer, runnable_jobs};
-use crate::rpc::{Work, WorkerId};
+use crate::run::dedup::IndexCache;
+use crate::run::rpc::{Work, WorkerId};
+use crate::run::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::verify::Verifier;
-use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
-use crate::{BackupContext, Options, exposure, journal};
+use crate::{BackupContext, Options, continuous, exposure};
 
 /// Runs one node's share of all backup jobs.
 pub struct Runner {
@@ -112,7 +112,7 @@ impl Runner {
         tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
         let context = self.context.clone();
         let sequence = Arc::clone(&self.sequence);
-        tasks.spawn("journals", OnError::Exit, journal::supervise(context, self.options, sequence, tasks.clone()));
+        tasks.spawn("journals", OnError::Exit, continuous::supervise(context, self.options, sequence, tasks.clone()));
         tasks.spawn("exposure", OnError::Exit, exposure::export(self.context.clone(), tasks.shutdown()));
         let shutdown = tasks.shutdown();
         let mut seen = 0;

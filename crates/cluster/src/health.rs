@@ -14,7 +14,7 @@ use wire::v1::{self, ClusterHealth};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
-use crate::recovery::Activity;
+use crate::repair::Activity;
 use crate::status::{Scope, cluster_status, count};
 use crate::{ClusterError, ReplicatedState, Task};
 

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`net`] | connections, addresses, failure detection, the Raft transport |
 //! | [`data`] | quorum writes and reads of blocks |
-//! | [`recovery`] | detection of lost replicas, and replica repair |
+//! | [`repair`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`leases`] | recall and revocation of directory leases |
@@ -33,7 +33,7 @@ pub mod leases;
 pub mod maintenance;
 pub mod membership;
 pub mod net;
-pub mod recovery;
+pub mod repair;
 pub mod rules;
 pub mod scheduler;
 pub mod secrets;

@@ -15,7 +15,7 @@ use wire::v1;
 use crate::maintenance::{StateSamples, divergence_warnings};
 use crate::membership::{Health, Mode, NodeStates};
 use crate::net::{LocalStatus, Survey, node_id};
-use crate::recovery::Activity;
+use crate::repair::Activity;
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
 use crate::{ClusterError, ReplicatedState};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
 use wire::v1;
 
-use crate::maintenance::Purpose;
+use crate::prune::Purpose;
 use crate::{Maintainer, Pruned};
 
 /// Applies retention, repacks, and deletes what has been unused for a grace period.

@@ -24,8 +24,8 @@ use types::{Lin, Record, SetDefinition, SiteId, Timestamp};
 
 use self::read::SlotCache;
 use self::source::Connection;
-use crate::dedup::IndexCache;
-use crate::plan::{Membership, Piece};
+use crate::run::dedup::IndexCache;
+use crate::run::plan::{Membership, Piece};
 use crate::{BlockSource, Keys, PlanError, Sites};
 
 /// What the cloud tier needs from its node.

@@ -32,7 +32,7 @@ pub use self::protection::{describe_path, resolve};
 use self::record::Checkpoint;
 pub use self::record::{Drill, ReadData, Verification};
 use self::scan::{Findings, Scan};
-use crate::journal::Journal;
+use crate::continuous::Journal;
 use crate::site_access::OpenError;
 use crate::{BackupContext, Maintainer, Options};
 
@@ -134,8 +134,7 @@ impl Verifier {
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
-        let (objects, lost_tiered_bytes) =
-            crate::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        let (objects, lost_tiered_bytes) = crate::prune::tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();

@@ -11,9 +11,9 @@ use wire::v1::path_protection::State;
 
 use super::record::{Checkpoint, Verification};
 use crate::PlanError;
+use crate::continuous::Journal;
 use crate::exposure::exposure;
-use crate::journal::Journal;
-use crate::plan::{Membership, is_within, optional};
+use crate::run::plan::{Membership, is_within, optional};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use runtime::Clock;
 use types::{Operation, ReplicaOperation};
 
-use crate::recovery::MISSING_MAX;
+use crate::repair::MISSING_MAX;
 use crate::{ClusterError, ReplicatedState, Task};
 
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -43,14 +43,14 @@ pub struct Member {
     pub volumes: Arc<Volumes>,
     /// The subgroup of `background` that maintains each volume.
     pub volume_tasks: Mutex<BTreeMap<types::VolumeId, Tasks>>,
-    pub losses: cluster::recovery::LossReporter,
+    pub losses: cluster::repair::LossReporter,
     pub reader: BlockReader,
     pub writer: BlockWriter,
     /// Access to tiered blocks.
     pub cloud: Arc<backup::tier::CloudTier>,
     pub reads: Arc<tiering::Reads>,
     pub acknowledgements: Acknowledgements,
-    pub activity: cluster::recovery::Activity,
+    pub activity: cluster::repair::Activity,
 
     /// File access for NFS, share links and the `Files` service.
     pub gateway: Arc<Gateway>,
@@ -132,8 +132,8 @@ impl Member {
     }
 
     /// Returns the handles that restore jobs use.
-    pub fn recovery(&self) -> recovery::RecoveryContext {
-        recovery::RecoveryContext {
+    pub fn recovery(&self) -> import::RecoveryContext {
+        import::RecoveryContext {
             cluster: self.identity.cluster,
             state: self.state.clone(),
             metadata_space: self.metadata_space.clone(),

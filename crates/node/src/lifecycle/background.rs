@@ -11,7 +11,7 @@ use cluster::leases::{RecallWatcher, Revoker};
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
-use cluster::recovery::{DamageReporter, Reconciler, RepairContext, Repairer};
+use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
 use cluster::rules::RuleEnforcer;
 use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
@@ -35,7 +35,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
-    let restores = recovery::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
+    let restores = import::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
     let reads = Arc::clone(&member.reads);

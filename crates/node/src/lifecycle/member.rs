@@ -57,7 +57,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let background = tasks.child("background");
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
-    let activity = cluster::recovery::Activity::new(clock.clone());
+    let activity = cluster::repair::Activity::new(clock.clone());
     let reporter = NodeReporter {
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),
@@ -81,7 +81,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         cloud,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
-        losses: cluster::recovery::LossReporter::new(state.clone(), Arc::clone(&volumes)),
+        losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),
         acknowledgements: Acknowledgements::default(),
         activity,
         revocations,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use backup::jobs::{Verify, describe_backups};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobKind as _, Jobs as JobHandle};
+use import::RecoveryError;
 use namespace::View;
-use recovery::RecoveryError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -124,7 +124,7 @@ fn find(view: &View, name: &JobName, now: Timestamp) -> Result<v1::Job, ClusterE
             Err(failure) if failure.kind() == ErrorKind::NotFound => None,
             job => describe_backups(view, vec![job?], now)?.pop(),
         },
-        JobName::RESTORE => recovery::get_job(view, name.number, now)?,
+        JobName::RESTORE => import::get_job(view, name.number, now)?,
         _ => control::job::get(view, name, now)?,
     };
     Ok(found.ok_or_else(|| name.not_found())?)
@@ -134,7 +134,7 @@ fn find(view: &View, name: &JobName, now: Timestamp) -> Result<v1::Job, ClusterE
 fn all(view: &View, unresolved: bool, now: Timestamp) -> Result<Vec<v1::Job>, ClusterError> {
     let backups = if unresolved { view.open_jobs()? } else { view.jobs().collect::<Result<_, _>>()? };
     let mut jobs = describe_backups(view, backups, now)?;
-    jobs.extend(recovery::list_jobs(view, now)?);
+    jobs.extend(import::list_jobs(view, now)?);
     jobs.extend(control::job::list(view, now)?);
     jobs.retain(|job| !unresolved || !job.has_ended() || !job.problems.is_empty());
     Ok(jobs)

@@ -1,6 +1,6 @@
 //! The `Restores` service: jobs that restore from a repository into the cluster.
 
-use recovery::RecoveryError;
+use import::RecoveryError;
 use tonic::{Request, Response, Status};
 use wire::v1;
 use wire::v1::restores_server::Restores;

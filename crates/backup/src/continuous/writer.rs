@@ -1,0 +1,336 @@
+//! Writes the journal of one policy at one site.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use control::StateError;
+use namespace::{Failure, View};
+use repo::names::Name;
+use repo::{Interval, JournalEntry, JournalId, RepoError, WriterKeys};
+use site::{Retry, Site};
+use thiserror::Error;
+use types::{Change, ErrorKind, Operation, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
+
+use super::pack::{Packing, SharedPacker, Uploaded};
+use super::record::{Journal, Point, Position, Prepared};
+use super::{delete_snapshots, snapshot_prefix};
+use crate::run::worker::WorkerError;
+use crate::site_access::OpenError;
+use crate::{BackupContext, Options};
+
+/// Retries of a request. Few, so that `holdfast status` soon shows the failure.
+const RETRIES: u32 = 2;
+/// After an error that needs an administrator, the pause is this many times longer.
+const PERMANENT_PAUSE_FACTOR: u32 = 10;
+/// Change index rows read per page.
+const PAGE: usize = 64;
+
+/// An error that ends one attempt to write an interval.
+#[derive(Debug, Error)]
+pub(super) enum JournalError {
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    #[error(transparent)]
+    Pack(#[from] WorkerError),
+    #[error("the leader has no keys for the repository: see `holdfast site test`")]
+    NoKeys,
+    #[error("too many blocks cannot be read: see `holdfast cluster status`")]
+    Unreadable,
+    #[error("another node has taken over the journal")]
+    Superseded,
+}
+
+impl JournalError {
+    fn is_transient(&self) -> bool {
+        let kind = match self {
+            Self::State(error) => error.kind(),
+            Self::Open(error) => error.kind(),
+            Self::Repository(error) => error.kind(),
+            Self::Pack(WorkerError::Site(error)) => error.kind(),
+            Self::Pack(_) | Self::NoKeys | Self::Superseded => return true,
+            Self::Unreadable => return false,
+        };
+        kind == ErrorKind::Unavailable
+    }
+}
+
+/// The writer of one journal.
+pub(super) struct Writer {
+    context: BackupContext,
+    options: Options,
+    sequence: Arc<AtomicU64>,
+    policy: PolicyId,
+    /// The site, until a request fails.
+    connection: Option<Connection>,
+    /// The packer, until an attempt fails. It knows the blocks that the journal already has.
+    packer: Option<(JournalId, SharedPacker)>,
+    /// When this writer last saw that nothing had changed.
+    unchanged_at: Timestamp,
+}
+
+/// An open site.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub record: types::Site,
+    pub site: Site,
+    pub keys: WriterKeys,
+}
+
+/// The replicated state at the start of an attempt.
+struct Observed {
+    policy: Policy,
+    site: types::Site,
+    record: Journal,
+    /// See [`Journal::ahead_of_base`].
+    ahead: Option<Position>,
+    /// See [`Journal::resumable`].
+    position: Option<Position>,
+    /// What the next interval is compared with; `None` before the first backup.
+    from: Option<Point>,
+    has_changes: bool,
+    time: Timestamp,
+}
+
+impl Writer {
+    pub fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, policy: PolicyId) -> Self {
+        Self { context, options, sequence, policy, connection: None, packer: None, unchanged_at: Timestamp::default() }
+    }
+
+    /// Writes intervals until it is dropped.
+    pub async fn run(mut self) {
+        let mut has_leftovers = true;
+        loop {
+            let started = self.context.clock.now();
+            let result = Box::pin(self.step()).await;
+            if has_leftovers || !matches!(result, Ok(None)) {
+                has_leftovers = self.clean_up().await.is_err();
+            }
+            match result {
+                Ok(period) => self.wait(started, period.unwrap_or_default()).await,
+                Err(error) => self.fail(&error).await,
+            }
+        }
+    }
+
+    /// Waits until the next interval may begin, or the policy's period is changed.
+    async fn wait(&self, started: tokio::time::Instant, period: Duration) {
+        loop {
+            let remaining = period.saturating_sub(self.context.clock.now() - started);
+            let pause = if period.is_zero() { self.options.poll } else { remaining.min(self.options.poll * 5) };
+            self.context.clock.sleep(pause).await;
+            let state = Arc::clone(&self.context.state);
+            let id = self.policy;
+            let current = move || state.view().ok()?.policy(id).ok()?.spec.continuous;
+            if pause >= remaining || runtime::blocking(current).await != Some(period) {
+                return;
+            }
+        }
+    }
+
+    async fn fail(&mut self, error: &JournalError) {
+        tracing::warn!(policy = %self.policy, %error, "cannot write the journal");
+        (self.connection, self.packer) = (None, None);
+        if !matches!(error, JournalError::Superseded | JournalError::State(StateError::Unavailable { .. })) {
+            let failure = Some(error.to_string());
+            let record = |journal: &mut Journal| journal.failure.clone_from(&failure);
+            // If this fails too, the growing exposure still shows.
+            let _ = Journal::update(&self.context, self.policy, record).await;
+        }
+        let factor = if error.is_transient() { 1 } else { PERMANENT_PAUSE_FACTOR };
+        self.context.clock.sleep(self.options.restart_pause * factor).await;
+    }
+
+    /// Deletes the snapshots that the record does not need.
+    async fn clean_up(&self) -> Result<(), StateError> {
+        let view = self.context.state.latest().await?;
+        let id = self.policy;
+        let record = runtime::blocking(move || Journal::of(&view, id)).await?;
+        if record.prepared.is_some() {
+            return Ok(());
+        }
+        delete_snapshots(&self.context, id, record.position.map(|position| position.point.snapshot)).await
+    }
+
+    /// Writes an interval, if there is one. Returns how long after its start the next may begin, or `None` if idle.
+    async fn step(&mut self) -> Result<Option<Duration>, JournalError> {
+        let view = self.context.state.view()?;
+        let id = self.policy;
+        let seen = runtime::blocking(move || observe(&view, id)).await.map_err(StateError::from)?;
+        if let Some(prepared) = &seen.record.prepared
+            && Some(prepared.position.anchor) == seen.policy.base_snapshot
+        {
+            return Box::pin(self.complete(&seen.site, prepared)).await.map(|()| Some(Duration::ZERO));
+        }
+        let is_due = seen.has_changes && !seen.site.is_read_only();
+        let (Some(from), Some(period), true) = (&seen.from, seen.policy.spec.continuous, is_due) else {
+            self.unchanged_at = seen.time;
+            let settled = Journal { position: seen.ahead.clone(), ..Journal::default() };
+            if settled == seen.record {
+                return Ok(None);
+            }
+            // A backup has caught up.
+            self.replace(&seen.record, settled).await?;
+            return Ok(Some(Duration::ZERO));
+        };
+        let unprotected_since = seen.record.unprotected_since.or(Some(self.unchanged_at));
+        let record = Journal { prepared: None, unprotected_since, ..seen.record.clone() };
+        self.replace(&seen.record, record.clone()).await?;
+        match Box::pin(self.pack(&seen, from, period)).await? {
+            (position, None) => {
+                self.replace(&record, Journal { position: Some(position), ..Journal::default() }).await?;
+            }
+            (position, Some((name, bytes))) => {
+                let prepared = Prepared { name, bytes, position };
+                self.replace(&record, Journal { prepared: Some(prepared.clone()), ..record.clone() }).await?;
+                Box::pin(self.complete(&seen.site, &prepared)).await?;
+            }
+        }
+        Ok(Some(period))
+    }
+
+    /// Takes a snapshot and uploads its difference. Returns the new position, and its entry unless the set is unchanged.
+    async fn pack(
+        &mut self,
+        seen: &Observed,
+        from: &Point,
+        period: Duration,
+    ) -> Result<(Position, Option<(String, Bytes)>), JournalError> {
+        let connection = Box::pin(self.connect(&seen.site)).await?;
+        let snapshot = self.take_snapshot().await?;
+        let generation = seen.site.generation;
+        let anchor = seen.policy.base.unwrap_or_default();
+        let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
+        let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
+        let packing = Packing {
+            context: &self.context,
+            options: &self.options,
+            connection: &connection,
+            policy: &seen.policy,
+            journal,
+        };
+        let packer = match self.packer.take() {
+            Some((id, packer)) if id == journal => packer,
+            _ => packing.new_packer(Arc::clone(&self.sequence)),
+        };
+        let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
+        let anchor = seen.policy.base_snapshot.unwrap_or_default();
+        self.packer = Some((journal, packer));
+        if objects.is_empty() {
+            return Ok((Position { journal, anchor, last, point }, None));
+        }
+        let entry = JournalEntry {
+            parent: last.map(|(_, hash)| hash),
+            objects,
+            revision: snapshot.revision,
+            period,
+            definition: point.definition.clone(),
+            roots,
+            lins: point.lins,
+            unreadable: point.unreadable.clone(),
+        };
+        let interval =
+            Interval { journal, number: last.map_or(1, |(last, _)| last.number + 1), time: snapshot.created };
+        let bytes = entry.seal(interval, seen.site.repository, &connection.keys, &self.context.seed)?;
+        let last = Some((interval, *blake3::hash(&bytes).as_bytes()));
+        Ok((Position { journal, anchor, last, point }, Some((Name::Journal(interval).to_string(), bytes))))
+    }
+
+    /// Uploads a prepared entry and confirms it.
+    async fn complete(&mut self, site: &types::Site, prepared: &Prepared) -> Result<(), JournalError> {
+        let connection = Box::pin(self.connect(site)).await?;
+        Box::pin(self.check(&connection)).await?;
+        repo::mirror::put(&connection.site, &prepared.name, prepared.bytes.clone()).await.map_err(RepoError::from)?;
+        let confirm = |record: &mut Journal| {
+            let is_current = record.prepared.as_ref() == Some(prepared);
+            if is_current {
+                record.advance(prepared.position.clone());
+            }
+            is_current
+        };
+        if !Journal::update(&self.context, self.policy, confirm).await? {
+            return Err(JournalError::Superseded);
+        }
+        self.context.metrics.journal_intervals.inc();
+        Ok(())
+    }
+
+    /// Replaces the record, provided that its position and its prepared entry are still those of `seen`.
+    async fn replace(&self, seen: &Journal, new: Journal) -> Result<(), JournalError> {
+        let replace = |record: &mut Journal| {
+            let is_current = (&record.position, &record.prepared) == (&seen.position, &seen.prepared);
+            if is_current {
+                record.clone_from(&new);
+            }
+            is_current
+        };
+        if Journal::update(&self.context, self.policy, replace).await? { Ok(()) } else { Err(JournalError::Superseded) }
+    }
+
+    async fn take_snapshot(&self) -> Result<Snapshot, JournalError> {
+        let name = format!("{}{:016x}", snapshot_prefix(self.policy), self.context.seed.u64());
+        match self.context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
+            Outcome::Snapshot(snapshot) => Ok(snapshot),
+            _ => Err(JournalError::Superseded),
+        }
+    }
+
+    async fn connect(&mut self, record: &types::Site) -> Result<Connection, JournalError> {
+        let is_same = |open: &Connection| (open.record.id, &open.record.settings) == (record.id, &record.settings);
+        if let Some(open) = self.connection.clone().filter(is_same) {
+            return Ok(open);
+        }
+        let context = self.context.clone();
+        let owned = record.clone();
+        let keys = runtime::blocking(move || context.writer_keys(&owned)).await.ok_or(JournalError::NoKeys)?;
+        let retry = Retry::new(&self.context.clock, RETRIES, self.options.retry_first);
+        let site =
+            self.context.open_site(record, &self.options).await?.with_retries(self.options.request_deadline, retry);
+        repo::check_owner(&site, record.repository, record.generation).await?;
+        Ok(self.connection.insert(Connection { record: record.clone(), site, keys }).clone())
+    }
+
+    /// Verifies that the site still holds the repository, and that no other cluster has adopted it
+    /// (docs/protocols.md#repository-owner).
+    async fn check(&self, Connection { record, site, .. }: &Connection) -> Result<(), JournalError> {
+        let (identity, owner) = futures::join!(
+            Box::pin(self.context.check_site(record, site, &self.options)),
+            Box::pin(repo::check_owner(site, record.repository, record.generation))
+        );
+        identity?;
+        Ok(owner?)
+    }
+}
+
+/// Reads the state of a policy's journal. Blocks.
+fn observe(view: &View, id: PolicyId) -> Result<Observed, Failure> {
+    let policy = view.policy(id)?;
+    let record = Journal::of(view, id)?;
+    let ahead = record.ahead_of_base(view, &policy).cloned();
+    let position = record.resumable(view, &policy).cloned();
+    let from = position.as_ref().map(|position| position.point.clone()).or_else(|| Point::of_base(&policy));
+    let has_changes = match &from {
+        Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
+        None => false,
+    };
+    let site = view.site(policy.spec.site)?;
+    let time = view.state_time();
+    Ok(Observed { policy, site, record, ahead, position, from, has_changes, time })
+}
+
+/// Returns whether any inode has changed since a snapshot.
+fn has_changed(view: &View, since: SnapshotId) -> Result<bool, Failure> {
+    let mut after = None;
+    loop {
+        let page = view.changed_after(since, after, PAGE)?;
+        after = page.next;
+        if !page.changes.is_empty() || after.is_none() {
+            return Ok(!page.changes.is_empty());
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Finds the blocks of backed-up extents in the cluster.
+
+use futures::future::BoxFuture;
+use namespace::View;
+use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
+use types::{Lin, Policy, SnapshotId};
+
+use crate::BackupContext;
+use crate::run::plan::{Item, Piece, Pieces};
+
+/// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, and in the live files.
+pub struct ClusterBlocks {
+    context: BackupContext,
+    keys: WriterKeys,
+    bases: Vec<SnapshotId>,
+}
+
+impl ClusterBlocks {
+    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[Policy]) -> Self {
+        Self { context, keys, bases: policies.iter().filter_map(|policy| policy.base_snapshot).collect() }
+    }
+}
+
+impl LocalBlocks for ClusterBlocks {
+    fn read(&self, lin: Lin, offset: u64, digest: KeyedDigest) -> BoxFuture<'_, Option<LocalBlock>> {
+        let state = self.context.state.clone();
+        let keys = self.keys.clone();
+        let bases = self.bases.clone();
+        let find = move || {
+            let live = state.view().ok()?;
+            let views = bases.iter().filter_map(|base| live.at(*base).ok()).chain([live.clone()]);
+            views.filter_map(|view| piece_at(&view, lin, offset)).find(|piece| match piece {
+                Piece::Inline { bytes, .. } => keys.keyed(&block::digest(bytes)) == digest,
+                Piece::Block(extent) => keys.keyed(&extent.digest) == digest,
+            })
+        };
+        Box::pin(async move {
+            match runtime::blocking(find).await? {
+                Piece::Inline { bytes, .. } => Some(LocalBlock::Inline(bytes)),
+                Piece::Block(extent) => self.context.blocks.read(&extent).await.ok().map(LocalBlock::Stored),
+            }
+        })
+    }
+}
+
+/// Returns the piece that starts at `offset`. Any error means that the block has to be found elsewhere.
+fn piece_at(view: &View, lin: Lin, offset: u64) -> Option<Piece> {
+    let item = Item { from: offset, until: Some(offset.saturating_add(1)), ..Item::whole(lin) };
+    Pieces::new(view, item).ok()?.take().ok()?
+}

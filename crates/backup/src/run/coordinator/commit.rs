@@ -1,0 +1,241 @@
+//! Commits a backup to the repository.
+//!
+//! The commit is two-phase (docs/protocols.md#commit-protocol). [`Coordinator::prepare_commit`] records its name and
+//! exact bytes in Raft. [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and
+//! confirms in Raft. The backup exists once the commit object does. A prepared commit is never abandoned or rebuilt,
+//! because it may already be at the site: every successor repeats the same upload.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use control::StateError;
+use repo::{
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError,
+    RootRecord, RunOptions, SealedState,
+};
+use site::Site;
+use tracing::info;
+use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport};
+
+use super::omissions::unreadable_files;
+use super::{Coordinator, CoordinatorError};
+use crate::Configuration;
+use crate::prune::retention;
+use crate::run::plan::resolve_roots;
+use crate::site_access::OpenError;
+
+/// Sequence numbers reserved for the sorted runs of one merge.
+const RUNS_MAX: u64 = 1 << 20;
+
+impl Coordinator {
+    /// Verifies that the site's newest commit is the one recorded in Raft (docs/protocols.md#repository-owner), or this
+    /// job's prepared commit, which an earlier coordinator may have uploaded.
+    pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
+        let before = self.site_record().await?;
+        let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
+        let record = self.site_record().await?;
+        let name = |record: &types::Site| record.state.head.as_ref().map(|head| head.name.clone());
+        let known = name(&record);
+        // Another job's commit may be uploaded but unconfirmed, or confirmed between the two reads.
+        let is_other_job = has_other_commit(&record, job);
+        if found == known || found == name(&before) || is_other_job || is_own(job, found.as_deref()) {
+            return Ok(());
+        }
+        if let Some(known) = &known {
+            match Commit::read(site, known, self.record.repository, &self.keys).await {
+                Ok(_) | Err(RepoError::Missing { .. }) => {}
+                Err(source) if source.is_damage() => {
+                    return Err(CoordinatorError::CorruptHead { site: record.name, source });
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let text = |name: Option<String>| name.unwrap_or_else(|| "none".to_owned());
+        Err(CoordinatorError::UnexpectedHead { site: record.name, found: text(found), known: text(known) })
+    }
+
+    /// Verifies that the site still holds the expected repository.
+    pub(super) async fn check_site(&self) -> Result<(), CoordinatorError> {
+        let retry = self.options.retry(&self.context.clock);
+        let check = || self.context.check_site(&self.record, &self.bare, &self.options);
+        Ok(retry.run("check the site", OpenError::kind, check).await?)
+    }
+
+    /// Merges the objects' footer tables into the epoch's sorted runs.
+    pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
+        let dir = self.scratch_dir(job);
+        let mut coalesced =
+            repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?;
+        coalesced.totals.bytes_plain = objects.iter().map(|object| object.bytes_plain).sum();
+        Ok(coalesced)
+    }
+
+    fn scratch_dir(&self, job: &Job) -> PathBuf {
+        self.context.dir.join(format!("job-{}.merge", job.id))
+    }
+
+    fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
+        let site = &self.site;
+        let repository = self.record.repository;
+        let keys = &self.keys;
+        CoalesceContext { site, repository, keys, seed: &self.context.seed, files: &self.context.files, dir }
+    }
+
+    /// Returns the first of [`RUNS_MAX`] unused names.
+    fn reserve_names(&self, job: &Job) -> repo::Writer {
+        self.writer(job).with_sequence(self.sequence.fetch_add(RUNS_MAX, Ordering::Relaxed))
+    }
+
+    /// Builds the commit on the site's head and prepares it in Raft.
+    ///
+    /// Waits while another job's commit is pending, and rebuilds if the head moves. If the commit is already prepared,
+    /// because a response was lost, returns the job unchanged.
+    pub(super) async fn prepare_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
+        loop {
+            let record = self.site_record().await?;
+            let now = self.now(job.id).await?;
+            if now.phase != job.phase || now.fence != job.fence {
+                return Ok(now);
+            }
+            if has_other_commit(&record, job) {
+                self.context.clock.sleep(self.options.poll).await;
+                continue;
+            }
+            let parent = record.state.head;
+            let (owner, head, ticket) = futures::join!(
+                Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)),
+                Box::pin(self.check_head(job, &self.site)),
+                Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
+            );
+            let ticket = owner.map_err(Into::into).and(head).and(ticket)?;
+            // Everything that the commit references must have gone to the same repository as the commit will.
+            self.check_site().await?;
+            let parent = parent.map(|parent| parent.number);
+            let operation = JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket };
+            match self.propose(operation).await {
+                Err(error) if is_conflict(&error) && self.head_moved(parent).await? => {}
+                other => return other,
+            }
+        }
+    }
+
+    /// Uploads the prepared commit and confirms it in Raft. On failure, another node takes over.
+    pub(super) async fn commit(&self, job: &Job, ticket: &CommitTicket) -> Result<Job, CoordinatorError> {
+        let put = || self.put_commit(job, ticket);
+        self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
+        info!(job = %job.id, commit = %ticket.commit.name, "committed");
+        self.propose(JobOperation::Confirm { job: job.id, fence: job.fence }).await
+    }
+
+    /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.
+    async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
+        let name = ticket.commit.name.as_str();
+        let site = self.context.with_deadline(&self.bare, &self.options);
+        let (identity, owner, head) = futures::join!(
+            self.context.check_site(&self.record, &site, &self.options),
+            Box::pin(repo::check_owner(&site, self.record.repository, self.record.generation)),
+            Box::pin(self.check_head(job, &site))
+        );
+        // Report a wrong site first, since it would explain an unexpected head.
+        identity?;
+        owner?;
+        head?;
+        site.put_same(name, ticket.bytes.clone()).await?;
+        let [_, mirror] = repo::mirror::names(name);
+        let (read, _) = futures::try_join!(site.get(name), site.put_same(&mirror, ticket.bytes.clone()))?;
+        Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
+    }
+
+    /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs
+    /// (docs/protocols.md#read-cost).
+    async fn build_commit(
+        &self,
+        job: &Job,
+        coalesced: &Coalesced,
+        head: Option<&CommitReference>,
+    ) -> Result<CommitTicket, CoordinatorError> {
+        let repository = self.record.repository;
+        let dir = self.scratch_dir(job);
+        let read_head = async {
+            let Some(head) = head else { return Ok(None) };
+            Ok(Some(Head::read(&self.site, &head.name, repository, &self.keys).await?))
+        };
+        let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
+        let view = self.context.state.latest().await?;
+        let policy = types::Policy { base: Some(job.epoch), ..view.policy(job.policy)? };
+        let mut commit =
+            NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
+        drop(view);
+        commit.add_backup(backup);
+        retention::apply(&mut commit.manifest, &[policy]);
+        let runs = std::mem::take(&mut commit.manifest.runs);
+        let compact = repo::compact(self.resources(&dir), self.reserve_names(job), runs, RunOptions::default());
+        commit.manifest.runs = Box::pin(compact).await?;
+        commit.manifest.runs.extend(&coalesced.runs);
+        Ok(commit.prepare(&self.site, &self.keys, &self.context.seed).await?)
+    }
+
+    /// Describes the job's backup, and saves the cluster's configuration for it.
+    async fn describe(&self, job: &Job, coalesced: &Coalesced) -> Result<BackupInfo, CoordinatorError> {
+        let snapshot = self.context.state.latest().await?.snapshot(job.snapshot)?;
+        Ok(BackupInfo {
+            set: job.set,
+            policy: self.policy.spec.name.clone(),
+            definition_hash: repo::definition_hash(&job.definition),
+            roots: self.roots(job).await?,
+            unreadable: unreadable_files(&job.totals),
+            snapshot_time: snapshot.created,
+            base: job.base,
+            origin: Some(repo::Origin::new(self.context.cluster, job.snapshot)),
+            totals: coalesced.totals,
+            state: Some(self.put_configuration(job).await?),
+            ..BackupInfo::default()
+        })
+    }
+
+    /// Resolves the set's root paths in the job's snapshot.
+    async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        let job = job.clone();
+        let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
+        Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
+    }
+
+    async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        let committing = job.clone();
+        let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
+        let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
+        let seed = &self.context.seed;
+        let repository = self.record.repository;
+        let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;
+        repo::mirror::put(&self.site, &sealed.name, sealed.bytes).await?;
+        Ok(sealed.reference)
+    }
+
+    /// Reads the site's record from the replicated state.
+    pub(super) async fn site_record(&self) -> Result<types::Site, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        let id = self.record.id;
+        runtime::blocking(move || Ok(view.site(id)?)).await
+    }
+
+    async fn head_moved(&self, parent: Option<u64>) -> Result<bool, CoordinatorError> {
+        let state = self.site_record().await?.state;
+        Ok(state.has_pending_commit() || state.head.map(|head| head.number) != parent)
+    }
+}
+
+/// Returns whether another job or a prune has a pending commit.
+fn has_other_commit(site: &types::Site, job: &Job) -> bool {
+    site.state.has_pending_commit() && site.state.pending != Some(job.id)
+}
+
+/// Returns whether `found` is the commit that the job has prepared.
+fn is_own(job: &Job, found: Option<&str>) -> bool {
+    matches!(&job.phase, JobPhase::Committing(ticket) if found == Some(ticket.commit.name.as_str()))
+}
+
+fn is_conflict(error: &CoordinatorError) -> bool {
+    matches!(error, CoordinatorError::State(StateError::Rejected(rejected)) if rejected.kind() == ErrorKind::Conflict)
+}

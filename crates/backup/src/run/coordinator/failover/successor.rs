@@ -1,0 +1,136 @@
+//! Finds a successor that holds the repository's keys.
+//!
+//! A job waits while the nodes that may have the keys are offline. It fails only if every node reports having none.
+
+use std::pin::pin;
+
+use control::StateError;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use tracing::warn;
+use types::{Job, JobOperation, NodeId, Site};
+
+use crate::BackupContext;
+use crate::run::coordinator::CoordinatorError;
+
+/// Nodes queried concurrently; enough to cover a small cluster.
+const CONCURRENT_QUERIES: usize = 8;
+
+/// The result of searching for a node to coordinate a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Successor {
+    /// This node has the keys.
+    Node(NodeId),
+    /// No responding node has the keys, but an offline node may.
+    Offline,
+    /// Every node responded, and none has the keys.
+    None,
+}
+
+/// Finds a node that has the job's keys, trying this node first.
+pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Successor, CoordinatorError> {
+    let (site, others) = site_and_others(context, job).await?;
+    if context.writer_keys(&site).is_some() {
+        return Ok(Successor::Node(context.node));
+    }
+    Ok(first_with_keys(context, &site, others).await)
+}
+
+/// Transfers a job whose prepared commit this node cannot upload to another live node, which may have better access to
+/// the site.
+///
+/// # Errors
+/// Returns `cause` if no other node is eligible, leaving the job unchanged. Also fails if the cluster state is
+/// unavailable.
+pub async fn fail_over_commit(
+    context: &BackupContext,
+    job: &Job,
+    cause: CoordinatorError,
+) -> Result<(), CoordinatorError> {
+    let (site, others) = site_and_others(context, job).await?;
+    let Successor::Node(successor) = first_with_keys(context, &site, others).await else { return Err(cause) };
+    transfer(context, job, successor).await?;
+    warn!(job = %job.id, coordinator = %successor, error = %cause, "cannot upload the commit; transferred the job");
+    Ok(())
+}
+
+/// Returns the job's site and the other nodes in ring order after this one, so that repeated failovers visit every
+/// node.
+pub async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>), CoordinatorError> {
+    let state = context.state.clone();
+    let site = job.site;
+    let here = context.node;
+    let read = move || {
+        let view = state.view().map_err(CoordinatorError::from)?;
+        let mut others: Vec<_> = view.nodes()?.into_iter().map(|node| node.id).filter(|node| *node != here).collect();
+        others.sort_unstable_by_key(|node| (*node < here, *node));
+        Ok::<_, CoordinatorError>((view.site(site)?, others))
+    };
+    runtime::blocking(read).await
+}
+
+async fn first_with_keys(context: &BackupContext, site: &Site, others: Vec<NodeId>) -> Successor {
+    first_of(others, |node| has_keys(context, node, site)).await
+}
+
+/// Returns the first of `nodes` that has the keys. Queries run concurrently, so that timeouts do not add up.
+async fn first_of<A: Future<Output = Option<bool>>>(nodes: Vec<NodeId>, query: impl Fn(NodeId) -> A) -> Successor {
+    let queries = stream::iter(nodes).map(|node| query(node).map(move |answer| (node, answer)));
+    let mut answers = pin!(queries.buffered(CONCURRENT_QUERIES));
+    let mut successor = Successor::None;
+    while let Some((node, answer)) = answers.next().await {
+        match answer {
+            Some(true) => return Successor::Node(node),
+            Some(false) => {}
+            None => successor = Successor::Offline,
+        }
+    }
+    successor
+}
+
+/// Returns whether a node has the keys, or `None` if it does not respond.
+async fn has_keys(context: &BackupContext, node: NodeId, site: &Site) -> Option<bool> {
+    if !context.peers.is_alive(node) {
+        return None;
+    }
+    let answer = context.peers.has_keys(node, site.clone()).await;
+    answer.inspect_err(|error| tracing::debug!(error = %error, "cannot query a node's keys")).ok()
+}
+
+/// Transfers a job to a node under the next fencing token.
+///
+/// # Errors
+/// The job has finished or has a different coordinator by now, or the cluster is unavailable.
+pub async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Result<(), StateError> {
+    let take = JobOperation::TakeOver { job: job.id, fence: job.fence, coordinator: successor };
+    context.state.propose(take).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use runtime::Clock;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn queries_nodes_concurrently_and_picks_first_in_order() {
+        const TIMEOUT: Duration = Duration::from_secs(5);
+        let clock = Clock::real();
+        let started = clock.now();
+        let query = |node: NodeId| {
+            let clock = clock.clone();
+            async move {
+                let hangs = node.0 < 5;
+                clock.sleep(if hangs { TIMEOUT } else { Duration::ZERO }).await;
+                (!hangs).then_some(node.0 > 5)
+            }
+        };
+        let successor = first_of((2..=7).map(NodeId).collect(), query).await;
+        assert_eq!(successor, Successor::Node(NodeId(6)));
+        assert!(clock.now() - started < TIMEOUT * 2, "{:?}", clock.now() - started);
+
+        assert_eq!(first_of((2..=5).map(NodeId).collect(), query).await, Successor::Offline);
+        assert_eq!(first_of(vec![NodeId(5)], query).await, Successor::None);
+    }
+}

@@ -1,0 +1,354 @@
+//! Coordinates one backup job under one fencing token.
+//!
+//! The durable steps, in order:
+//!
+//! 1. Workers upload objects, which the [`dispatcher`] records in Raft one by one.
+//! 2. `Seal` in Raft closes the list of objects.
+//! 3. The objects' footers are merged into sorted runs and uploaded.
+//! 4. [`commit`] prepares the commit in Raft, uploads it, and confirms it.
+//!
+//! If the coordinator dies, a successor ([`failover`]) resumes from the state in Raft under the next fencing token. It
+//! replans and skips the recorded units, merges again under its own object names (earlier runs stay unreferenced), and
+//! uploads a prepared commit byte for byte. A permanent error fails the job only before `PrepareCommit`; after that,
+//! the job moves between nodes until one succeeds.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use repo::{Writer, WriterKeys};
+use runtime::Shutdown;
+use site::Site;
+use tracing::{error, info};
+use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, Policy, Shrinkage};
+
+use crate::run::plan::{PlanError, PlanTotals, Planner, UnitOptions, UnitSpool};
+use crate::site_access::OpenError;
+use crate::{BackupContext, Options};
+use failover::check_rejections;
+
+mod commit;
+mod dispatcher;
+mod error;
+mod failover;
+mod omissions;
+mod preflight;
+
+pub use dispatcher::{Dispatcher, Dispatchers};
+pub use error::CoordinatorError;
+pub use failover::{Successor, fail_over_commit, fail_over_site, find_successor, transfer};
+
+/// Object reports read per page.
+const PAGE: usize = 1000;
+/// Interval between checks for lost workers.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A job that packs for longer than this verifies the repository a second time.
+const PREFLIGHT_VALIDITY: Duration = Duration::from_secs(5);
+
+/// The coordinator of one job.
+pub struct Coordinator {
+    context: BackupContext,
+    options: Options,
+    dispatchers: Dispatchers,
+    policy: Policy,
+    record: types::Site,
+    /// The site without retries.
+    bare: Site,
+    /// The site with deadlines and retries.
+    site: Site,
+    keys: WriterKeys,
+    sequence: Arc<AtomicU64>,
+}
+
+/// Cancels the planner thread when the coordinator exits or is dropped.
+struct StopOnDrop(Shutdown);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+impl Coordinator {
+    /// Creates the coordinator. `sequence` numbers the objects that this process writes.
+    ///
+    /// # Errors
+    /// The job's records cannot be read, the site is unusable, or the keystore lacks the repository's keys.
+    pub async fn new(
+        context: BackupContext,
+        options: Options,
+        dispatchers: Dispatchers,
+        job: &Job,
+        sequence: Arc<AtomicU64>,
+    ) -> Result<Self, CoordinatorError> {
+        let shared = context.clone();
+        let policy_id = job.policy;
+        let site_id = job.site;
+        let read = runtime::blocking(move || {
+            let view = shared.state.view()?;
+            let policy = view.policy(policy_id)?;
+            let record = view.site(site_id)?;
+            let repository = record.repository;
+            let keys = shared.writer_keys(&record).ok_or(CoordinatorError::NoKeys { repository })?;
+            Ok::<_, CoordinatorError>((policy, record, keys))
+        });
+        let (policy, record, keys) = read.await?;
+        let has_spare_site = policy.spec.sites().len() > policy.spec.required_copies();
+        let opening = if has_spare_site { options.impatient() } else { options };
+        let bare = open(&context, &opening, job, &record).await?;
+        let site = context.with_retries(&bare, &options);
+        Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence })
+    }
+
+    /// Runs the job until it finishes or moves to another coordinator.
+    ///
+    /// # Errors
+    /// The cluster state stayed unavailable through all retries. The job is left unchanged.
+    pub async fn run(&self, mut job: Job) -> Result<(), CoordinatorError> {
+        loop {
+            let operation = match &job.phase {
+                JobPhase::Packing => self.pack(&job).await,
+                JobPhase::Coalescing => self.coalesce(&job).await,
+                JobPhase::Committing(ticket) => self.commit(&job, ticket).await,
+                JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled => return Ok(()),
+            };
+            job = match operation {
+                Ok(job) => job,
+                Err(error) if error.is_cluster_unavailable() => return Err(error),
+                Err(error) => match self.handle_failure(&job, error).await? {
+                    Some(job) => job,
+                    None => return Ok(()),
+                },
+            };
+        }
+    }
+
+    /// Handles a failed phase: resumes if the job has advanced, fails over if another node can help, and otherwise
+    /// fails the job. Returns `None` if this coordinator should stop.
+    async fn handle_failure(&self, job: &Job, cause: CoordinatorError) -> Result<Option<Job>, CoordinatorError> {
+        let now = self.now(job.id).await?;
+        if now.fence != job.fence {
+            return Ok(None);
+        }
+        if now.phase != job.phase {
+            return Ok(Some(now));
+        }
+        if matches!(cause, CoordinatorError::Repository(repo::RepoError::Fenced { .. })) {
+            error!(job = %job.id, error = %cause, "backup failed");
+            let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
+            return self.propose(abandon).await.map(Some);
+        }
+        if matches!(now.phase, JobPhase::Committing(_)) {
+            return fail_over_commit(&self.context, &now, cause).await.map(|()| None);
+        }
+        let Some(cause) = fail_over_site(&self.context, &now, cause).await? else { return Ok(None) };
+        error!(job = %job.id, error = %cause, "backup failed");
+        let reason = cause.to_string();
+        self.propose(JobOperation::Fail { job: job.id, fence: job.fence, reason }).await.map(Some)
+    }
+
+    async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
+        Box::pin(self.check_independence(job)).await?;
+        let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.extend_locks()));
+        let warnings = unlocked.into_iter().chain(warnings?);
+        let checked = self.context.clock.now();
+        let reported = self.reported(job).await?;
+        let files = self.context.files.clone();
+        let dir = self.context.dir.clone();
+        let name = format!("job-{}.units", job.id);
+        let spool = runtime::blocking(move || {
+            files.create_dirs(&dir)?;
+            UnitSpool::create(&files, &dir.join(name))
+        });
+        let spool = spool.await?;
+        let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
+        warnings.for_each(|warning| dispatcher.warn(warning));
+        let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
+        let plan = self.plan(job, Arc::clone(&dispatcher), spool);
+        let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &dispatcher))?;
+        let totals = self.with_omissions(job, dispatcher.totals()).await?;
+        if job.base.is_some() && self.context.clock.now().duration_since(checked) > PREFLIGHT_VALIDITY {
+            // Uploading can take days, in which the base may have lost objects.
+            Box::pin(self.preflight(job)).await?;
+        }
+        self.propose(JobOperation::Progress { job: job.id, fence: job.fence, totals }).await?;
+        self.propose(JobOperation::Seal { job: job.id, fence: job.fence }).await
+    }
+
+    /// Plans on a blocking thread. Returns the spool, which must outlive the dispatcher's reads.
+    async fn plan(
+        &self,
+        job: &Job,
+        dispatcher: Arc<Dispatcher>,
+        mut spool: UnitSpool,
+    ) -> Result<UnitSpool, CoordinatorError> {
+        let stop = StopOnDrop(Shutdown::new());
+        let stopped = stop.0.clone();
+        let view = self.context.state.latest().await?;
+        let job = job.clone();
+        let policy = self.policy.clone();
+        let options = self.options;
+        let planned = runtime::blocking(move || {
+            let totals = plan(&view, &job, &policy, options.units, &dispatcher, &mut spool, &stopped)?;
+            info!(job = %job.id, lins = totals.lins, units = totals.units, bytes = totals.bytes, "planned");
+            let at_base = job.base_snapshot.map_or(0, |_| policy.base_lins);
+            let lins_in_set = totals.lins_in_set(at_base);
+            // The last backup may have gone to another of the policy's sites.
+            let destinations = view.destinations(job.policy)?;
+            let last = Some(destinations.newest()).filter(|last| last.base_snapshot < Some(job.snapshot));
+            check_size(&job, last.unwrap_or(&policy), lins_in_set, &options)?;
+            dispatcher.complete_plan(totals, lins_in_set);
+            Ok(spool)
+        });
+        planned.await
+    }
+
+    /// Waits for all units, requeuing those of lost workers and recording progress. Rechecks the site after each worker
+    /// failure, because a job whose workers cannot open it would otherwise wait forever.
+    async fn supervise(&self, job: &Job, dispatcher: &Dispatcher) -> Result<(), CoordinatorError> {
+        let mut tick = self.context.clock.interval(TICK);
+        let mut recorded = (self.context.clock.now(), dispatcher.totals());
+        let mut failures = 0;
+        let queue = self.context.metrics.queue(&self.policy.spec.name);
+        while !dispatcher.is_finished() {
+            tokio::select! {
+                () = dispatcher.changed() => {}
+                _ = tick.tick() => {
+                    let units = dispatcher.requeue_lost(self.options.worker_timeout);
+                    if units > 0 {
+                        info!(job = %job.id, units, "requeued the units of lost workers");
+                    }
+                }
+            }
+            if let Some((unit, reason)) = dispatcher.failing_unit() {
+                return Err(CoordinatorError::UnitFailed { unit, reason });
+            }
+            if dispatcher.failures() > failures {
+                failures = dispatcher.failures();
+                check_rejections(&self.context, job, dispatcher.rejections()).await?;
+                self.check_site().await?;
+            }
+            let (waiting, assigned) = dispatcher.queue_lengths();
+            queue.set(waiting, assigned);
+            let now = self.context.clock.now();
+            let totals = dispatcher.totals();
+            if now.duration_since(recorded.0) >= self.options.progress && totals != recorded.1 {
+                let operation = JobOperation::Progress { job: job.id, fence: job.fence, totals: totals.clone() };
+                self.propose(operation).await?;
+                recorded = (now, totals);
+            }
+        }
+        Ok(())
+    }
+
+    async fn coalesce(&self, job: &Job) -> Result<Job, CoordinatorError> {
+        let reported = self.reported(job).await?;
+        let coalesced = self.merge(job, &reported).await?;
+        info!(job = %job.id, objects = reported.len(), runs = coalesced.runs.len(), "merged");
+        self.prepare_commit(job, coalesced).await
+    }
+
+    /// Reads all object reports recorded for the job.
+    async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        let id = job.id;
+        let read = runtime::blocking(move || {
+            let mut objects: Vec<ObjectReport> = Vec::new();
+            loop {
+                let page = view.job_objects(id, objects.last().map(|object| object.name.as_str()), PAGE)?;
+                let last = page.len() < PAGE;
+                objects.extend(page);
+                if last {
+                    return Ok::<_, CoordinatorError>(objects);
+                }
+            }
+        });
+        read.await
+    }
+
+    /// Proposes a job operation with retries, which is safe because all of them are idempotent.
+    async fn propose(&self, operation: JobOperation) -> Result<Job, CoordinatorError> {
+        let retry = self.options.retry(&self.context.clock);
+        let id = job_id(&operation);
+        let propose = || self.context.state.propose(operation.clone());
+        let outcome = retry.run("propose a job operation", control::StateError::kind, propose).await?;
+        match outcome {
+            Outcome::Job(job) => Ok(job),
+            _ => self.now(id).await,
+        }
+    }
+
+    /// Reads the job's current record.
+    async fn now(&self, id: JobId) -> Result<Job, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        runtime::blocking(move || Ok(view.job(id)?)).await
+    }
+
+    fn writer(&self, job: &Job) -> Writer {
+        Writer {
+            generation: self.record.generation,
+            epoch: job.epoch,
+            fence: job.fence,
+            node: self.context.node,
+            incarnation: self.context.incarnation,
+            sequence: self.sequence.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+}
+
+/// Opens the job's site. Retries only briefly once the commit is prepared, so that failover is quick.
+async fn open(context: &BackupContext, options: &Options, job: &Job, record: &types::Site) -> Result<Site, OpenError> {
+    if !matches!(job.phase, JobPhase::Committing(_)) {
+        return context.open_site_with_retries(record, options).await;
+    }
+    let open = || context.open_site(record, options);
+    options.commit_retry(&context.clock).run("open the site", OpenError::kind, open).await
+}
+
+fn plan(
+    view: &namespace::View,
+    job: &Job,
+    policy: &Policy,
+    options: UnitOptions,
+    dispatcher: &Dispatcher,
+    spool: &mut UnitSpool,
+    stopped: &Shutdown,
+) -> Result<PlanTotals, PlanError> {
+    let mut emit = |unit| {
+        if stopped.is_cancelled() {
+            return Err(PlanError::Stopped);
+        }
+        dispatcher.add(spool, &unit)
+    };
+    Planner::new(view, job, policy, options, &mut emit)?.run()
+}
+
+/// Fails the job if the set unexpectedly lost most of its inodes since the last backup
+/// (docs/protocols.md#set-membership).
+fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result<(), CoordinatorError> {
+    let before = policy.base_lins;
+    let lost = u128::from(before.saturating_sub(now)) * 100;
+    let is_excessive = lost > u128::from(before) * u128::from(options.shrunk_percent_max);
+    let is_intended = job.shrinkage == Shrinkage::Accept || policy.base_definition.as_ref() != Some(&job.definition);
+    if before < options.shrunk_lins_min || !is_excessive || is_intended {
+        return Ok(());
+    }
+    Err(CoordinatorError::Shrunk { policy: policy.spec.name.clone(), before, now })
+}
+
+const fn job_id(operation: &JobOperation) -> JobId {
+    match operation {
+        JobOperation::TakeOver { job, .. }
+        | JobOperation::Report { job, .. }
+        | JobOperation::Progress { job, .. }
+        | JobOperation::Seal { job, .. }
+        | JobOperation::PrepareCommit { job, .. }
+        | JobOperation::Confirm { job, .. }
+        | JobOperation::Fail { job, .. }
+        | JobOperation::Abandon { job, .. }
+        | JobOperation::Cancel { job }
+        | JobOperation::ForgetObjects { job, .. } => *job,
+        JobOperation::Start { .. } | JobOperation::Maintain { .. } => JobId(0),
+    }
+}

@@ -1,0 +1,150 @@
+//! Deduplication against the blocks of a site's earlier backups, of all policies (docs/protocols.md#deduplication).
+//!
+//! The index is the repository's `blocks` table, of which each node keeps a copy on disk ([`cache`]). A worker looks a
+//! digest up before it reads the block. A match is safe to reference because:
+//!
+//! - a node verified the digest when it uploaded that block;
+//! - no prune commits while a job is packing, so every object in the table outlives the job;
+//! - objects known to be lost are skipped, and each other object is confirmed at the site before its first use.
+//!
+//! Deduplication is only an optimization: after any failure, the data is uploaded again.
+
+mod cache;
+mod file;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use control::StateError;
+use repo::{BlockRow, Inventory, ObjectNumber, RepoError, WriterKeys};
+use runtime::FileError;
+use site::Site;
+use thiserror::Error;
+use types::{Job, SiteId};
+
+pub use self::cache::IndexCache;
+pub(crate) use self::file::IndexFile;
+use crate::BackupContext;
+use crate::run::plan::Piece;
+use crate::verify::Verification;
+
+/// Up to this many bytes of inline data are cheaper to upload than the index is to bring up to date.
+const INLINE_LENGTH_MIN: usize = 256 << 10;
+/// Maximum number of objects whose state a worker remembers: a few MiB.
+const OBJECTS_MAX: usize = 1 << 16;
+
+#[derive(Debug, Error)]
+pub(crate) enum IndexError {
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+/// Finds the data of one worker that the repository already has.
+pub struct Deduplicator {
+    context: BackupContext,
+    cache: IndexCache,
+    site_id: SiteId,
+    site: Site,
+    keys: WriterKeys,
+    index: IndexState,
+}
+
+enum IndexState {
+    /// Not needed yet, after this many bytes of inline data.
+    Unopened(usize),
+    Open(Box<Index>),
+    Unavailable,
+}
+
+struct Index {
+    inventory: Inventory,
+    /// Newest first, so that a block which was uploaded again hides its lost copy.
+    files: Arc<[IndexFile]>,
+    lost: BTreeSet<ObjectNumber>,
+    /// Whether each object that was asked for exists at the site.
+    confirmed: BTreeMap<ObjectNumber, bool>,
+}
+
+impl Deduplicator {
+    /// Creates a deduplicator, which does no I/O until it is given data.
+    pub const fn new(context: BackupContext, cache: IndexCache, job: &Job, site: Site, keys: WriterKeys) -> Self {
+        Self { context, cache, site_id: job.site, site, keys, index: IndexState::Unopened(0) }
+    }
+
+    /// Returns, for each piece, a block in the repository that holds its data.
+    pub async fn find(&mut self, pieces: Vec<Option<Piece>>) -> Vec<Option<BlockRow>> {
+        let count = pieces.len();
+        let found = self.try_find(pieces).await.unwrap_or_else(|error| {
+            tracing::warn!(site = %self.site_id, %error, "continuing without deduplication");
+            self.index = IndexState::Unavailable;
+            None
+        });
+        found.unwrap_or_else(|| vec![None; count])
+    }
+
+    async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, IndexError> {
+        if let IndexState::Unopened(inline) = &mut self.index {
+            for piece in pieces.iter().flatten() {
+                *inline += if let Piece::Inline { bytes, .. } = piece { bytes.len() } else { INLINE_LENGTH_MIN };
+            }
+            if *inline >= INLINE_LENGTH_MIN {
+                self.index = self.open().await?;
+            }
+        }
+        let IndexState::Open(index) = &mut self.index else { return Ok(None) };
+        let files = Arc::clone(&index.files);
+        let keys = self.keys.clone();
+        let find = move |piece: Option<Piece>| piece.map_or(Ok(None), |piece| look_up(&files, &keys, &piece));
+        let mut rows = runtime::blocking(move || pieces.into_iter().map(find).collect::<Result<Vec<_>, _>>()).await?;
+        for row in &mut rows {
+            if let Some(object) = row.map(|row| row.location.object)
+                && !index.is_usable(object).await?
+            {
+                *row = None;
+            }
+        }
+        Ok(Some(rows))
+    }
+
+    async fn open(&self) -> Result<IndexState, IndexError> {
+        let view = self.context.state.latest().await?;
+        let id = self.site_id;
+        let read = runtime::blocking(move || {
+            let record = view.site(id)?;
+            Ok::<_, StateError>((Verification::of(&view, &record)?.lost, record))
+        });
+        let (lost, record) = read.await?;
+        let Some(head) = record.state.head else { return Ok(IndexState::Unavailable) };
+        let inventory = Box::pin(Inventory::open(&self.site, record.repository, &self.keys, Some(&head.name))).await?;
+        let files = self.cache.update(record.repository, &inventory).await?.into();
+        Ok(IndexState::Open(Box::new(Index { inventory, files, lost, confirmed: BTreeMap::new() })))
+    }
+}
+
+impl Index {
+    async fn is_usable(&mut self, object: ObjectNumber) -> Result<bool, RepoError> {
+        if let Some(exists) = self.confirmed.get(&object) {
+            return Ok(*exists);
+        }
+        let exists = !self.lost.contains(&object) && Box::pin(self.inventory.has_object(object)).await?;
+        if self.confirmed.len() >= OBJECTS_MAX {
+            self.confirmed.clear();
+        }
+        self.confirmed.insert(object, exists);
+        Ok(exists)
+    }
+}
+
+fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Option<BlockRow>, FileError> {
+    let (digest, length) = match piece {
+        Piece::Inline { bytes, .. } => (block::digest(bytes), bytes.len()),
+        Piece::Block(extent) => (extent.digest, extent.block_length as usize),
+    };
+    let digest = keys.keyed(&digest);
+    let found = files.iter().find_map(|file| file.find(&digest).transpose()).transpose()?;
+    Ok(found.filter(|row| row.location.plain_length as usize == length))
+}

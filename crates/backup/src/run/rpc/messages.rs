@@ -1,0 +1,84 @@
+//! Messages between workers and their job's coordinator.
+
+use std::num::NonZeroU64;
+
+use types::{Fence, Incarnation, JobId, NodeId, ObjectReport};
+
+use crate::run::plan::{Unit, UnitName};
+
+/// Identifies one start of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WorkerId {
+    /// The node.
+    pub node: NodeId,
+    /// The node's process.
+    pub incarnation: Incarnation,
+    /// A counter of the workers started by that process.
+    pub start: u64,
+}
+
+impl WorkerId {
+    /// Returns whether this worker supersedes `other`. A node runs one worker per job at a time.
+    pub fn supersedes(&self, other: Self) -> bool {
+        self.node == other.node && (other.incarnation, other.start) < (self.incarnation, self.start)
+    }
+}
+
+/// A worker's request for its next unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PullRequest {
+    /// The job.
+    pub job: JobId,
+    /// The coordinator's fencing token, as known to the worker.
+    pub fence: Fence,
+    /// The worker.
+    pub worker: WorkerId,
+    /// The request's sequence number. Retries reuse it.
+    pub number: u64,
+}
+
+/// The response to a pull.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PullResponse {
+    /// A unit to pack.
+    Unit(Unit),
+    /// No unit is available yet, but planning continues.
+    Later,
+    /// The plan is complete and no unit is waiting. The worker should flush and pull again, since units of a lost
+    /// worker may be requeued.
+    Drain,
+    /// Every unit is done.
+    Finished,
+}
+
+/// A worker's report of durable progress or failure. An empty report is a heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The job.
+    pub job: JobId,
+    /// The coordinator's fencing token, as known to the worker.
+    pub fence: Fence,
+    /// The worker.
+    pub worker: WorkerId,
+    /// An uploaded object, with the units that it completes.
+    pub object: Option<ObjectReport>,
+    /// Units that needed no object because they contained no changes.
+    pub units: Vec<UnitName>,
+    /// Number of inode rows in the object.
+    pub lins: u64,
+    /// Why the worker failed or could not start. The node's units are then requeued.
+    pub failure: Option<String>,
+    /// Whether the failure is a permanent rejection by the site.
+    pub rejected: bool,
+}
+
+/// A worker's request for a share of the bandwidth limit. The reply is how long to wait before uploading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reservation {
+    /// The job.
+    pub job: JobId,
+    /// The object's length in bytes.
+    pub bytes: u64,
+    /// The policy's limit as the worker sees it, in bytes per second.
+    pub limit: NonZeroU64,
+}

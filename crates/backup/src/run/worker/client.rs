@@ -1,0 +1,183 @@
+//! A worker's client for its job's coordinator.
+//!
+//! The client looks up the coordinator before each request and retries during a failover, so packed work survives a
+//! change of coordinator.
+
+use std::convert::Infallible;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use control::StateError;
+use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
+
+use super::WorkerError;
+use crate::run::coordinator::Dispatchers;
+use crate::run::plan::optional;
+use crate::run::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
+use crate::{BackupContext, Options};
+
+/// Sends a worker's requests to the current coordinator.
+#[derive(Clone)]
+pub struct CoordinatorClient {
+    context: BackupContext,
+    options: Options,
+    dispatchers: Dispatchers,
+    job: JobId,
+    worker: WorkerId,
+}
+
+impl CoordinatorClient {
+    /// Creates a client. Requests go directly to `dispatchers` while this node is the coordinator.
+    pub const fn new(
+        context: BackupContext,
+        options: Options,
+        dispatchers: Dispatchers,
+        job: JobId,
+        worker: WorkerId,
+    ) -> Self {
+        Self { context, options, dispatchers, job, worker }
+    }
+
+    /// Requests a unit and returns it with the coordinator's fencing token, or `None` once the job has stopped packing.
+    /// `number` identifies the request across retries.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
+        let job = self.job;
+        let worker = self.worker;
+        self.call(
+            |work, fence| async move { Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?)) },
+        )
+        .await
+    }
+
+    /// Sends a report, retrying until it is recorded or the job has stopped packing.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn report(&self, report: Report) -> Result<(), WorkerError> {
+        let report = &report;
+        self.call(|work, fence| async move { work.report(Report { fence, ..report.clone() }).await }).await.map(drop)
+    }
+
+    /// Waits until the policy's bandwidth limit allows an upload, following changes of the limit.
+    pub(super) async fn wait_for_bandwidth(&self, bytes: u64) -> Result<(), WorkerError> {
+        let clock = &self.context.clock;
+        while let Some(limit) = self.bandwidth_limit().await? {
+            let wait = self.reserve(Reservation { job: self.job, bytes, limit }).await?;
+            let changed = async {
+                while self.bandwidth_limit().await? == Some(limit) {
+                    clock.sleep(self.options.poll).await;
+                }
+                Ok::<_, StateError>(())
+            };
+            match clock.timeout(wait, changed).await {
+                Ok(changed) => changed?,
+                Err(_due) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the policy's current limit, in bytes per second.
+    pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
+        let state = self.context.state.clone();
+        let id = self.job;
+        runtime::blocking(move || {
+            let view = state.view()?;
+            Ok(view.policy(view.job(id)?.policy)?.spec.bandwidth_limit.and_then(NonZeroU64::new))
+        })
+        .await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkerError> {
+        self.call(|work, _| async move { work.reserve(reservation).await }).await?.ok_or(WorkerError::Stopped)
+    }
+
+    /// Sends a request to the current coordinator, retrying transient errors. Returns `None` once the job has stopped
+    /// packing.
+    async fn call<T, F>(&self, send: impl Fn(Box<dyn Work>, Fence) -> F) -> Result<Option<T>, WorkerError>
+    where
+        F: Future<Output = Result<T, PeerError>>,
+    {
+        while let Some((coordinator, fence)) = self.coordinator().await? {
+            let result = match self.connect(coordinator) {
+                Ok(work) => send(work, fence).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok(response) => return Ok(Some(response)),
+                Err(error) => self.pause_if_transient(error).await?,
+            }
+        }
+        Ok(None)
+    }
+
+    fn connect(&self, node: NodeId) -> Result<Box<dyn Work>, PeerError> {
+        if node == self.context.node { Ok(Box::new(self.dispatchers.clone())) } else { self.context.peers.work(node) }
+    }
+
+    /// Sends heartbeats until dropped.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn send_heartbeats(&self) -> Result<Infallible, WorkerError> {
+        loop {
+            self.context.clock.sleep(self.options.heartbeat_interval).await;
+            self.report(self.empty_report()).await?;
+        }
+    }
+
+    /// Reports why the worker failed or could not start.
+    pub async fn report_failure(&self, reason: String, rejected: bool) {
+        let report = Report { failure: Some(reason), rejected, ..self.empty_report() };
+        if let Err(error) = self.report(report).await {
+            tracing::debug!(job = %self.job, error = %error, "cannot report a worker failure");
+        }
+    }
+
+    /// Returns an empty report. The fencing token is filled in when it is sent.
+    pub const fn empty_report(&self) -> Report {
+        let job = self.job;
+        let worker = self.worker;
+        Report {
+            job,
+            fence: Fence(0),
+            worker,
+            object: None,
+            units: Vec::new(),
+            lins: 0,
+            failure: None,
+            rejected: false,
+        }
+    }
+
+    async fn coordinator(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
+        let state = self.context.state.clone();
+        let id = self.job;
+        runtime::blocking(move || {
+            // A deleted job is finished, but a read error must propagate, or a report would be dropped.
+            let job = optional(state.view()?.job(id)).map_err(StateError::from)?;
+            Ok(job.filter(|job| job.phase == JobPhase::Packing).map(|job| (job.coordinator, job.fence)))
+        })
+        .await
+    }
+
+    /// Pauses before a retry if the error is transient, and returns it otherwise.
+    async fn pause_if_transient(&self, error: PeerError) -> Result<(), WorkerError> {
+        tracing::debug!(job = %self.job, node = %error.node, error = %error, "request to the coordinator failed");
+        match error.kind {
+            // A connection that breaks mid-request surfaces as `Internal`.
+            ErrorKind::Unavailable
+            | ErrorKind::NotLeader
+            | ErrorKind::Conflict
+            | ErrorKind::NoSpace
+            | ErrorKind::Internal => {
+                self.context.clock.sleep(self.options.poll_for_work()).await;
+                Ok(())
+            }
+            _ => Err(error.into()),
+        }
+    }
+}

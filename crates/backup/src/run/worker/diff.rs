@@ -1,0 +1,224 @@
+//! Computes the repository rows that take an inode from the base to the snapshot.
+//!
+//! An inode that left the set counts as deleted, and one that entered it as new. A deleted inode needs no extent
+//! tombstones. One that lives on outside the set does: it may return, and its old extents must not return with it.
+
+use std::collections::HashSet;
+
+use namespace::{Failure, StoredContent, View};
+use repo::{EntryRecord, InodeRecord};
+use types::{FileKind, Job, Lin, Name};
+
+use crate::run::plan::{Item, Membership, Piece, Pieces, optional};
+
+/// A change, which becomes one repository row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// An inode was created, modified or deleted.
+    Inode {
+        /// The inode.
+        lin: Lin,
+        /// Its attributes, or `None` if it was deleted.
+        record: Option<InodeRecord>,
+    },
+    /// A directory entry was created, replaced or deleted.
+    Entry {
+        /// The directory.
+        parent: Lin,
+        /// The name.
+        name: Name,
+        /// The entry's target, or `None` if it was deleted.
+        record: Option<EntryRecord>,
+    },
+    /// A file has a new piece.
+    Piece {
+        /// The file.
+        lin: Lin,
+        /// The file's length, which decides whether the piece is bundled.
+        size: u64,
+        /// The piece.
+        piece: Piece,
+    },
+    /// No piece starts at this offset any more.
+    PieceRemoved {
+        /// The file.
+        lin: Lin,
+        /// The offset.
+        offset: u64,
+    },
+}
+
+/// Compares inodes between a job's base and its snapshot. All calls block.
+pub struct Differ {
+    now: Membership,
+    base: Option<Membership>,
+    /// Extents that the base lacks, by file and offset.
+    retries: HashSet<(Lin, u64)>,
+}
+
+/// An inode of the set, with its names in the set.
+struct Member {
+    record: InodeRecord,
+    links: Vec<(Lin, Name)>,
+}
+
+impl Differ {
+    /// Creates a differ. Without a base, everything is new. The extents in `retries` (file and offset), which the base
+    /// could not read, always count as new.
+    pub fn new(now: Membership, base: Option<Membership>, retries: &[(Lin, u64)]) -> Self {
+        Self { now, base, retries: retries.iter().copied().collect() }
+    }
+
+    /// Switches to a newer view of the job's snapshots (see [`Membership::renew`]).
+    ///
+    /// # Errors
+    /// A snapshot was deleted, which means that the job has finished.
+    pub fn renew(&mut self, view: &View, job: &Job) -> Result<(), Failure> {
+        self.now.renew(view.at(job.snapshot)?);
+        if let Some((base, snapshot)) = self.base.as_mut().zip(job.base_snapshot) {
+            base.renew(view.at(snapshot)?);
+        }
+        Ok(())
+    }
+
+    /// Passes an item's differences to `emit`, with pieces in offset order.
+    pub fn diff<E: From<Failure>>(
+        &mut self,
+        item: Item,
+        emit: &mut impl FnMut(Difference) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let lin = item.lin;
+        let now = member(&mut self.now, lin)?;
+        let before = match &mut self.base {
+            Some(base) => member(base, lin)?,
+            None => None,
+        };
+        if item.has_metadata() {
+            self.metadata(lin, before.as_ref(), now.as_ref(), emit)?;
+        }
+        let is_deleted = now.is_none() && optional(self.now.view().attributes(lin))?.is_none();
+        if is_deleted {
+            return Ok(());
+        }
+        let size = now.as_ref().map_or(0, |member| member.record.size);
+        let mut now = pieces(self.now.view(), now.as_ref(), item)?;
+        let mut before = match &self.base {
+            Some(base) => pieces(base.view(), before.as_ref(), item)?,
+            None => Pieces::none(self.now.view(), lin),
+        };
+        content(lin, size, &mut before, &mut now, &self.retries, emit)
+    }
+
+    fn metadata<E: From<Failure>>(
+        &mut self,
+        lin: Lin,
+        before: Option<&Member>,
+        now: Option<&Member>,
+        emit: &mut impl FnMut(Difference) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let record_before = before.map(|member| &member.record);
+        let record_now = now.map(|member| &member.record);
+        if record_before != record_now {
+            emit(Difference::Inode { lin, record: record_now.cloned() })?;
+        }
+        let links_before = links(before);
+        let links_now = links(now);
+        for (parent, name) in links_before.iter().filter(|link| !links_now.contains(link)) {
+            if !self.is_reused(*parent, name)? {
+                emit(Difference::Entry { parent: *parent, name: name.clone(), record: None })?;
+            }
+        }
+        let Some(kind) = record_now.map(|record| record.kind) else { return Ok(()) };
+        for (parent, name) in links_now.iter().filter(|link| !links_before.contains(link)) {
+            emit(Difference::Entry { parent: *parent, name: name.clone(), record: Some(EntryRecord { lin, kind }) })?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the name now refers to another inode. That inode's row replaces the old one, and a tombstone in
+    /// the same epoch would contradict it.
+    fn is_reused(&mut self, parent: Lin, name: &Name) -> Result<bool, Failure> {
+        if self.now.scope(parent)?.is_outside() {
+            return Ok(false);
+        }
+        let entry = optional(self.now.view().lookup(parent, name))?;
+        entry.map_or(Ok(false), |entry| self.now.contains_entry(parent, name, entry.lin))
+    }
+}
+
+fn links(member: Option<&Member>) -> &[(Lin, Name)] {
+    member.map_or(&[], |member| &member.links)
+}
+
+fn member(set: &mut Membership, lin: Lin) -> Result<Option<Member>, Failure> {
+    let links = set.links(lin)?;
+    if links.is_empty() && lin != Lin::ROOT {
+        return Ok(None);
+    }
+    let file = set.view().file(lin)?;
+    let attributes = file.attributes;
+    let nlink = match attributes.kind {
+        FileKind::Directory if set.contains_all_entries(lin)? => attributes.nlink,
+        // Counting the included entries would cost a scan of the directory for every change in it.
+        FileKind::Directory => InodeRecord::UNCOUNTED,
+        _ => u32::try_from(links.len()).unwrap_or(u32::MAX),
+    };
+    let target = match file.content {
+        StoredContent::Target(target) => target,
+        StoredContent::Device(device) => device.to_string().into(),
+        _ => bytes::Bytes::new(),
+    };
+    let record = InodeRecord {
+        kind: attributes.kind,
+        mode: attributes.mode,
+        uid: attributes.uid,
+        gid: attributes.gid,
+        nlink,
+        size: attributes.size,
+        atime: attributes.atime,
+        mtime: attributes.mtime,
+        ctime: attributes.ctime,
+        target,
+        xattrs: set.view().xattrs(lin)?,
+    };
+    Ok(Some(Member { record, links }))
+}
+
+fn pieces(view: &View, member: Option<&Member>, item: Item) -> Result<Pieces, Failure> {
+    match member {
+        Some(member) if member.record.kind == FileKind::File => Pieces::new(view, item),
+        _ => Ok(Pieces::none(view, item.lin)),
+    }
+}
+
+/// Merges the old and new pieces by offset.
+fn content<E: From<Failure>>(
+    lin: Lin,
+    size: u64,
+    before: &mut Pieces,
+    now: &mut Pieces,
+    retries: &HashSet<(Lin, u64)>,
+    emit: &mut impl FnMut(Difference) -> Result<(), E>,
+) -> Result<(), E> {
+    loop {
+        let next_before = before.peek()?.map(Piece::offset);
+        let Some(piece) = now.peek()? else {
+            let Some(offset) = next_before else { return Ok(()) };
+            before.take()?;
+            emit(Difference::PieceRemoved { lin, offset })?;
+            continue;
+        };
+        let offset = piece.offset();
+        if let Some(removed) = next_before.filter(|&removed| removed < offset) {
+            before.take()?;
+            emit(Difference::PieceRemoved { lin, offset: removed })?;
+            continue;
+        }
+        let same_offset = next_before == Some(offset);
+        let old = if same_offset { before.take()? } else { None };
+        if let Some(piece) = now.take()?.filter(|piece| old.as_ref() != Some(piece) || retries.contains(&(lin, offset)))
+        {
+            emit(Difference::Piece { lin, size, piece })?;
+        }
+    }
+}

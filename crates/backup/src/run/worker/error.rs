@@ -1,0 +1,47 @@
+//! Worker errors.
+
+use control::StateError;
+use namespace::Failure;
+use repo::RepoError;
+use site::SiteError;
+use thiserror::Error;
+use types::ErrorKind;
+
+use crate::run::rpc::PeerError;
+use crate::site_access::OpenError;
+
+/// An error that stops a worker before its job finishes.
+#[derive(Debug, Error)]
+pub enum WorkerError {
+    /// The tree cannot be read.
+    #[error("cannot read the tree: {0}")]
+    Tree(#[from] Failure),
+    /// The state cannot be read.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The backup set cannot be evaluated.
+    #[error(transparent)]
+    Set(#[from] crate::PlanError),
+    /// Packing failed.
+    #[error(transparent)]
+    Pack(#[from] RepoError),
+    /// A request to the site failed.
+    #[error(transparent)]
+    Site(#[from] SiteError),
+    /// The site is unreachable or holds a different repository.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The coordinator permanently rejected a request.
+    #[error(transparent)]
+    Coordinator(#[from] PeerError),
+    /// Another pipeline stage stopped first.
+    #[error("the worker was stopped")]
+    Stopped,
+}
+
+impl WorkerError {
+    /// Returns whether an object store permanently rejected an upload.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
+    }
+}

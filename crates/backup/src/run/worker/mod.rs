@@ -1,0 +1,207 @@
+//! Packs and uploads work units. Every node that has the repository's keys runs one worker per job.
+//!
+//! A worker pulls a unit through its [`client`] and runs it through the [`pipeline`]: [`diff`] finds the changes,
+//! blocks that the repository lacks ([`dedup`](crate::run::dedup)) are read from the nearest replica and verified, and
+//! the [`packer`] seals them into upload objects, bundling small files.
+//! The [`uploader`] sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
+//! or misses heartbeats loses its units to other workers.
+
+mod client;
+pub(crate) mod diff;
+mod error;
+pub(crate) mod packer;
+pub(crate) mod pipeline;
+pub(crate) mod shared_blocks;
+mod uploader;
+
+pub use client::CoordinatorClient;
+pub use error::WorkerError;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+use repo::{RepoError, Writer, WriterKeys};
+use site::Site;
+use tokio::sync::mpsc;
+use types::{Fence, Job, Policy};
+
+use crate::run::dedup::{Deduplicator, IndexCache};
+use crate::run::plan::{Membership, UnitName};
+use crate::run::rpc::{PullResponse, WorkerId};
+use crate::{BackupContext, Options};
+use diff::Differ;
+use packer::{Packed, Packer, PackerOptions};
+use shared_blocks::SharedBlocks;
+use uploader::Uploader;
+
+/// One node's worker for one job.
+pub struct Worker {
+    id: WorkerId,
+    context: BackupContext,
+    options: Options,
+    job: Job,
+    generation: types::Generation,
+    uploads: Option<u32>,
+    client: CoordinatorClient,
+    differ: Arc<Mutex<Differ>>,
+    packer: Arc<Mutex<Packer>>,
+    shared_blocks: SharedBlocks,
+    /// `None` if the job must not or cannot build on earlier backups.
+    deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
+    /// Whether only the blocks that are tiered to the site are deduplicated.
+    is_full: bool,
+    site: Site,
+    packed: HashSet<UnitName>,
+    /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
+    replicas_offline: AtomicBool,
+}
+
+/// The job-specific inputs of a worker.
+pub struct Assignment {
+    /// The job.
+    pub job: Job,
+    /// Its policy.
+    pub policy: Policy,
+    /// The record of its site.
+    pub site_record: types::Site,
+    /// The site.
+    pub site: Site,
+    /// The repository's keys.
+    pub keys: WriterKeys,
+    /// The process-wide object counter.
+    pub sequence: Arc<AtomicU64>,
+    /// The node's deduplication index.
+    pub index: IndexCache,
+}
+
+impl Worker {
+    /// Creates a worker.
+    ///
+    /// # Errors
+    /// The job's snapshots cannot be read.
+    pub fn new(
+        id: WorkerId,
+        context: BackupContext,
+        options: Options,
+        client: CoordinatorClient,
+        assignment: Assignment,
+    ) -> Result<Self, WorkerError> {
+        let Assignment { job, policy, site_record, site, keys, sequence, index } = assignment;
+        let view = context.state.view()?;
+        let (now, base) = Membership::of_job(&view, &job, &policy)?;
+        // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
+        let is_full = job.set != policy.set;
+        let deduplicator = (site_record.state.head.is_some()
+            && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
+        .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
+        let packer = PackerOptions {
+            repository: site_record.repository,
+            keys,
+            set: job.set,
+            epoch: job.epoch,
+            objects: options.objects,
+        };
+        let seed = context.seed.clone();
+        Ok(Self {
+            id,
+            context,
+            options,
+            generation: site_record.generation,
+            uploads: site_record.settings.upload_concurrency,
+            client,
+            differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
+            packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
+            shared_blocks: SharedBlocks::new(),
+            deduplicator,
+            is_full,
+            site,
+            packed: HashSet::new(),
+            replicas_offline: AtomicBool::new(false),
+            job,
+        })
+    }
+
+    /// Runs until the job has no more units or stops packing.
+    ///
+    /// # Errors
+    /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
+    pub async fn run(mut self) -> Result<(), WorkerError> {
+        let (sender, receiver) = mpsc::channel(1);
+        let site = self.site.clone();
+        let client = self.client.clone();
+        let metrics = self.context.metrics.clone();
+        let uploader = Uploader { node: self.id.node, site, client, metrics };
+        let client = self.client.clone();
+        let uploads = self.uploads;
+        let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
+        tokio::select! {
+            result = working => result.map(drop),
+            Err(error) = client.send_heartbeats() => Err(error),
+        }
+    }
+
+    async fn work(&mut self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+        for number in 0.. {
+            let Some((fence, pulled)) = self.client.pull(number).await? else { return Ok(()) };
+            match pulled {
+                PullResponse::Unit(unit) if self.packed.contains(&unit.name) => {
+                    // The unit was requeued and reassigned to this worker. Packing it again would duplicate row keys.
+                    self.complete(unit.name, &sender).await?;
+                }
+                PullResponse::Unit(unit) => {
+                    let name = unit.name.clone();
+                    self.pack_unit(unit, self.writer(fence), &sender).await?;
+                    self.packed.insert(name.clone());
+                    self.complete(name, &sender).await?;
+                }
+                PullResponse::Later => self.context.clock.sleep(self.options.poll_for_work()).await,
+                PullResponse::Drain => {
+                    self.flush(&sender).await?;
+                    self.context.clock.sleep(self.options.poll).await;
+                }
+                PullResponse::Finished => return Ok(()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks a unit as packed, and queues the object for upload if it is full.
+    async fn complete(&self, name: UnitName, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+        let complete = |packer: &mut Packer| {
+            packer.complete_unit(name);
+            packer.take_full()
+        };
+        self.take(complete, sender).await
+    }
+
+    /// Queues the pending output for upload, however small.
+    async fn flush(&self, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+        self.take(Packer::take, sender).await
+    }
+
+    async fn take(
+        &self,
+        take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
+        sender: &mpsc::Sender<Packed>,
+    ) -> Result<(), WorkerError> {
+        let packer = Arc::clone(&self.packer);
+        let taken = runtime::blocking(move || take(&mut packer.lock())).await?;
+        match taken {
+            Some(packed) => sender.send(packed).await.map_err(|_| WorkerError::Stopped),
+            None => Ok(()),
+        }
+    }
+
+    fn writer(&self, fence: Fence) -> Writer {
+        Writer {
+            generation: self.generation,
+            epoch: self.job.epoch,
+            fence,
+            node: self.id.node,
+            incarnation: self.id.incarnation,
+            sequence: 0,
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Fills upload objects with blocks and rows.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use repo::{
+    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions,
+    ObjectWriter, RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
+};
+use runtime::Seed;
+use types::{Epoch, Extent, Lin, RepositoryId, SetId};
+
+use super::diff::Difference;
+use crate::run::plan::{Piece, UnitName};
+
+/// Files up to this length are bundled with their neighbours in directory order (docs/protocols.md#bundles).
+const BUNDLED_LENGTH_MAX: u64 = 128 << 10;
+/// Maximum entries in the cache of already packed blocks: about 50 MiB.
+const BLOCK_CACHE_MAX: usize = 1 << 18;
+
+/// Maximum units and unreadable extents per object, which keeps its Raft report near 50 KiB. A large sparse file has
+/// thousands of units without any data.
+const REPORTED_MAX: usize = 1000;
+
+/// The destination and limits of a packer.
+#[derive(Clone, Debug)]
+pub struct PackerOptions {
+    /// The repository.
+    pub repository: RepositoryId,
+    /// The repository's write keys.
+    pub keys: WriterKeys,
+    /// The backup set.
+    pub set: SetId,
+    /// The backup.
+    pub epoch: Epoch,
+    /// Object sizes.
+    pub objects: ObjectOptions,
+}
+
+/// The data of a piece.
+#[derive(Clone, Debug)]
+pub enum Content {
+    /// The block's stored frames, verified against its digest.
+    Verified(Bytes),
+    /// The repository already has the data.
+    Duplicate(BlockRow),
+}
+
+/// A difference with its data.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    /// The difference.
+    pub difference: Difference,
+    /// `None` if the difference needs no block, or its block could not be read.
+    pub content: Option<Content>,
+}
+
+/// Output that is ready to upload and report.
+#[derive(Debug)]
+pub struct Packed {
+    /// The object, or `None` if the units contained no changes.
+    pub object: Option<SealedObject>,
+    /// The units that are complete once this object and all earlier ones are uploaded.
+    pub units: Vec<UnitName>,
+    /// Number of inode rows in the object.
+    pub lins: u64,
+    /// Extents that could not be read, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
+}
+
+/// Packs the units of one worker. Calls are CPU-bound and block.
+pub struct Packer {
+    options: PackerOptions,
+    seed: Seed,
+    sequence: Arc<AtomicU64>,
+    open: Option<ObjectWriter>,
+    placed: Vec<(BlockIdentity, Location)>,
+    block_cache: HashMap<BlockIdentity, (Writer, Location)>,
+    units: Vec<UnitName>,
+    lins: u64,
+    unreadable: Vec<(Lin, u64)>,
+    /// Objects are closed at this length, if that is below their capacity.
+    length_max: usize,
+}
+
+impl Packer {
+    /// Creates a packer. `sequence` is shared by the process, which keeps object names unique.
+    pub fn new(options: PackerOptions, seed: Seed, sequence: Arc<AtomicU64>) -> Self {
+        Self {
+            options,
+            seed,
+            sequence,
+            open: None,
+            placed: Vec::new(),
+            block_cache: HashMap::new(),
+            units: Vec::new(),
+            lins: 0,
+            unreadable: Vec::new(),
+            length_max: usize::MAX,
+        }
+    }
+
+    /// Packs a difference. `writer` names the new object if none is open.
+    ///
+    /// # Errors
+    /// The block is too large for an object.
+    pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
+        let set = self.options.set;
+        let from = self.options.epoch;
+        let seq = ObjectNumber::OWN;
+        match loaded.difference {
+            Difference::Inode { lin, record } => {
+                self.lins += 1;
+                self.open(writer)?.add_inode(InodeRow { set, lin, from, seq, inode: record });
+            }
+            Difference::Entry { parent, name, record } => {
+                self.open(writer)?.add_entry(EntryRow { set, parent, name, from, seq, entry: record });
+            }
+            Difference::PieceRemoved { lin, offset } => {
+                self.open(writer)?.add_extent(ExtentRow { set, lin, offset, from, seq, extent: None });
+            }
+            Difference::Piece { lin, size, piece } => {
+                let offset = piece.offset();
+                let record = match (piece, loaded.content) {
+                    (piece, Some(Content::Duplicate(block))) => Some(reference(&piece, block)),
+                    (Piece::Inline { bytes, .. }, _) => Some(self.inline(&bytes, writer)?),
+                    (Piece::Block(extent), Some(Content::Verified(stored))) => {
+                        Some(self.block(size, &extent, &stored, writer)?)
+                    }
+                    (Piece::Block(_), None) => None,
+                };
+                if record.is_none() {
+                    // The row becomes a tombstone, so that no older extent shows through.
+                    self.unreadable.push((lin, offset));
+                }
+                self.open(writer)?.add_extent(ExtentRow { set, lin, offset, from, seq, extent: record });
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes objects once they reach `length` bytes, even if they are not full.
+    pub const fn limit_length(&mut self, length: usize) {
+        self.length_max = length;
+    }
+
+    /// Marks a unit as fully packed.
+    pub fn complete_unit(&mut self, unit: UnitName) {
+        self.units.push(unit);
+    }
+
+    /// Returns the pending output if the object or its report is full.
+    ///
+    /// # Errors
+    /// The object cannot be sealed.
+    pub fn take_full(&mut self) -> Result<Option<Packed>, RepoError> {
+        let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= self.length_max)
+            || self.units.len() + self.unreadable.len() >= REPORTED_MAX;
+        if full { self.take() } else { Ok(None) }
+    }
+
+    /// Returns the pending output, however small.
+    ///
+    /// # Errors
+    /// The object cannot be sealed.
+    pub fn take(&mut self) -> Result<Option<Packed>, RepoError> {
+        let object = match self.open.take() {
+            Some(open) => Some(open.finish()?),
+            None => None,
+        };
+        if let Some(object) = &object {
+            self.cache_blocks(object);
+        }
+        let units = std::mem::take(&mut self.units);
+        let lins = std::mem::take(&mut self.lins);
+        let has_output = object.is_some() || !units.is_empty();
+        Ok(has_output.then_some(Packed { object, units, lins, unreadable: std::mem::take(&mut self.unreadable) }))
+    }
+
+    fn open(&mut self, writer: Writer) -> Result<&mut ObjectWriter, RepoError> {
+        if self.open.is_none() {
+            let writer = writer.with_sequence(self.sequence.fetch_add(1, Ordering::Relaxed));
+            let PackerOptions { repository, keys, objects, .. } = &self.options;
+            self.open = Some(ObjectWriter::new(writer, *repository, keys, &self.seed, *objects)?);
+        }
+        Ok(self.open.as_mut().expect("an object was just opened"))
+    }
+
+    fn inline(&mut self, plain: &Bytes, writer: Writer) -> Result<ExtentRecord, RepoError> {
+        let length = u32::try_from(plain.len()).expect("inline data is small");
+        let (digest, location) = self.open(writer)?.add_inline(plain)?;
+        Ok(ExtentRecord { length, digest, block_offset: 0, location })
+    }
+
+    /// Packs a block, unless an earlier object of this worker holds it.
+    fn block(&mut self, size: u64, extent: &Extent, stored: &Bytes, writer: Writer) -> Result<ExtentRecord, RepoError> {
+        let packed = StoredBlock::new(extent.digest, extent.block_length, stored);
+        let location = match self.block_cache.get(&packed.identity()).copied() {
+            Some((source, location)) => {
+                let object = self.open(writer)?.reference(source);
+                Location { object, ..location }
+            }
+            None => self.seal(size, &packed, writer)?,
+        };
+        let digest = self.options.keys.keyed(&extent.digest);
+        Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
+    }
+
+    fn seal(&mut self, size: u64, packed: &StoredBlock<'_>, writer: Writer) -> Result<Location, RepoError> {
+        let open = self.open(writer)?;
+        let is_small = size <= BUNDLED_LENGTH_MAX;
+        let location = if is_small { open.add_small_block(packed)? } else { open.add_block(packed)? };
+        self.placed.push((packed.identity(), location));
+        Ok(location)
+    }
+
+    /// Caches the locations of a finished object's blocks, so that later objects can reference them.
+    fn cache_blocks(&mut self, object: &SealedObject) {
+        if self.block_cache.len() + self.placed.len() > BLOCK_CACHE_MAX {
+            self.block_cache.clear();
+        }
+        let placed = self.placed.drain(..);
+        let located = |location| object.locate(location, ObjectNumber::OWN);
+        self.block_cache.extend(placed.map(|(identity, location)| (identity, (object.writer, located(location)))));
+    }
+}
+
+/// Returns the extent that maps a piece to a block of an earlier backup.
+const fn reference(piece: &Piece, BlockRow { digest, location }: BlockRow) -> ExtentRecord {
+    let (length, block_offset) = match piece {
+        Piece::Inline { .. } => (location.plain_length, 0),
+        Piece::Block(extent) => (extent.length, extent.block_offset),
+    };
+    ExtentRecord { length, digest, block_offset, location }
+}

@@ -1,0 +1,199 @@
+//! Packs one unit in three concurrent stages, joined by short queues: diff, deduplicate and read blocks, seal.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use repo::{BlockRow, RepoError, Writer};
+use site::Retry;
+use tokio::sync::mpsc;
+use types::{ErrorKind, Extent, Lin};
+
+use super::diff::{Differ, Difference};
+use super::packer::{Content, Loaded, Packed, Packer};
+use super::{Worker, WorkerError};
+use crate::bandwidth::object_length;
+use crate::context::BlockReadError;
+use crate::run::plan::{Piece, Unit};
+
+/// Maximum differences per batch.
+const BATCH_DIFFERENCES: usize = 512;
+/// Approximate plain bytes per batch. About five batches are in memory at a time.
+const BATCH_BYTES: u64 = 8 << 20;
+/// Queue depth between stages.
+const BATCHES_WAITING: usize = 1;
+/// Retries of a block whose replicas are offline: about 15 seconds, enough for a node to restart.
+const READ_RETRIES: u32 = 5;
+
+impl Worker {
+    /// Packs a unit, sending objects to the uploader as they fill.
+    pub(super) async fn pack_unit(
+        &self,
+        unit: Unit,
+        writer: Writer,
+        sender: &mpsc::Sender<Packed>,
+    ) -> Result<(), WorkerError> {
+        let (found_sender, found) = mpsc::channel(BATCHES_WAITING);
+        let (loaded_sender, loaded) = mpsc::channel(BATCHES_WAITING);
+        let differ = Arc::clone(&self.differ);
+        let context = self.context.clone();
+        let job = self.job.clone();
+        let find = async {
+            let found = runtime::blocking(move || {
+                let mut differ = differ.lock();
+                differ.renew(&context.state.view()?, &job)?;
+                find(&mut differ, &unit, &found_sender)
+            });
+            found.await
+        };
+        // A stage stops when the next one fails, so report the error of the last failed stage.
+        let (found, loaded, sealed) =
+            futures::join!(find, self.load(found, loaded_sender), self.seal(loaded, writer, sender));
+        sealed.and(ignore_stopped(loaded)).and(ignore_stopped(found))?;
+        Ok(())
+    }
+
+    async fn load(
+        &self,
+        mut found: mpsc::Receiver<Vec<Difference>>,
+        sender: mpsc::Sender<Vec<Loaded>>,
+    ) -> Result<(), WorkerError> {
+        while let Some(batch) = found.recv().await {
+            let duplicates = self.find_duplicates(&batch).await;
+            let batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
+            let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
+            let loaded = reads.buffered(self.options.reads_max).try_collect().await?;
+            sender.send(loaded).await.map_err(|_| WorkerError::Stopped)?;
+        }
+        Ok(())
+    }
+
+    /// Returns, for each difference, the block in the repository that already holds its data.
+    async fn find_duplicates(&self, batch: &[Difference]) -> Vec<Option<BlockRow>> {
+        let Some(deduplicator) = &self.deduplicator else { return vec![None; batch.len()] };
+        let pieces = batch.iter().map(|difference| match difference {
+            Difference::Piece { piece, .. } => Some(piece.clone()),
+            _ => None,
+        });
+        let mut pieces: Vec<_> = pieces.collect();
+        if self.is_full {
+            let state = Arc::clone(&self.context.state);
+            let site = self.job.site;
+            pieces = runtime::blocking(move || crate::tier::only_tiered(&*state, site, pieces)).await;
+        }
+        Box::pin(deduplicator.lock().await.find(pieces)).await
+    }
+
+    async fn load_one(&self, difference: Difference, duplicate: Option<BlockRow>) -> Result<Loaded, WorkerError> {
+        if let Some(block) = duplicate {
+            self.context.metrics.deduplicated_bytes.inc_by(block.location.plain_length.into());
+            return Ok(Loaded { difference, content: Some(Content::Duplicate(block)) });
+        }
+        let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
+            return Ok(Loaded { difference, content: None });
+        };
+        let content = self.shared_blocks.load(extent, Box::pin(self.read_block(*lin, extent))).await?;
+        Ok(Loaded { difference, content })
+    }
+
+    /// Reads a block from any replica. `None` makes the backup partial.
+    async fn read_block(&self, lin: Lin, extent: &Extent) -> Result<Option<Bytes>, WorkerError> {
+        let times = if self.replicas_offline.load(Ordering::Relaxed) { 0 } else { READ_RETRIES };
+        let retry = Retry::new(&self.context.clock, times, self.options.retry_first);
+        let read = || self.context.blocks.read(extent);
+        let error = match retry.run("read a block", |error: &BlockReadError| error.kind, read).await {
+            Ok(stored) => {
+                self.context.metrics.read_bytes.inc_by(stored.len() as u64);
+                return Ok(Some(stored));
+            }
+            Err(error) => error,
+        };
+        // If this node is the partitioned one, fail here so that another worker gets the unit.
+        self.context.state.latest().await?;
+        self.replicas_offline.fetch_or(error.kind == ErrorKind::Unavailable, Ordering::Relaxed);
+        tracing::warn!(job = %self.job.id, %lin, offset = extent.offset, %error, "skipping an unreadable extent");
+        Ok(None)
+    }
+
+    async fn seal(
+        &self,
+        mut loaded: mpsc::Receiver<Vec<Loaded>>,
+        writer: Writer,
+        sender: &mpsc::Sender<Packed>,
+    ) -> Result<(), WorkerError> {
+        while let Some(batch) = loaded.recv().await {
+            let packer = Arc::clone(&self.packer);
+            let length_max = object_length(self.client.bandwidth_limit().await?);
+            let sealed = runtime::blocking(move || seal(&packer, batch, writer, length_max)).await?;
+            for packed in sealed {
+                sender.send(packed).await.map_err(|_| WorkerError::Stopped)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
+/// it, so a false claim would replace their content (docs/protocols.md#deduplication).
+pub(super) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
+    let reason = match block::decode_shared(&stored, &extent.digest) {
+        Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
+        Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(block = %extent.block, reason, "skipping a corrupt block");
+    None
+}
+
+/// Computes a unit's differences and sends them in batches.
+pub(crate) fn find(
+    differ: &mut Differ,
+    unit: &Unit,
+    sender: &mpsc::Sender<Vec<Difference>>,
+) -> Result<(), WorkerError> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for item in &unit.items {
+        differ.diff(*item, &mut |difference| {
+            bytes += match &difference {
+                Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.block_length),
+                Difference::Piece { piece: Piece::Inline { bytes, .. }, .. } => bytes.len() as u64,
+                _ => 0,
+            };
+            batch.push(difference);
+            if batch.len() < BATCH_DIFFERENCES && bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            sender.blocking_send(std::mem::take(&mut batch)).map_err(|_| WorkerError::Stopped)
+        })?;
+    }
+    if batch.is_empty() { Ok(()) } else { sender.blocking_send(batch).map_err(|_| WorkerError::Stopped) }
+}
+
+/// Packs a batch, and returns the objects that it filled.
+pub(crate) fn seal(
+    packer: &Mutex<Packer>,
+    batch: Vec<Loaded>,
+    writer: Writer,
+    length_max: usize,
+) -> Result<Vec<Packed>, RepoError> {
+    let mut packer = packer.lock();
+    packer.limit_length(length_max);
+    let mut full = Vec::new();
+    for loaded in batch {
+        packer.add(loaded, writer)?;
+        full.extend(packer.take_full()?);
+    }
+    Ok(full)
+}
+
+/// Discards the error of a stage that merely stopped because another failed.
+fn ignore_stopped(result: Result<(), WorkerError>) -> Result<(), WorkerError> {
+    match result {
+        Err(WorkerError::Stopped) => Ok(()),
+        other => other,
+    }
+}

@@ -1,0 +1,62 @@
+//! Uploads objects and reports them in packing order, because a unit is complete only when all of its objects are
+//! durable.
+
+use futures::{StreamExt, TryStreamExt};
+use site::Site;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use types::{NodeId, ObjectReport};
+
+use super::packer::Packed;
+use super::{CoordinatorClient, WorkerError};
+use crate::BackupMetrics;
+use crate::run::rpc::Report;
+
+/// Default uploads in flight: one is sent while the other awaits its response.
+const UPLOADS_DEFAULT: u32 = 2;
+
+/// Uploads a worker's objects.
+pub struct Uploader {
+    pub(super) node: NodeId,
+    pub(super) site: Site,
+    pub(super) client: CoordinatorClient,
+    pub(super) metrics: BackupMetrics,
+}
+
+impl Uploader {
+    /// Uploads and reports until the channel closes.
+    ///
+    /// # Errors
+    /// An upload or report failed after all retries.
+    pub async fn run(self, packed: mpsc::Receiver<Packed>, uploads: Option<u32>) -> Result<(), WorkerError> {
+        let uploads = uploads.unwrap_or(UPLOADS_DEFAULT) as usize;
+        let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);
+        while let Some(report) = reports.try_next().await? {
+            let units = report.units.len() + report.object.as_ref().map_or(0, |object| object.units.len());
+            self.metrics.units.inc_by(units as u64);
+            self.client.report(report).await?;
+        }
+        Ok(())
+    }
+
+    async fn upload(&self, packed: Packed) -> Result<Report, WorkerError> {
+        let Packed { object, units, lins, unreadable } = packed;
+        let report = Report { units, lins, ..self.client.empty_report() };
+        let Some(object) = object else { return Ok(report) };
+        self.client.wait_for_bandwidth(object.bytes.len() as u64).await?;
+        self.site.put_same(&object.name, object.bytes.clone()).await?;
+        self.metrics.objects.inc();
+        self.metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
+        self.metrics.entries.inc_by(lins);
+        let object = ObjectReport {
+            name: object.name,
+            size: object.bytes.len() as u64,
+            hash: object.hash,
+            node: self.node,
+            bytes_plain: object.bytes_plain,
+            units: report.units.iter().map(ToString::to_string).collect(),
+            unreadable,
+        };
+        Ok(Report { object: Some(object), units: Vec::new(), ..report })
+    }
+}

@@ -1,0 +1,24 @@
+//! Restores lost block replicas.
+//!
+//! Every missing replica is a row in the replicated state, so repair never has to compare nodes. Rows are added when
+//! a block is published without one of its replicas, when a placement group gains a replica, and when a node
+//! reports a loss:
+//!
+//! - `damage` reports the blocks that a volume knows to be corrupt or unreadable;
+//! - `reconcile` finds the blocks that a volume has lost without knowing which;
+//! - `losses` throttles those reports;
+//! - `repairer` fetches the missing replicas and removes the rows;
+//! - `activity` makes it yield to clients.
+
+mod activity;
+mod damage;
+mod losses;
+mod reconcile;
+mod repairer;
+
+pub use activity::Activity;
+pub use damage::DamageReporter;
+pub use losses::LossReporter;
+pub(crate) use losses::MISSING_MAX;
+pub use reconcile::Reconciler;
+pub use repairer::{RepairContext, Repairer};
