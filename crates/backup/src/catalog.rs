@@ -10,10 +10,12 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
 use runtime::blocking;
+use site::Retry;
 use tonic::{Request, Response, Status};
 use types::{Epoch, ErrorKind, FileKind, Lin, RepositoryId, SiteId};
 use wire::{Failure, code, v1};
 
+use crate::sites::{OpenError, Repositories};
 use crate::{BackupContext, MaintenanceError, Options};
 
 const PAGE_MAX: u32 = 1024;
@@ -92,7 +94,8 @@ impl v1::catalog_server::Catalog for CatalogService {
 /// Clients do not retry the code `site`, since the node has done so.
 fn failure(error: impl Into<MaintenanceError>) -> Failure {
     let error = error.into();
-    let is_site = matches!(error, MaintenanceError::Open(_) | MaintenanceError::Repository(_));
+    let is_site = matches!(error, MaintenanceError::Open(_) | MaintenanceError::Repository(_))
+        && !matches!(error, MaintenanceError::Open(OpenError::NoKeys { .. }));
     Failure::new(error.kind(), if is_site { "site" } else { "catalog" }, error.to_string())
 }
 
@@ -102,14 +105,10 @@ async fn read_site(context: &BackupContext, id: SiteId) -> Result<types::Site, M
 }
 
 async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>, MaintenanceError> {
-    let shared = context.clone();
-    let record = site.clone();
-    let keys = blocking(move || shared.writer_keys(&record)).await;
-    let keys = keys.ok_or_else(|| MaintenanceError::NoKeys { site: site.name.clone(), node: context.node })?;
-    let options =
-        Options { retries_max: 1, request_deadline: DEADLINE, check_deadline: DEADLINE, ..Options::default() };
-    let store = context.with_retries(&context.open_site(site, &options).await?, &options);
-    Ok(Repository::with_keys(&store, site.repository, &keys).list().await?)
+    let options = Options { retries_max: 0, check_deadline: DEADLINE, ..Options::default() };
+    let requests = (DEADLINE, Retry::new(&context.clock, 1, options.retry_first));
+    let open = Repositories { requests, ..context.repositories(&options) }.open(site).await?;
+    Ok(Repository::with_keys(&open.site, site.repository, &open.keys).list().await?)
 }
 
 fn describe(info: &BackupInfo) -> v1::RetainedBackup {

@@ -7,14 +7,16 @@ use namespace::{Failure, View};
 use serde::{Deserialize, Serialize};
 use types::{Account, Export, Job, Limits, Policy, Quota, Record as _, Revision, SnapshotSchedule};
 
-use crate::verify::Verification;
+use crate::sites::Verification;
 
 const VERSION: u32 = 4;
 /// The kinds of replicated records that are meaningful in another cluster. Users are not: their certificates come from
 /// this cluster's authority.
-const RECORD_KINDS: [&str; 4] = [BILLING_SETTINGS, Export::KIND, Verification::KIND, crate::tier::Pin::KIND];
+const RECORD_KINDS: [&str; 4] = [BILLING_SETTINGS, Export::KIND, Verification::KIND, TIERING_PIN];
 /// The kind of the settings of the `billing` crate, which is above this one.
 const BILLING_SETTINGS: &str = "billing settings";
+/// The kind of the pins of the `tiering` crate, which is above this one too.
+const TIERING_PIN: &str = "tiering pin";
 /// Bytes available for quotas, out of the 64 MiB limit for a configuration object.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// Maximum encoded size of a quota, excluding its path.

@@ -9,11 +9,11 @@ use control::job::Jobs;
 use futures::future::BoxFuture;
 use repo::WriterKeys;
 use runtime::{Clock, Files, Seed};
-use site::{Retry, Site, SiteError};
+use site::{Site, SiteError};
 use thiserror::Error;
-use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId};
+use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId, Timestamp};
 
-use crate::run::rpc::{PeerError, Work};
+use crate::rpc::{PeerError, Work};
 use crate::{BackupMetrics, Options};
 
 /// Requests to other nodes.
@@ -109,14 +109,10 @@ impl BackupContext {
         Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
     }
 
-    /// Returns the site's write keys, or `None` if they are missing or do not match the site's fingerprint.
-    pub(crate) fn writer_keys(&self, site: &types::Site) -> Option<WriterKeys> {
-        let keys = self.keys.writer_keys(site.repository)?;
-        if keys.fingerprint() == site.keys_fingerprint {
-            return Some(keys);
-        }
-        tracing::warn!(site = %site.name, "ignoring keys that do not match the site's fingerprint");
-        None
+    /// Returns the wall clock time, which schedules use (docs/protocols.md#cluster-time).
+    pub(crate) fn now(&self) -> Timestamp {
+        let now = self.clock.wall();
+        Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
     }
 
     /// Waits until the local state is newer than log `index`, but at most for the poll interval.
@@ -124,15 +120,5 @@ impl BackupContext {
         // A busy file system changes the state thousands of times a second.
         self.clock.sleep(options.poll_min).await;
         let _elapsed = self.clock.timeout(options.poll, self.state.applied_after(index)).await;
-    }
-
-    /// Wraps a site with the configured request deadline and retries.
-    pub(crate) fn with_retries(&self, site: &Site, options: &Options) -> Site {
-        site.with_retries(options.request_deadline, options.retry(&self.clock))
-    }
-
-    /// Wraps a site with the configured request deadline, without retries.
-    pub(crate) fn with_deadline(&self, site: &Site, options: &Options) -> Site {
-        site.with_retries(options.request_deadline, Retry::new(&self.clock, 0, options.retry_first))
     }
 }

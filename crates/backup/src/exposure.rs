@@ -11,9 +11,9 @@ use types::{FileKind, Lin, Policy, Timestamp};
 use wire::v1;
 
 use crate::continuous::{Journal, Point, active_policies};
-use crate::run::plan::{Item, Membership, Piece, is_within, optional};
+use crate::plan::{Item, Membership, Piece, is_within, optional};
 use crate::run::worker::diff::{Differ, Difference};
-use crate::verify::Verification;
+use crate::sites::Verification;
 use crate::{BackupContext, PlanError};
 
 /// Changed inodes that are examined. Beyond them, the counts are lower bounds.
@@ -158,7 +158,7 @@ pub(crate) async fn export(context: BackupContext, shutdown: Shutdown) {
     while shutdown.unless_cancelled(context.clock.sleep(pause)).await.is_some() {
         let state = context.state.clone();
         let started = context.clock.now();
-        let now = crate::verify::now(&context);
+        let now = context.now();
         if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?, now).ok()).await {
             context.metrics.set_exposures(&exported, &current);
             exported = current;

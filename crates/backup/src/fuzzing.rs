@@ -6,9 +6,9 @@ use std::time::Duration;
 use prost::Message;
 use runtime::File;
 
-use crate::run::plan::spool::{SpoolPosition, SpoolReader, encode};
-use crate::run::rpc::convert::{decode_wait, encode_wait, examples};
-use crate::run::rpc::{PullRequest, PullResponse, Report, Reservation, proto};
+use crate::plan::spool::{SpoolPosition, SpoolReader, encode};
+use crate::rpc::convert::{decode_wait, encode_wait, examples};
+use crate::rpc::{PullRequest, PullResponse, Report, Reservation, proto};
 
 /// Decodes a `Work` message, selected by the first byte, and checks that it round-trips.
 pub fn work(bytes: &[u8]) {

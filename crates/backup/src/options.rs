@@ -6,7 +6,7 @@ use repo::ObjectOptions;
 use runtime::Clock;
 use site::Retry;
 
-use crate::run::plan::UnitOptions;
+use crate::plan::UnitOptions;
 
 /// A node's backup settings.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +66,11 @@ impl Options {
     /// Returns the options for opening a site when another could take its place: a few seconds of retries.
     pub(crate) fn impatient(&self) -> Self {
         Self { retries_max: self.retries_max.min(3), check_deadline: self.check_deadline / 3, ..*self }
+    }
+
+    /// Returns the options for a caller that is waiting, or has retries of its own.
+    pub(crate) fn without_retries(&self) -> Self {
+        Self { retries_max: 0, ..*self }
     }
 
     /// Returns the retry policy for transient errors.

@@ -16,13 +16,14 @@ use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
 use crate::jobs::{Prune, Verify};
-use crate::prune::{Maintainer, runnable_jobs};
+use crate::sites::maintenance::{Maintainer, runnable_jobs};
 use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
 use crate::run::dedup::IndexCache;
-use crate::run::rpc::{Work, WorkerId};
+use crate::rpc::{Work, WorkerId};
 use crate::run::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
+use crate::sites::OpenError;
 use crate::verify::Verifier;
 use crate::{BackupContext, Options, continuous, exposure};
 
@@ -191,7 +192,7 @@ impl Runner {
             let coordinate = async {
                 match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
                     Ok(coordinator) => coordinator.run(job.clone()).await,
-                    Err(CoordinatorError::NoKeys { .. }) => transfer_without_keys(&context, &job).await,
+                    Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
                     Err(error) => handle_start_failure(&context, &job, error).await,
                 }
             };
@@ -217,8 +218,8 @@ impl Runner {
             let work = async {
                 let job_id = job.id;
                 let result = match create_worker(id, context, options, client, job, sequence, index).await {
-                    Ok(Some(worker)) => worker.run().await,
-                    Ok(None) => {
+                    Ok(worker) => worker.run().await,
+                    Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
                         debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
                         failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
                         Ok(())
@@ -300,22 +301,11 @@ async fn create_worker(
     job: Job,
     sequence: Arc<AtomicU64>,
     index: IndexCache,
-) -> Result<Option<Worker>, WorkerError> {
-    let shared = context.clone();
-    let policy_id = job.policy;
-    let site_id = job.site;
-    let read = runtime::blocking(move || {
-        let view = shared.state.view()?;
-        let policy = view.policy(policy_id)?;
-        let site_record = view.site(site_id)?;
-        let keys = shared.writer_keys(&site_record);
-        Ok::<_, WorkerError>((policy, site_record, keys))
-    });
-    let (policy, site_record, keys) = read.await?;
-    let Some(keys) = keys else { return Ok(None) };
-    let site = context.with_retries(&context.open_site_with_retries(&site_record, &options).await?, &options);
-    let assignment = Assignment { job, policy, site_record, site, keys, sequence, index };
-    runtime::blocking(move || Worker::new(id, context, options, client, assignment).map(Some)).await
+) -> Result<Worker, WorkerError> {
+    let (policy, site) = crate::run::policy_and_site(&context, &job).await?;
+    let repository = context.repositories(&options).open(&site).await?;
+    let assignment = Assignment { job, policy, repository, sequence, index };
+    runtime::blocking(move || Worker::new(id, context, options, client, assignment)).await
 }
 
 /// Transfers a job for which this node has no keys. If no node can take it yet, the runner retries after a pause.

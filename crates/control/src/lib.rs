@@ -5,6 +5,7 @@
 #[cfg(test)]
 mod fixture;
 pub mod job;
+pub mod secrets;
 mod state;
 
 pub use state::{By, State, StateError};

@@ -2,10 +2,11 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
-use backup::tier::AccessesReset;
+use tiering::AccessesReset;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
-use cluster::secrets::{ReadKey, SharedSecret};
+use backup::sites::ReadKey;
+use control::secrets::SharedSecret;
 use repo::{Listed, Repository};
 use site::Credentials;
 use types::{

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cluster::ClusterError;
-use cluster::secrets::ReadKey;
+use backup::sites::ReadKey;
 use namespace::View;
 use tiering::Progress;
 use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site};
@@ -62,7 +62,7 @@ fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), Cluster
     }
     for definition in tiering_sets(view)? {
         let failed = |error: backup::PlanError| Failure::new(error.kind(), "tiering", error.to_string());
-        for lin in backup::tier::members(view, &definition, files.iter().copied().collect()).map_err(failed)? {
+        for lin in backup::members(view, &definition, files.iter().copied().collect()).map_err(failed)? {
             files.remove(&lin);
         }
     }

@@ -1,7 +1,8 @@
 //! Starts, lists and cancels jobs on behalf of clients.
 
 use bytes::Bytes;
-use cluster::secrets::{ReadKey, SharedSecret, site_credentials};
+use backup::sites::{ReadKey, site_credentials};
+use control::secrets::SharedSecret;
 use control::By;
 use futures::future::BoxFuture;
 use namespace::View;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::secrets::SharedSecret;
+use control::secrets::SharedSecret;
 use cluster::{ClusterError, Task};
 use futures::future::try_join_all;
 use namespace::{StoreError, View};

@@ -4,24 +4,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::Keystore;
+use backup::sites::Secrets;
 use backup::verify::Verifier;
 use backup::{
-    BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, Work,
+    BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work,
     WorkClient, WorkService,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
 use cluster::net::Traffic;
-use cluster::secrets::{SharedSecret, open_site};
+use control::secrets::SharedSecret;
 use cluster::{ClusterError, ReplicatedState};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use repo::{ObjectOptions, WriterKeys};
+use repo::ObjectOptions;
 use runtime::OnError;
-use site::{Site, SiteError};
 use types::Registration;
-use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome, RepositoryId};
+use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, Failure, peer, v1};
 
 use crate::daemon::Platform;
@@ -36,7 +35,7 @@ pub struct BackupHost {
     pub state: ReplicatedState,
     pub peers: cluster::net::Peers,
     pub reader: BlockReader,
-    pub keystore: Keystore,
+    pub secrets: Arc<Secrets>,
 }
 
 /// Registers this process's incarnation, name and address, then starts the backup runner and its `Work` service.
@@ -91,8 +90,8 @@ impl BackupLauncher {
             state: Arc::new(host.state.clone()),
             peers: host.clone(),
             blocks: host.clone(),
-            keys: host.clone(),
-            sites: host.clone(),
+            keys: host.secrets.clone(),
+            sites: host.secrets.clone(),
             clock: platform.clock,
             seed: platform.seed,
             files: platform.files,
@@ -148,13 +147,13 @@ impl Peers for BackupHost {
 
 impl BackupHost {
     /// Returns the node's access to tiered blocks. The host's reader must not read those itself.
-    pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> backup::tier::CloudTier {
+    pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> tiering::CloudTier {
         let host = Arc::new(self);
-        backup::tier::CloudTier::new(backup::tier::TierContext {
+        tiering::CloudTier::new(tiering::TierContext {
             state: Arc::new(host.state.clone()),
             blocks: host.clone(),
-            keys: host.clone(),
-            sites: host,
+            keys: host.secrets.clone(),
+            sites: host.secrets.clone(),
             clock: platform.clock.clone(),
             files: platform.files.clone(),
             dir,
@@ -181,27 +180,5 @@ impl BlockSource for BackupHost {
             Ok(read.map_err(failed)?.stored)
         }
         .boxed()
-    }
-}
-
-impl Keys for BackupHost {
-    fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
-        cluster::secrets::ReadKey::stored(&self.keystore, repository)
-    }
-
-    fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
-        match self.keystore.repository(repository) {
-            Ok(keys) => keys.and_then(|keys| WriterKeys::from_bytes(keys.expose())),
-            Err(error) => {
-                tracing::error!(%repository, %error, "failed to read repository keys");
-                None
-            }
-        }
-    }
-}
-
-impl Sites for BackupHost {
-    fn open(&self, site: &types::Site) -> Result<Site, SiteError> {
-        open_site(&self.state, &self.keystore, site)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cluster::ClusterError;
-use cluster::secrets::ReadKey;
+use backup::sites::ReadKey;
 use namespace::View;
 use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
 use wire::Failure;

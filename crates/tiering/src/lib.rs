@@ -1,11 +1,12 @@
 //! Decides which files live only in the cloud, and brings them back (docs/protocols.md#block-locations).
 //!
-//! [`backup::tier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
+//! [`CloudTier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
 //! replicas again. This crate applies both to files: on request through [`Tiering`], and by policy through the
 //! [`TieringTask`]. [`Reads`] observes clients, to read ahead and to record accesses.
 //!
 //! No work needs to be resumed after a crash: each batch is one atomic relocation, and a new scan skips what has moved.
 
+mod cloud;
 mod files;
 mod pins;
 mod policy;
@@ -15,14 +16,15 @@ mod scan;
 mod status;
 mod task;
 
+pub use cloud::{CloudTier, TierContext, TierError, TierOutcome};
 pub use pins::set_pin;
+pub use policy::AccessesReset;
 pub use reads::{CloudReader, Reads};
 pub use status::{describe, status};
 pub use task::TieringTask;
 
 use std::sync::Arc;
 
-use backup::tier::CloudTier;
 use cluster::ReplicatedState;
 use cluster::data::BlockMover;
 use tokio::sync::watch;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use backup::tier::Pin;
 use cluster::ClusterError;
 use namespace::View;
-use types::{Action, BlockId, Condition, ErrorKind, Lin, RecordUpdate};
+use serde::{Deserialize, Serialize};
+use types::{Action, BlockId, Condition, ErrorKind, Lin, Record, RecordUpdate};
 use wire::Failure;
 
 use crate::scan::unless_deleted;
@@ -14,6 +14,14 @@ use crate::scan::unless_deleted;
 const PINS_MAX: usize = 10_000;
 /// A block with more clones than this counts as pinned if anything is, to bound the check.
 const CLONES_MAX: usize = 1024;
+
+/// The record that exempts a file or tree from tiering, named by its LIN. Backups save it, since recovery keeps LINs.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Pin;
+
+impl Record for Pin {
+    const KIND: &'static str = "tiering pin";
+}
 
 /// The pinned inodes.
 pub struct Pins(BTreeSet<Lin>);

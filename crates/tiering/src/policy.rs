@@ -3,15 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use backup::tier::AccessesReset;
 use cluster::ClusterError;
-use cluster::secrets::ReadKey;
+use backup::sites::ReadKey;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
 use wire::{Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan, unless_deleted};
 use crate::{Progress, Tiering};
+
+/// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub struct AccessesReset(pub Timestamp);
+
+impl AccessesReset {
+    /// The name of the only such record.
+    pub const NAME: &'static str = "recovery";
+}
+
+impl types::Record for AccessesReset {
+    const KIND: &'static str = "reset of last accesses";
+}
 
 /// The coldest files that one pass considers: a few MiB of memory.
 const CANDIDATES_MAX: usize = 100_000;

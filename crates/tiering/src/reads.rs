@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use backup::tier::CloudTier;
 use bytes::Bytes;
 use cluster::data::CloudSource;
 use cluster::{ClusterError, ReplicatedState};
@@ -16,7 +15,7 @@ use tokio::sync::Semaphore;
 use types::{BlockRange, Change, CloudCopy, FileExtent, Lin, Operation, Request, SnapshotId};
 use wire::Failure;
 
-use crate::Tiering;
+use crate::{CloudTier, Tiering};
 
 /// Read-ahead starts at this block of a sequential run. A small read can straddle two.
 const RUN_MIN: u64 = 3;

@@ -160,7 +160,7 @@ impl Filter {
             unchanged.extend((view.attributes(lin)?.ctime <= self.changed_by).then_some(lin));
         }
         let failed = |error: backup::PlanError| wire::Failure::new(error.kind(), "tiering", error.to_string());
-        Ok(backup::tier::members(view, &self.definition, unchanged).map_err(failed)?)
+        Ok(backup::members(view, &self.definition, unchanged).map_err(failed)?)
     }
 }
 

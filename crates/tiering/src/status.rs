@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster::ClusterError;
-use cluster::secrets::ReadKey;
+use backup::sites::ReadKey;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Record, RepositoryId, SnapshotId};

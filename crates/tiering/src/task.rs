@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::net::Survey;
-use cluster::secrets::ReadKey;
+use backup::sites::ReadKey;
 use cluster::{ClusterError, Task};
 use namespace::View;
 use runtime::Clock;

@@ -1,11 +1,12 @@
 //! `cargo xtask verify` checks the project rules that Clippy, rustfmt and cargo-deny cannot: dependencies between
-//! crates, forbidden dependencies, manifest conventions and the top-level layout.
+//! crates and modules, forbidden dependencies, manifest conventions and the top-level layout.
 
 #![allow(clippy::print_stdout, reason = "command-line tool")]
 
 mod edges;
 mod manifests;
 mod metadata;
+mod modules;
 mod tree;
 
 use std::collections::BTreeSet;
@@ -58,6 +59,7 @@ fn main() -> Result<ExitCode> {
         ("top-level directories", check_dirs(&tree)),
         ("manifests", manifests::check(&tree)),
         ("dependencies between crates", edges::check_edges(&table, &metadata)),
+        ("cycles between modules", modules::check(&tree)),
         ("restricted dependencies", edges::check_named(&table, &metadata)),
         ("forbidden dependencies", edges::check_forbidden(&table, &metadata)),
     ];

@@ -15,13 +15,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{Lin, Policy, SetDefinition, SnapshotId};
 
 use super::record::Point;
-use super::writer::{Connection, JournalError};
-use crate::bandwidth::{Pacer, object_length};
-use crate::run::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
+use super::writer::JournalError;
+use crate::run::bandwidth::{Pacer, object_length};
+use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer, PackerOptions};
 use crate::run::worker::shared_blocks::SharedBlocks;
 use crate::run::worker::{WorkerError, pipeline};
+use crate::sites::OpenRepository;
 use crate::{BackupContext, BlockReadError, Options};
 
 /// Objects are smaller than those of backups, so that packing and several uploads overlap within one interval.
@@ -39,7 +40,7 @@ pub(super) type SharedPacker = Arc<Mutex<Packer>>;
 pub(super) struct Packing<'a> {
     pub context: &'a BackupContext,
     pub options: &'a Options,
-    pub connection: &'a Connection,
+    pub connection: &'a OpenRepository,
     pub policy: &'a Policy,
     pub journal: JournalId,
 }
@@ -136,7 +137,7 @@ impl Packing<'_> {
     }
 
     async fn upload(&self, packed: mpsc::Receiver<Packed>) -> Result<Vec<JournalObject>, WorkerError> {
-        let Connection { record, site, .. } = self.connection;
+        let OpenRepository { record, site, .. } = self.connection;
         let pacer = &Mutex::new(Pacer::default());
         let put = |packed: Packed| async move {
             let Some(object) = packed.object else { return Ok::<_, WorkerError>(None) };

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use control::StateError;
 use namespace::{Failure, View};
 use repo::names::Name;
-use repo::{Interval, JournalEntry, JournalId, RepoError, WriterKeys};
-use site::{Retry, Site};
+use repo::{Interval, JournalEntry, JournalId, RepoError};
+use site::Retry;
 use thiserror::Error;
 use types::{Change, ErrorKind, Operation, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
 
@@ -17,7 +17,7 @@ use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
-use crate::site_access::OpenError;
+use crate::sites::{OpenError, OpenRepository, Repositories};
 use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
@@ -38,8 +38,6 @@ pub(super) enum JournalError {
     Repository(#[from] RepoError),
     #[error(transparent)]
     Pack(#[from] WorkerError),
-    #[error("the leader has no keys for the repository: see `holdfast site test`")]
-    NoKeys,
     #[error("too many blocks cannot be read: see `holdfast cluster status`")]
     Unreadable,
     #[error("another node has taken over the journal")]
@@ -53,7 +51,7 @@ impl JournalError {
             Self::Open(error) => error.kind(),
             Self::Repository(error) => error.kind(),
             Self::Pack(WorkerError::Site(error)) => error.kind(),
-            Self::Pack(_) | Self::NoKeys | Self::Superseded => return true,
+            Self::Pack(_) | Self::Superseded => return true,
             Self::Unreadable => return false,
         };
         kind == ErrorKind::Unavailable
@@ -67,19 +65,11 @@ pub(super) struct Writer {
     sequence: Arc<AtomicU64>,
     policy: PolicyId,
     /// The site, until a request fails.
-    connection: Option<Connection>,
+    connection: Option<OpenRepository>,
     /// The packer, until an attempt fails. It knows the blocks that the journal already has.
     packer: Option<(JournalId, SharedPacker)>,
     /// When this writer last saw that nothing had changed.
     unchanged_at: Timestamp,
-}
-
-/// An open site.
-#[derive(Clone)]
-pub(super) struct Connection {
-    pub record: types::Site,
-    pub site: Site,
-    pub keys: WriterKeys,
 }
 
 /// The replicated state at the start of an attempt.
@@ -280,26 +270,24 @@ impl Writer {
         }
     }
 
-    async fn connect(&mut self, record: &types::Site) -> Result<Connection, JournalError> {
-        let is_same = |open: &Connection| (open.record.id, &open.record.settings) == (record.id, &record.settings);
+    async fn connect(&mut self, record: &types::Site) -> Result<OpenRepository, JournalError> {
+        let is_same = |open: &OpenRepository| (open.record.id, &open.record.settings) == (record.id, &record.settings);
         if let Some(open) = self.connection.clone().filter(is_same) {
             return Ok(open);
         }
-        let context = self.context.clone();
-        let owned = record.clone();
-        let keys = runtime::blocking(move || context.writer_keys(&owned)).await.ok_or(JournalError::NoKeys)?;
-        let retry = Retry::new(&self.context.clock, RETRIES, self.options.retry_first);
-        let site =
-            self.context.open_site(record, &self.options).await?.with_retries(self.options.request_deadline, retry);
-        repo::check_owner(&site, record.repository, record.generation).await?;
-        Ok(self.connection.insert(Connection { record: record.clone(), site, keys }).clone())
+        let requests = (self.options.request_deadline, Retry::new(&self.context.clock, RETRIES, self.options.retry_first));
+        let repositories = Repositories { requests, ..self.context.repositories(&self.options.without_retries()) };
+        let open = repositories.open(record).await?;
+        repo::check_owner(&open.site, record.repository, record.generation).await?;
+        Ok(self.connection.insert(open).clone())
     }
 
     /// Verifies that the site still holds the repository, and that no other cluster has adopted it
     /// (docs/protocols.md#repository-owner).
-    async fn check(&self, Connection { record, site, .. }: &Connection) -> Result<(), JournalError> {
+    async fn check(&self, OpenRepository { record, site, .. }: &OpenRepository) -> Result<(), JournalError> {
+        let repositories = self.context.repositories(&self.options);
         let (identity, owner) = futures::join!(
-            Box::pin(self.context.check_site(record, site, &self.options)),
+            Box::pin(repositories.check(record, site)),
             Box::pin(repo::check_owner(site, record.repository, record.generation))
         );
         identity?;

@@ -1,16 +1,13 @@
 //! The kinds of job that work on a repository, and how backups appear among them.
 
-mod prune;
-mod verify;
-
 use namespace::{StoreError, View};
 use types::{ErrorKind, Job, JobPhase, Policy, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
 use wire::{Failure, JobDetails as _, JobName, v1};
 
-pub use self::prune::Prune;
-pub use self::verify::Verify;
+pub use crate::prune::Prune;
+pub use crate::verify::Verify;
 
 /// Returns backup jobs as the API presents all jobs. `now` is the wall clock time.
 pub fn describe_backups(view: &View, jobs: Vec<Job>, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {

@@ -6,7 +6,7 @@ use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
 use types::{Lin, Policy, SnapshotId};
 
 use crate::BackupContext;
-use crate::run::plan::{Item, Piece, Pieces};
+use crate::plan::{Item, Piece, Pieces};
 
 /// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, and in the live files.
 pub struct ClusterBlocks {

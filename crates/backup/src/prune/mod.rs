@@ -1,52 +1,30 @@
-//! Maintenance of a repository: retention, holds, deletion of backups, prune and healing
-//! (docs/protocols.md#mark-and-sweep).
+//! Expires backups and reclaims their space (docs/protocols.md#mark-and-sweep). Healing is the same repacking.
 //!
-//! Each operation runs on one node under the site's [lock](session), and ends in one commit. Jobs that start meanwhile
-//! wait; restores are not affected. After an interruption, the [supervisor] completes a commit that was already
-//! prepared, and releases the lock. A prune's job then runs it again from the start.
+//! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the [supervisor]
+//! completes a commit that was already prepared, and releases the lock. A prune's job then runs it again from the start.
 
-mod error;
+mod job;
 mod local;
-mod rebuild;
-pub(crate) mod retention;
-mod session;
 mod supervisor;
-pub(crate) mod tiered;
-
-pub use error::MaintenanceError;
-pub use rebuild::RebuildEvent;
-pub use retention::{Decision, Reason};
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use control::job::Progress;
-use namespace::{StoreError, View};
-use parking_lot::Mutex;
+use namespace::View;
 use repo::{
-    CommitKind, Head, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
+    CommitKind, Head, Manifest, ObjectNumber, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
 };
-use types::{Epoch, Job, Policy, PolicyId, PolicySpec, SetId, SiteId};
+use types::{Epoch, Policy, PolicyId, PolicySpec, SetId, SiteId};
 
+pub use self::job::Prune;
 use self::local::ClusterBlocks;
-use self::session::{Lock, Session};
-use crate::{BackupContext, Options};
+use crate::retention::{self, Decision, Reason};
+use crate::sites::maintenance::session::{Lock, Session};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
-
-/// Runs maintenance operations on one node.
-#[derive(Clone)]
-pub struct Maintainer {
-    context: BackupContext,
-    options: Options,
-    /// Numbers the objects that this process writes.
-    sequence: Arc<AtomicU64>,
-    /// The sites on which this process has an operation in progress.
-    active: Arc<Mutex<BTreeSet<SiteId>>>,
-}
 
 /// A change to one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,10 +57,6 @@ pub struct Pruned {
 }
 
 impl Maintainer {
-    pub(crate) fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>) -> Self {
-        Self { context, options, sequence, active: Arc::default() }
-    }
-
     /// Applies retention, repacks, and deletes what has been unused for `grace`. Waits for running backups first.
     ///
     /// Dropping the future is safe at any point.
@@ -118,7 +92,7 @@ impl Maintainer {
         let decisions = retention::apply(&mut manifest, &policies);
         let roots = Box::pin(tiered::roots(&session)).await?;
         let objects =
-            Box::pin(Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
+            Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
     }
 
@@ -128,18 +102,11 @@ impl Maintainer {
     /// # Errors
     /// The site is unusable, or the cluster is unavailable.
     pub async fn preview_retention(&self, spec: PolicySpec) -> Result<Vec<Decision>, MaintenanceError> {
-        let context = self.context.clone();
         let id = spec.site;
-        let read = move |view: &View| {
-            let record = view.site(id)?;
-            let no_keys = || MaintenanceError::NoKeys { site: record.name.clone(), node: context.node };
-            let keys = context.writer_keys(&record).ok_or_else(no_keys)?;
-            Ok((record, keys, view.policies()?))
-        };
-        let (record, keys, policies) = self.read(read).await?;
+        let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies()?))).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
-        let site = self.context.with_deadline(&self.context.open_site(&record, &self.options).await?, &self.options);
-        let head = Box::pin(Head::read(&site, &head.name, record.repository, &keys)).await?;
+        let open = self.context.repositories(&self.options.without_retries()).open(&record).await?;
+        let head = Box::pin(Head::read(&open.site, &head.name, record.repository, &open.keys)).await?;
         let stored = policies.iter().find(|policy| policy.spec.name == spec.name && policy.spec.site == id);
         let base = stored.and_then(|policy| policy.base);
         let mut backups = head.manifest.backups;
@@ -181,19 +148,6 @@ impl Maintainer {
         result
     }
 
-    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation
-    /// (docs/protocols.md#repository-owner).
-    ///
-    /// # Errors
-    /// Same as [`Maintainer::prune`].
-    pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
-        let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[Policy]| Ok(()))).await;
-        lock.release(false).await?;
-        result
-    }
-
     /// Marks, repacks and commits.
     async fn rewrite(
         &self,
@@ -211,7 +165,7 @@ impl Maintainer {
         let decisions =
             if purpose == Purpose::Healing { Vec::new() } else { retention::apply(&mut manifest, &policies) };
         let roots = Box::pin(tiered::roots(lock.session)).await?;
-        let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
+        let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
         let planned = prune.report();
         let rewrites = match purpose {
             Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),
@@ -275,14 +229,4 @@ impl Edit {
         manifest.backups.retain(|backup| backup.epoch != epoch);
         Ok(())
     }
-}
-
-/// Returns the open jobs that are not waiting for the maintenance of their site.
-pub(crate) fn runnable_jobs(view: &View) -> Result<Vec<Job>, StoreError> {
-    let mut jobs = view.open_jobs()?;
-    if !jobs.is_empty() {
-        let sites = view.sites()?;
-        jobs.retain(|job| !sites.iter().any(|site| site.id == job.site && site.state.is_queued(job.epoch)));
-    }
-    Ok(jobs)
 }

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
 
-use super::session::Claim;
-use super::{Maintainer, MaintenanceError};
-use crate::jobs::Prune;
+use super::Prune;
+use crate::sites::maintenance::session::Claim;
+use crate::sites::maintenance::{Maintainer, MaintenanceError};
 
 /// Time before an automatic prune follows one that has failed or been cancelled.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use types::{ErrorKind, Extent, FileKind, Lin};
 use wire::v1;
 
-use crate::run::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
+use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
 use crate::{BackupContext, PlanError};
 
 /// Concurrent block reads. Few, because clients use the same disks.

@@ -5,15 +5,15 @@
 //! 1. Damaged copies of metadata are rewritten from their mirrors.
 //! 2. Missing and corrupt data objects ([`scan`]) are recorded in Raft, so that no worker deduplicates against them.
 //! 3. Their blocks are uploaded again from local replicas, and the new locations are committed.
-//! 4. The result is recorded in Raft ([`record`]), with the files that remain damaged.
+//! 4. The result is recorded in Raft ([`Verification`]), with the files that remain damaged.
 //!
 //! A crash after step 2 leaves the record marked as suspect, and the [`schedule`] repeats the verification.
 //!
 //! [`blocks`] serves the opposite direction, and [`protection`] reports on single paths.
 
 mod blocks;
+mod job;
 mod protection;
-mod record;
 mod scan;
 mod schedule;
 
@@ -24,16 +24,17 @@ use control::job::Progress;
 use repo::mirror::Damage;
 use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
-use types::{ErrorKind, PolicyId, SiteId, Timestamp};
+use types::{ErrorKind, PolicyId, SiteId};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
 pub use self::protection::{describe_path, resolve};
-use self::record::Checkpoint;
-pub use self::record::{Drill, ReadData, Verification};
+pub use self::job::Verify;
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::site_access::OpenError;
+use crate::sites::{OpenError, OpenRepository};
+use crate::sites::verification::Checkpoint;
+pub use crate::sites::verification::{Drill, ReadData, Verification};
 use crate::{BackupContext, Maintainer, Options};
 
 /// Damaged files and metadata objects that the record names.
@@ -53,9 +54,6 @@ pub enum VerifyError {
     /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepoError),
-    /// This node lacks the repository's keys.
-    #[error("this node has no keys for the repository of site {0:?}: see `holdfast site test`")]
-    NoKeys(String),
     /// The blocks of lost objects could not be uploaded or committed.
     #[error("cannot heal the lost data objects: {0}")]
     Heal(#[from] crate::MaintenanceError),
@@ -68,7 +66,6 @@ impl VerifyError {
             Self::State(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::Repository(error) => error.kind(),
-            Self::NoKeys(_) => ErrorKind::Unavailable,
             Self::Heal(error) => error.kind(),
         }
     }
@@ -115,7 +112,7 @@ impl Verifier {
         let site = target.site.clone();
         let result = Box::pin(self.verify_and_heal(target, read, progress)).await;
         if let Err(error) = &result {
-            let failure = (self.now(), error.to_string());
+            let failure = (self.context.now(), error.to_string());
             Verification::update(&self.context, &site, |record| record.failure = Some(failure.clone())).await?;
         }
         result
@@ -134,7 +131,7 @@ impl Verifier {
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
-        let (objects, lost_tiered_bytes) = crate::prune::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        let (objects, lost_tiered_bytes) = crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
@@ -218,7 +215,7 @@ impl Verifier {
             }
         }
         tracing::warn!(site = %site.name, objects = lost.len(), "healing lost data objects");
-        let now = self.now();
+        let now = self.context.now();
         let suspect = |record: &mut Verification| {
             record.lost.extend(lost.iter().take(LOST_MAX));
             record.suspected = Some(now);
@@ -234,7 +231,7 @@ impl Verifier {
     }
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {
-        let time = self.now();
+        let time = self.context.now();
         let view = self.context.state.latest().await?;
         runtime::blocking(move || {
             let site = view.site(id)?;
@@ -257,24 +254,9 @@ impl Verifier {
     }
 
     async fn inventory(&self, record: &types::Site) -> Result<Inventory, VerifyError> {
-        let context = self.context.clone();
-        let owned = record.clone();
-        let keys = runtime::blocking(move || context.writer_keys(&owned)).await;
-        let keys = keys.ok_or_else(|| VerifyError::NoKeys(record.name.clone()))?;
-        let site = self.context.open_site_with_retries(record, &self.options).await?;
-        let site = self.context.with_retries(&site, &self.options);
+        let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         repo::check_owner(&site, record.repository, record.generation).await?;
         let head = record.state.head.as_ref().map(|head| head.name.as_str());
         Ok(Inventory::open(&site, record.repository, &keys, head).await?)
     }
-
-    fn now(&self) -> Timestamp {
-        now(&self.context)
-    }
-}
-
-/// Returns the wall clock time, which schedules use (docs/protocols.md#cluster-time).
-pub(crate) fn now(context: &BackupContext) -> Timestamp {
-    let now = context.clock.wall();
-    Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
 }

@@ -9,11 +9,11 @@ use types::{FileKind, Lin, Name, Policy, Timestamp};
 use wire::v1;
 use wire::v1::path_protection::State;
 
-use super::record::{Checkpoint, Verification};
+use crate::sites::verification::{Checkpoint, Verification};
 use crate::PlanError;
 use crate::continuous::Journal;
 use crate::exposure::exposure;
-use crate::run::plan::{Membership, is_within, optional};
+use crate::plan::{Membership, is_within, optional};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;

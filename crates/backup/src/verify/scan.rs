@@ -14,7 +14,7 @@ use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError};
 use wire::v1;
 
 use super::Target;
-use super::record::{Checkpoint, Pass, ReadData, Verification};
+use crate::sites::verification::{Checkpoint, Pass, ReadData, Verification};
 
 /// Objects read concurrently, each 8 MiB at a time.
 const READS_MAX: usize = 4;

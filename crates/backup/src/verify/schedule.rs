@@ -8,9 +8,9 @@ use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Metrics, Shutdown};
 use wire::Failure;
 
-use super::record::RETRY_DELAY;
-use super::{Verification, Verifier};
-use crate::jobs::Verify;
+use super::{Verifier, Verify};
+use crate::sites::Verification;
+use crate::sites::verification::RETRY_DELAY;
 
 /// How often the records are read.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ impl Verifier {
 
     async fn start_due(&self) -> Result<(), Failure> {
         for (site, record) in self.records().await? {
-            let now = self.now();
+            let now = self.context.now();
             if !self.context.state.is_leader() || site.state.head.is_none() || site.is_read_only() {
                 continue;
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::tier::TierError;
+use tiering::TierError;
 use bytes::Bytes;
 use namespace::View;
 use runtime::{Files, Seed};

@@ -47,7 +47,7 @@ pub struct Member {
     pub reader: BlockReader,
     pub writer: BlockWriter,
     /// Access to tiered blocks.
-    pub cloud: Arc<backup::tier::CloudTier>,
+    pub cloud: Arc<tiering::CloudTier>,
     pub reads: Arc<tiering::Reads>,
     pub acknowledgements: Acknowledgements,
     pub activity: cluster::repair::Activity,
@@ -64,6 +64,7 @@ pub struct Member {
 
     pub keystore: Keystore,
     pub keyring: Keyring,
+    pub secrets: Arc<backup::sites::Secrets>,
     pub revocations: RevocationSync,
     /// This node's current TLS certificate and key.
     pub credentials: tokio::sync::watch::Sender<Credentials>,

@@ -137,7 +137,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
         state: state.clone(),
         peers: member.peers.clone(),
         reader: member.reader.clone(),
-        keystore: member.keystore.clone(),
+        secrets: Arc::clone(&member.secrets),
     };
     let launcher = BackupLauncher {
         host: Arc::new(host),

@@ -55,7 +55,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let peers = Peers::new(node, channels, registry, clock.clone());
 
     let background = tasks.child("background");
-    let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), identity.cluster);
+    let secrets = Arc::new(backup::sites::Secrets::new(Arc::new(state.clone()), keys.keystore.clone(), clock.clone()));
+    let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), secrets.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
     let activity = cluster::repair::Activity::new(clock.clone());
     let reporter = NodeReporter {
@@ -70,15 +71,15 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
-    let keystore = keys.keystore.clone();
     let cache_bytes = mebibytes(config.tiering.cache_mib);
-    let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), keystore };
+    let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), secrets: Arc::clone(&secrets) };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
         reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
         reads: Arc::new(tiering::Reads::new(state.clone(), Arc::clone(&cloud), background.clone(), cache_bytes)),
         cloud,
+        secrets,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
         losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),

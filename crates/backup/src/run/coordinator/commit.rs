@@ -20,9 +20,9 @@ use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhas
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
-use crate::prune::retention;
-use crate::run::plan::resolve_roots;
-use crate::site_access::OpenError;
+use crate::retention;
+use crate::plan::resolve_roots;
+use crate::sites::OpenError;
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
@@ -57,7 +57,8 @@ impl Coordinator {
     /// Verifies that the site still holds the expected repository.
     pub(super) async fn check_site(&self) -> Result<(), CoordinatorError> {
         let retry = self.options.retry(&self.context.clock);
-        let check = || self.context.check_site(&self.record, &self.bare, &self.options);
+        let repositories = self.repositories();
+        let check = || repositories.check(&self.record, &self.bare);
         Ok(retry.run("check the site", OpenError::kind, check).await?)
     }
 
@@ -130,9 +131,10 @@ impl Coordinator {
     /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.
     async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
         let name = ticket.commit.name.as_str();
-        let site = self.context.with_deadline(&self.bare, &self.options);
+        let repositories = self.context.repositories(&self.options.without_retries());
+        let site = repositories.with_retries(&self.bare);
         let (identity, owner, head) = futures::join!(
-            self.context.check_site(&self.record, &site, &self.options),
+            repositories.check(&self.record, &site),
             Box::pin(repo::check_owner(&site, self.record.repository, self.record.generation)),
             Box::pin(self.check_head(job, &site))
         );

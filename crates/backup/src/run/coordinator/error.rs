@@ -9,8 +9,8 @@ use thiserror::Error;
 use types::{Epoch, ErrorKind, RepositoryId, SiteId};
 
 use super::failover::SiteProblem;
-use crate::run::plan::{PlanError, UnitName};
-use crate::site_access::OpenError;
+use crate::plan::{PlanError, UnitName};
+use crate::sites::OpenError;
 
 /// An error that stops a job's coordinator.
 #[derive(Debug, Error)]
@@ -36,12 +36,6 @@ pub enum CoordinatorError {
     /// The unit spool cannot be created.
     #[error("cannot create the work unit spool: {0}")]
     Spool(#[from] FileError),
-    /// The keystore lacks the repository's keys.
-    #[error("this node has no keys for repository {repository}")]
-    NoKeys {
-        /// The repository.
-        repository: RepositoryId,
-    },
     /// No live node can use the site.
     #[error(
         "no live node can use site {site:?} (repository {repository}): {}; {advice}, and run the backup again",
@@ -182,7 +176,7 @@ impl CoordinatorError {
             Self::Open(error) => error.kind(),
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
-            Self::NoKeys { .. } | Self::NoKeysAnywhere { .. } => ErrorKind::Denied,
+            Self::NoKeysAnywhere { .. } => ErrorKind::Denied,
             Self::SiteUnusable { .. } | Self::TooMuchUnreadable { .. } => ErrorKind::Unavailable,
             Self::UnitFailed { .. } => ErrorKind::Internal,
             Self::Shrunk { .. } | Self::SameStorage { .. } | Self::UnexpectedHead { .. } => ErrorKind::Conflict,

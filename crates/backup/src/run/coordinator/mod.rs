@@ -22,8 +22,8 @@ use site::Site;
 use tracing::{error, info};
 use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, Policy, Shrinkage};
 
-use crate::run::plan::{PlanError, PlanTotals, Planner, UnitOptions, UnitSpool};
-use crate::site_access::OpenError;
+use crate::plan::{PlanError, PlanTotals, Planner, UnitOptions, UnitSpool};
+use crate::sites::{OpenRepository, Repositories};
 use crate::{BackupContext, Options};
 use failover::check_rejections;
 
@@ -82,23 +82,21 @@ impl Coordinator {
         job: &Job,
         sequence: Arc<AtomicU64>,
     ) -> Result<Self, CoordinatorError> {
-        let shared = context.clone();
-        let policy_id = job.policy;
-        let site_id = job.site;
-        let read = runtime::blocking(move || {
-            let view = shared.state.view()?;
-            let policy = view.policy(policy_id)?;
-            let record = view.site(site_id)?;
-            let repository = record.repository;
-            let keys = shared.writer_keys(&record).ok_or(CoordinatorError::NoKeys { repository })?;
-            Ok::<_, CoordinatorError>((policy, record, keys))
-        });
-        let (policy, record, keys) = read.await?;
+        let (policy, record) = super::policy_and_site(&context, job).await?;
         let has_spare_site = policy.spec.sites().len() > policy.spec.required_copies();
-        let opening = if has_spare_site { options.impatient() } else { options };
-        let bare = open(&context, &opening, job, &record).await?;
-        let site = context.with_retries(&bare, &options);
+        let patience = if has_spare_site { options.impatient() } else { options };
+        // Once the commit is prepared, failover must be quick.
+        let retry = match job.phase {
+            JobPhase::Committing(_) => patience.commit_retry(&context.clock),
+            _ => patience.retry(&context.clock),
+        };
+        let repositories = Repositories { opening: (patience.check_deadline, retry), ..context.repositories(&options) };
+        let OpenRepository { record, site, bare, keys } = repositories.open(&record).await?;
         Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence })
+    }
+
+    fn repositories(&self) -> Repositories {
+        self.context.repositories(&self.options)
     }
 
     /// Runs the job until it finishes or moves to another coordinator.
@@ -295,15 +293,6 @@ impl Coordinator {
             sequence: self.sequence.fetch_add(1, Ordering::Relaxed),
         }
     }
-}
-
-/// Opens the job's site. Retries only briefly once the commit is prepared, so that failover is quick.
-async fn open(context: &BackupContext, options: &Options, job: &Job, record: &types::Site) -> Result<Site, OpenError> {
-    if !matches!(job.phase, JobPhase::Committing(_)) {
-        return context.open_site_with_retries(record, options).await;
-    }
-    let open = || context.open_site(record, options);
-    options.commit_retry(&context.clock).run("open the site", OpenError::kind, open).await
 }
 
 fn plan(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::{FileKind, Job, JobTotals, Lin};
 
 use super::{Coordinator, CoordinatorError};
-use crate::run::plan::{path_of, resolve_roots};
+use crate::plan::{path_of, resolve_roots};
 
 /// Maximum unreadable extents in a partial backup. The list goes through Raft and takes about 1 MiB.
 const UNREADABLE_MAX: usize = 100_000;

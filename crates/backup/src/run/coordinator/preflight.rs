@@ -5,8 +5,8 @@ use repo::mirror::Damage;
 use types::{Job, JobPhase};
 
 use super::{Coordinator, CoordinatorError};
-use crate::storage_system::is_in_cluster;
-use crate::verify::{self, Verification};
+use crate::sites::is_in_cluster;
+use crate::sites::Verification;
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;
@@ -35,7 +35,7 @@ impl Coordinator {
             return refuse("the original: it is on a mount of this cluster".to_owned());
         }
         for other in holders {
-            if self.context.shares_storage(&self.record, &other, &self.options).await {
+            if self.repositories().shares_storage(&self.record, &other).await {
                 let uuid = repo::Origin::new(self.context.cluster, job.snapshot).uuid;
                 return refuse(format!("a copy of {uuid}: it is the same as that of site {:?}", other.name));
             }
@@ -88,7 +88,7 @@ impl Coordinator {
                 "some unchanged files are lost from the repository and cannot be healed: see `holdfast status`";
             return Ok(is_damaged.then(|| warning.to_owned()));
         }
-        let now = verify::now(&self.context);
+        let now = self.context.now();
         Verification::update(&self.context, &self.record, |record| record.suspected = record.suspected.or(Some(now)))
             .await?;
         let damaged = found.inventory.damaged_files(&lost, Some(job.set), 0).await?;
@@ -102,8 +102,7 @@ impl Coordinator {
 
     /// Keeps what earlier backups wrote under Object Lock. Returns a warning on failure: a backup is still worth having.
     pub(super) async fn extend_locks(&self) -> Option<String> {
-        let now = self.context.clock.wall();
-        let now = types::Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds };
+        let now = self.context.now();
         let error = repo::extend_locks(&self.site, self.record.repository, &self.keys, now).await.err()?;
         Some(format!("the locks on older objects were not extended: {error}"))
     }

@@ -34,7 +34,7 @@ impl IndexCache {
     }
 
     /// Brings a repository's files up to date and opens them, newest first. They stay readable after later updates.
-    pub(crate) async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, IndexError> {
+    pub async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, IndexError> {
         let _updating = self.updating.lock().await;
         let dir = self.dir.join(id.to_string());
         let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).copied().collect();

@@ -23,22 +23,26 @@ use thiserror::Error;
 use types::{Job, SiteId};
 
 pub use self::cache::IndexCache;
-pub(crate) use self::file::IndexFile;
+pub use self::file::IndexFile;
 use crate::BackupContext;
-use crate::run::plan::Piece;
-use crate::verify::Verification;
+use crate::plan::Piece;
+use crate::sites::Verification;
 
 /// Up to this many bytes of inline data are cheaper to upload than the index is to bring up to date.
 const INLINE_LENGTH_MIN: usize = 256 << 10;
 /// Maximum number of objects whose state a worker remembers: a few MiB.
 const OBJECTS_MAX: usize = 1 << 16;
 
+/// An error while the index is brought up to date.
 #[derive(Debug, Error)]
-pub(crate) enum IndexError {
+pub enum IndexError {
+    /// The replicated state cannot be read.
     #[error(transparent)]
     State(#[from] StateError),
+    /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepoError),
+    /// The local copy is unusable.
     #[error(transparent)]
     File(#[from] FileError),
 }

@@ -12,8 +12,8 @@ use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
 use crate::run::coordinator::Dispatchers;
-use crate::run::plan::optional;
-use crate::run::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
+use crate::plan::optional;
+use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
 use crate::{BackupContext, Options};
 
 /// Sends a worker's requests to the current coordinator.

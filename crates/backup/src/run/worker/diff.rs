@@ -9,7 +9,7 @@ use namespace::{Failure, StoredContent, View};
 use repo::{EntryRecord, InodeRecord};
 use types::{FileKind, Job, Lin, Name};
 
-use crate::run::plan::{Item, Membership, Piece, Pieces, optional};
+use crate::plan::{Item, Membership, Piece, Pieces, optional};
 
 /// A change, which becomes one repository row.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::run::rpc::PeerError;
-use crate::site_access::OpenError;
+use crate::rpc::PeerError;
+use crate::sites::OpenError;
 
 /// An error that stops a worker before its job finishes.
 #[derive(Debug, Error)]

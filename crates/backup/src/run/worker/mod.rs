@@ -22,14 +22,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
-use repo::{RepoError, Writer, WriterKeys};
+use repo::{RepoError, Writer};
 use site::Site;
 use tokio::sync::mpsc;
 use types::{Fence, Job, Policy};
 
 use crate::run::dedup::{Deduplicator, IndexCache};
-use crate::run::plan::{Membership, UnitName};
-use crate::run::rpc::{PullResponse, WorkerId};
+use crate::plan::{Membership, UnitName};
+use crate::rpc::{PullResponse, WorkerId};
+use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
 use diff::Differ;
 use packer::{Packed, Packer, PackerOptions};
@@ -64,12 +65,8 @@ pub struct Assignment {
     pub job: Job,
     /// Its policy.
     pub policy: Policy,
-    /// The record of its site.
-    pub site_record: types::Site,
-    /// The site.
-    pub site: Site,
-    /// The repository's keys.
-    pub keys: WriterKeys,
+    /// Its repository.
+    pub repository: OpenRepository,
     /// The process-wide object counter.
     pub sequence: Arc<AtomicU64>,
     /// The node's deduplication index.
@@ -88,7 +85,8 @@ impl Worker {
         client: CoordinatorClient,
         assignment: Assignment,
     ) -> Result<Self, WorkerError> {
-        let Assignment { job, policy, site_record, site, keys, sequence, index } = assignment;
+        let Assignment { job, policy, repository, sequence, index } = assignment;
+        let OpenRepository { record: site_record, site, keys, .. } = repository;
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, &policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.

@@ -13,7 +13,7 @@ use runtime::Seed;
 use types::{Epoch, Extent, Lin, RepositoryId, SetId};
 
 use super::diff::Difference;
-use crate::run::plan::{Piece, UnitName};
+use crate::plan::{Piece, UnitName};
 
 /// Files up to this length are bundled with their neighbours in directory order (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: u64 = 128 << 10;

@@ -14,9 +14,9 @@ use types::{ErrorKind, Extent, Lin};
 use super::diff::{Differ, Difference};
 use super::packer::{Content, Loaded, Packed, Packer};
 use super::{Worker, WorkerError};
-use crate::bandwidth::object_length;
+use crate::run::bandwidth::object_length;
 use crate::context::BlockReadError;
-use crate::run::plan::{Piece, Unit};
+use crate::plan::{Piece, Unit};
 
 /// Maximum differences per batch.
 const BATCH_DIFFERENCES: usize = 512;
@@ -81,7 +81,7 @@ impl Worker {
         if self.is_full {
             let state = Arc::clone(&self.context.state);
             let site = self.job.site;
-            pieces = runtime::blocking(move || crate::tier::only_tiered(&*state, site, pieces)).await;
+            pieces = runtime::blocking(move || only_tiered(&*state, site, pieces)).await;
         }
         Box::pin(deduplicator.lock().await.find(pieces)).await
     }
@@ -196,4 +196,14 @@ fn ignore_stopped(result: Result<(), WorkerError>) -> Result<(), WorkerError> {
         Err(WorkerError::Stopped) => Ok(()),
         other => other,
     }
+}
+
+/// Discards the pieces that are not known to be tiered to `site`. Blocks.
+fn only_tiered(state: &dyn control::State, site: types::SiteId, pieces: Vec<Option<Piece>>) -> Vec<Option<Piece>> {
+    let view = state.view().ok();
+    let site_of = |piece: &Piece| {
+        let Piece::Block(extent) = piece else { return None };
+        Some(view.as_ref()?.block_location(extent.block).ok()??.cloud()?.site)
+    };
+    pieces.into_iter().map(|piece| piece.filter(|piece| site_of(piece) == Some(site))).collect()
 }

@@ -10,7 +10,7 @@ use types::{NodeId, ObjectReport};
 use super::packer::Packed;
 use super::{CoordinatorClient, WorkerError};
 use crate::BackupMetrics;
-use crate::run::rpc::Report;
+use crate::rpc::Report;
 
 /// Default uploads in flight: one is sent while the other awaits its response.
 const UPLOADS_DEFAULT: u32 = 2;

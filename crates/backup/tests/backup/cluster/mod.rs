@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Returns access to tiered blocks with empty caches, and its scratch directory.
-    pub fn cloud(&self) -> (backup::tier::CloudTier, tempfile::TempDir) {
+    pub fn cloud(&self) -> (tiering::CloudTier, tempfile::TempDir) {
         Node { id: self.nodes[0], shared: Arc::clone(&self.shared) }.cloud()
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use backup::tier::{CloudTier, TierContext, TierError};
+use tiering::{CloudTier, TierContext, TierError};
 use backup::{
     BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
     Reservation, Sites, Work,

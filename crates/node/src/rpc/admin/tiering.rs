@@ -1,7 +1,8 @@
 //! The `Tiering` service: read keys, pins, and moves of files to and from the cloud.
 
 use cluster::ClusterError;
-use cluster::secrets::{ReadKey, SharedSecret};
+use backup::sites::ReadKey;
+use control::secrets::SharedSecret;
 use namespace::{Need, View};
 use tiering::Progress;
 use tokio::sync::mpsc;

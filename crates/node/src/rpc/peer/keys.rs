@@ -1,7 +1,7 @@
 //! The `Keys` service: exchanges shared secrets between nodes.
 
 use cluster::ClusterError;
-use cluster::secrets::SharedSecret;
+use control::secrets::SharedSecret;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use wire::peer;

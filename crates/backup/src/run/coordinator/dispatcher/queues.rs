@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use types::NodeId;
 
-use crate::run::plan::UnitName;
-use crate::run::rpc::WorkerId;
+use crate::plan::UnitName;
+use crate::rpc::WorkerId;
 
 /// A queued unit. Its items stay in the spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -245,7 +245,7 @@ mod tests {
     use types::{Incarnation, Lin};
 
     use super::*;
-    use crate::run::plan::{Item, Unit};
+    use crate::plan::{Item, Unit};
 
     fn worker(node: u64, incarnation: u64) -> WorkerId {
         WorkerId { node: NodeId(node), incarnation: Incarnation(incarnation), start: 0 }

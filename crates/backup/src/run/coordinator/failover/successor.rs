@@ -29,7 +29,7 @@ pub enum Successor {
 /// Finds a node that has the job's keys, trying this node first.
 pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Successor, CoordinatorError> {
     let (site, others) = site_and_others(context, job).await?;
-    if context.writer_keys(&site).is_some() {
+    if context.repositories(&crate::Options::default()).keys(&site).await.is_ok() {
         return Ok(Successor::Node(context.node));
     }
     Ok(first_with_keys(context, &site, others).await)

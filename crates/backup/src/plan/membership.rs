@@ -221,3 +221,16 @@ pub(crate) fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failu
         Err(failure) => Err(failure),
     }
 }
+
+/// Returns those of `files` that a backup set includes. Blocks.
+///
+/// # Errors
+/// A pattern is invalid, or the store failed.
+pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>, PlanError> {
+    let mut set = Membership::new(view.clone(), definition)?;
+    let mut members = Vec::new();
+    for lin in files {
+        members.extend((!set.links(lin)?.is_empty()).then_some(lin));
+    }
+    Ok(members)
+}

@@ -8,7 +8,7 @@ use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::run::dedup::IndexError;
+use backup::IndexError;
 
 /// An error while tiering a block or reading a tiered one.
 #[derive(Debug, Error)]

@@ -18,7 +18,7 @@ use runtime::blocking;
 use types::{CloudCopy, Digest, SiteId, Timestamp};
 
 use super::{CloudTier, TierError};
-use crate::verify::Verification;
+use backup::sites::Verification;
 
 /// The limit for the recorded address, and again for all other copies together. Clients wait for 60 s.
 const DEADLINE: Duration = Duration::from_secs(25);

@@ -7,8 +7,8 @@ use site::SiteError;
 use thiserror::Error;
 use types::{Epoch, ErrorKind, NodeId};
 
-use super::Reason;
-use crate::site_access::OpenError;
+use crate::retention::Reason;
+use crate::sites::OpenError;
 
 /// An error that stops a maintenance operation.
 #[derive(Debug, Error)]
@@ -22,14 +22,6 @@ pub enum MaintenanceError {
     /// The site is unreachable or holds a different repository.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The keystore lacks the repository's keys.
-    #[error("node {node} has no keys for site {site:?}: connect to another node")]
-    NoKeys {
-        /// The site name.
-        site: String,
-        /// This node.
-        node: NodeId,
-    },
     /// Another operation holds the lock.
     #[error("node {node} is pruning or repairing site {site:?}: try again when it has finished")]
     Busy {
@@ -133,7 +125,7 @@ impl MaintenanceError {
             Self::State(error) => error.kind(),
             Self::Repository(error) => error.kind(),
             Self::Open(error) => error.kind(),
-            Self::NoKeys { .. } | Self::LockLost { .. } => ErrorKind::Unavailable,
+            Self::LockLost { .. } => ErrorKind::Unavailable,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
             Self::NoBackup { .. } => ErrorKind::NotFound,
             Self::CannotRebuild { .. } | Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => {

@@ -4,24 +4,19 @@
 //! fetches those it lacks from its peers, and verifies each against the recorded fingerprint or the CA certificate
 //! before storing it.
 
-use std::fmt;
-use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Keystore;
-use auth::{Authority, RepositoryKeys, SecretText};
+use auth::{Authority, Keystore, SecretText};
 use consensus::{Status, Vote};
-use futures::future::join_all;
+use control::secrets::{Distributor, SharedSecret, SiteSecrets};
+use futures::future::{BoxFuture, join_all};
 use namespace::View;
-use repo::WriterKeys;
 use runtime::Clock;
 use runtime::blocking;
-use types::ClusterId;
-use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
+use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
-use super::read_keys::{self, ReadKey};
-use super::sites::{self, Sweeper};
 use crate::net::{Peers, Traffic, node_id};
 use crate::{ClusterError, ReplicatedState, Task};
 
@@ -31,84 +26,33 @@ const DELAY_MIN: Duration = Duration::from_millis(50);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name of a secret shared between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SharedSecret {
-    /// The CA's private key, held only by voters.
-    Authority,
-    /// The keys of a repository, in the encoding of the `repo` crate.
-    Repository(RepositoryId),
-    /// One version of a site's credentials.
-    Credentials(u64),
-    /// The private key and site credentials that a restore job may use until it ends.
-    Grant(u64),
-    /// The private key of a repository that the cluster tiers to.
-    ReadKey(RepositoryId),
-}
-
-impl fmt::Display for SharedSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Authority => f.write_str("authority"),
-            Self::Credentials(id) => write!(f, "credentials/{id}"),
-            Self::Grant(job) => write!(f, "grant/{job}"),
-            Self::ReadKey(repository) => write!(f, "read-key/{repository}"),
-            Self::Repository(repository) => write!(f, "repository/{repository}"),
-        }
-    }
-}
-
-impl FromStr for SharedSecret {
-    type Err = Failure;
-
-    fn from_str(name: &str) -> Result<Self, Failure> {
-        let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
-        match name.split_once('/') {
-            Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
-            Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
-            Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
-            Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
-            None if name == "authority" => Ok(Self::Authority),
-            _ => Err(unknown()),
-        }
-    }
-}
-
 /// This node's shared secrets.
 #[derive(Clone)]
 pub struct Keyring {
     state: ReplicatedState,
     peers: Peers,
     keystore: Keystore,
+    sites: Arc<dyn SiteSecrets>,
     cluster: ClusterId,
 }
 
 impl Keyring {
     /// Creates a keyring backed by `keystore`.
-    pub const fn new(state: ReplicatedState, peers: Peers, keystore: Keystore, cluster: ClusterId) -> Self {
-        Self { state, peers, keystore, cluster }
+    pub fn new(state: ReplicatedState, peers: Peers, keystore: Keystore, sites: Arc<dyn SiteSecrets>, cluster: ClusterId) -> Self {
+        Self { state, peers, keystore, sites, cluster }
     }
 
     /// Returns the secrets that this node should have but lacks.
     pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
         let is_voter = self.is_voter(self.state.node);
         let keystore = self.keystore.clone();
+        let sites = Arc::clone(&self.sites);
         let read = move |view: View| {
             let mut missing = Vec::new();
             if is_voter && !keystore.has_authority_key()? {
                 missing.push(SharedSecret::Authority);
             }
-            for site in view.sites()?.into_iter().filter(|site| !site.awaits_adoption()) {
-                if !keystore.repository(site.repository)?.is_some_and(|keys| keys_match(&site, &keys)) {
-                    missing.push(SharedSecret::Repository(site.repository));
-                }
-                if ReadKey::is_granted(&view, site.repository)? && ReadKey::stored(&keystore, site.repository).is_none()
-                {
-                    missing.push(SharedSecret::ReadKey(site.repository));
-                }
-                let absent = site.credentials.filter(|id| sites::stored(&keystore, *id).is_none());
-                missing.extend(absent.map(SharedSecret::Credentials));
-            }
+            missing.extend(sites.missing(&view)?);
             Ok::<_, ClusterError>(missing)
         };
         self.state.read_local(read).await
@@ -156,6 +100,7 @@ impl Keyring {
     pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>, ClusterError> {
         let to_voter = self.is_voter(to);
         let keystore = self.keystore.clone();
+        let sites = Arc::clone(&self.sites);
         let cluster = self.cluster;
         blocking(move || {
             let mut secrets = Vec::new();
@@ -165,10 +110,7 @@ impl Keyring {
                         keystore.authority(cluster)?.map(|authority| authority.key_pem().expose().as_bytes().to_vec())
                     }
                     SharedSecret::Authority => None,
-                    SharedSecret::Credentials(id) => sites::stored(&keystore, id).map(|stored| stored.encode()),
-                    SharedSecret::Grant(job) => keystore.grant(job)?.map(|grant| grant.expose().as_bytes().to_vec()),
-                    SharedSecret::ReadKey(id) => keystore.read_key(id)?.map(|key| key.expose().to_vec()),
-                    SharedSecret::Repository(id) => keystore.repository(id)?.map(|keys| keys.expose().to_vec()),
+                    other => sites.export(other)?,
                 };
                 secrets.extend(bytes.map(|bytes| peer::Secret { name, bytes: bytes.into() }));
             }
@@ -242,58 +184,35 @@ impl Keyring {
     fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
         let keystore = &self.keystore;
         let name: SharedSecret = secret.name.parse()?;
-        let mismatch =
-            || Failure::new(ErrorKind::Denied, "wrong_secret", format!("{name} does not match the cluster's secret"));
-        match name {
-            SharedSecret::Authority => {
-                let key = SecretText::new(String::from_utf8(secret.bytes.to_vec()).map_err(|_| mismatch())?);
-                let certificate = keystore.authority_certificate()?.ok_or_else(mismatch)?;
-                Authority::load(self.cluster, certificate, &key).map_err(|_| mismatch())?;
-                keystore.put_authority_key(&key)?;
-            }
-            SharedSecret::Credentials(id) => {
-                let offered = site::Credentials::decode(&secret.bytes).map_err(|_| mismatch())?;
-                if sites::stored(keystore, id).is_some_and(|stored| stored != offered) {
-                    return Err(mismatch().into());
-                }
-                keystore.put_site_credentials(id, &offered.encode())?;
-            }
-            SharedSecret::Grant(job) => keystore.put_grant(job, &secret.bytes)?,
-            SharedSecret::ReadKey(repository) => {
-                let site = view.sites()?.into_iter().find(|site| site.repository == repository);
-                let key = site.and_then(|site| ReadKey::verify(&site, &secret.bytes)).ok_or_else(mismatch)?;
-                keystore.put_read_key(repository, &key)?;
-            }
-            SharedSecret::Repository(repository) => {
-                let keys = RepositoryKeys::new(secret.bytes.as_ref().try_into().map_err(|_| mismatch())?);
-                let site = view.sites()?.into_iter().find(|site| site.repository == repository);
-                // Keys arrive before the site is registered; until then they must not replace different ones.
-                let accepted = match (&site, keystore.repository(repository)?) {
-                    (Some(site), _) => keys_match(site, &keys),
-                    (None, stored) => stored.is_none_or(|stored| stored == keys),
-                };
-                if !accepted {
-                    return Err(mismatch().into());
-                }
-                keystore.put_repository(repository, &keys)?;
-            }
+        if name == SharedSecret::Authority {
+            let key = SecretText::new(String::from_utf8(secret.bytes.to_vec()).map_err(|_| name.mismatch())?);
+            let certificate = keystore.authority_certificate()?.ok_or_else(|| name.mismatch())?;
+            Authority::load(self.cluster, certificate, &key).map_err(|_| name.mismatch())?;
+            keystore.put_authority_key(&key)?;
+        } else {
+            self.sites.install(view, name, &secret.bytes)?;
         }
         tracing::info!(%name, "stored shared secret");
         Ok(())
     }
 }
 
+impl Distributor for Keyring {
+    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move { Ok(Self::distribute(self, name, bytes).await?) })
+    }
+}
+
 /// The task that fetches missing secrets and deletes those that this node no longer needs.
 pub struct KeySync {
     keyring: Keyring,
-    sweeper: Sweeper,
     delay: Duration,
 }
 
 impl KeySync {
     /// Creates the task.
     pub fn new(keyring: Keyring) -> Self {
-        Self { keyring, sweeper: Sweeper::default(), delay: DELAY_MIN }
+        Self { keyring, delay: DELAY_MIN }
     }
 }
 
@@ -307,12 +226,9 @@ impl Task for KeySync {
                 INTERVAL
             }
         };
-        let Keyring { state, keystore, .. } = &self.keyring;
-        if let Err(error) = self.sweeper.sweep(state, keystore, clock.now()).await {
-            tracing::debug!(%error, "failed to delete unused credentials");
-        }
-        if let Err(error) = read_keys::sweep(state, keystore).await {
-            tracing::debug!(%error, "failed to delete revoked read keys");
+        let Keyring { state, sites, .. } = &self.keyring;
+        if let Err(error) = sites.sweep().await {
+            tracing::debug!(%error, "failed to delete unused secrets");
         }
         if let Err(error) = self.keyring.drop_authority_key().await {
             tracing::debug!(%error, "failed to delete the CA key");
@@ -333,9 +249,4 @@ impl Task for KeySync {
 
 fn is_voter(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.node == node && member.vote == Vote::Voter)
-}
-
-/// Returns whether `keys` match the fingerprint recorded for `site`.
-pub fn keys_match(site: &Site, keys: &RepositoryKeys) -> bool {
-    WriterKeys::from_bytes(keys.expose()).is_some_and(|keys| keys.fingerprint() == site.keys_fingerprint)
 }

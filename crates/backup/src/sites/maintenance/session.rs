@@ -14,6 +14,7 @@ use site::Site;
 use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, Policy, SiteId};
 
 use super::{Maintainer, MaintenanceError};
+use crate::sites::OpenRepository;
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,13 +50,13 @@ impl Drop for Claim {
 }
 
 impl Maintainer {
-    pub(super) fn claim(&self, site: SiteId) -> Option<Claim> {
+    pub(crate) fn claim(&self, site: SiteId) -> Option<Claim> {
         let is_free = self.active.lock().insert(site);
         is_free.then(|| Claim { maintainer: self.clone(), site })
     }
 
     /// Proposes a step, with retries, and returns the lock afterwards.
-    pub(super) async fn step(
+    pub(crate) async fn step(
         &self,
         site: SiteId,
         step: MaintenanceStep,
@@ -73,14 +74,15 @@ impl Maintainer {
     }
 
     /// Uploads and confirms the lock's prepared commit, if it has one.
-    pub(super) async fn complete_commit(
+    pub(crate) async fn complete_commit(
         &self,
         record: &types::Site,
         lock: &Maintenance,
     ) -> Result<(), MaintenanceError> {
         let Some(ticket) = &lock.ticket else { return Ok(()) };
+        let repositories = self.context.repositories(&self.options.without_retries());
         let upload = || async {
-            let site = self.context.with_deadline(&self.context.open_site(record, &self.options).await?, &self.options);
+            let site = repositories.open_site(record).await?;
             Ok::<_, MaintenanceError>(repo::mirror::put(&site, &ticket.commit.name, ticket.bytes.clone()).await?)
         };
         let retry = self.options.commit_retry(&self.context.clock);
@@ -94,7 +96,7 @@ impl Maintainer {
     }
 
     /// Reads the latest state on a blocking thread.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View) -> Result<T, MaintenanceError> + Send + 'static,
     ) -> Result<T, MaintenanceError> {
@@ -108,16 +110,8 @@ impl Session {
     pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
         let Maintainer { context, options, .. } = maintainer;
         let node = context.node;
-        let shared = context.clone();
         let started = context.clock.now();
-        let read = move |view: &View| {
-            let record = view.site(id)?;
-            let keys = shared
-                .writer_keys(&record)
-                .ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node })?;
-            Ok((record, keys))
-        };
-        let (record, keys) = maintainer.read(read).await?;
+        let record = maintainer.read(move |view: &View| Ok(view.site(id)?)).await?;
         let claim = loop {
             match maintainer.claim(id) {
                 Some(claim) => break claim,
@@ -125,7 +119,7 @@ impl Session {
                 None => return Err(MaintenanceError::Busy { site: record.name, node }),
             }
         };
-        let site = context.with_retries(&context.open_site_with_retries(&record, options).await?, options);
+        let OpenRepository { site, keys, .. } = context.repositories(options).open(&record).await?;
         Ok(Self { claim, record, site, keys, dir: context.dir.join(format!("site-{id}.prune")) })
     }
 
@@ -259,7 +253,7 @@ impl Lock<'_> {
             let ticket = commit.prepare(site, keys, &maintainer.context.seed).await?;
             self.session.check_owner().await?;
             // Everything that the commit references must have gone to the same repository as the commit will.
-            maintainer.context.open_site_with_retries(record, &maintainer.options).await?;
+            maintainer.context.repositories(&maintainer.options).open_site(record).await?;
             let lock = maintainer.step(record.id, MaintenanceStep::PrepareCommit { fence: self.fence, ticket }).await?;
             match lock.filter(|lock| lock.fence == self.fence) {
                 Some(lock) if lock.ticket.is_some() => return maintainer.complete_commit(record, &lock).await,

@@ -6,7 +6,6 @@
 //! question gets requests, so one that is down delays no other. What cannot be shown to be the same counts as different.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::View;
@@ -16,14 +15,14 @@ use runtime::blocking;
 use site::Location;
 use types::{Lin, Site};
 
-use crate::{BackupContext, Options};
+use super::Repositories;
 
 /// Time allowed for one comparison, which may touch a hung mount.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-impl BackupContext {
+impl Repositories {
     /// Returns whether two sites are on one storage system.
-    pub(crate) async fn shares_storage(&self, site: &Site, other: &Site, options: &Options) -> bool {
+    pub async fn shares_storage(&self, site: &Site, other: &Site) -> bool {
         let (Ok(own), Ok(theirs)) = (site.url.parse::<Location>(), other.url.parse::<Location>()) else { return false };
         let compare = async {
             let Some(here) = own.with_prefix_of(&theirs) else {
@@ -34,10 +33,9 @@ impl BackupContext {
             if here == theirs && service(site) == service(other) {
                 return true;
             }
-            let sites = Arc::clone(&self.sites);
             let record = Site { url: here.to_string(), ..site.clone() };
-            let Ok(bucket) = blocking(move || sites.open(&record)).await else { return false };
-            Bootstrap::new(other.repository).confirm(&self.with_retries(&bucket, options)).await.is_ok()
+            let Ok(bucket) = self.open_unchecked(&record).await else { return false };
+            Bootstrap::new(other.repository).confirm(&bucket).await.is_ok()
         };
         self.clock.timeout(TIMEOUT, Box::pin(compare)).await.unwrap_or(false)
     }

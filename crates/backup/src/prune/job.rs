@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
 use wire::v1;
 
-use crate::prune::Purpose;
-use crate::{Maintainer, Pruned};
+use super::{Pruned, Purpose};
+use crate::Maintainer;
 
 /// Applies retention, repacks, and deletes what has been unused for a grace period.
 #[derive(Debug, Serialize, Deserialize)]

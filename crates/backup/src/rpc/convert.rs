@@ -9,7 +9,7 @@ use wire::InvalidMessage;
 
 use super::proto::pull_response::{Assignment, Idle};
 use super::{PullRequest, PullResponse, Report, Reservation, WorkerId, proto};
-use crate::run::plan::{Item, Unit, UnitName};
+use crate::plan::{Item, Unit, UnitName};
 
 impl From<WorkerId> for proto::WorkerId {
     fn from(WorkerId { node, incarnation, start }: WorkerId) -> Self {
@@ -163,8 +163,8 @@ pub mod examples {
 
     use types::{Fence, Incarnation, JobId, Lin, NodeId, ObjectReport};
 
-    use crate::run::plan::{Item, Unit};
-    use crate::run::rpc::{PullRequest, Report, Reservation, WorkerId};
+    use crate::plan::{Item, Unit};
+    use crate::rpc::{PullRequest, Report, Reservation, WorkerId};
 
     pub fn pull() -> PullRequest {
         let worker = WorkerId { node: NodeId(3), incarnation: Incarnation(9), start: 1 };

@@ -10,8 +10,6 @@ use repo::{PrivateKey, ReaderKeys, Secret};
 use serde::{Deserialize, Serialize};
 use types::{Record, RepositoryId, Site};
 
-use crate::{ClusterError, ReplicatedState};
-
 /// The record of a granted key, named by the repository's ID.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ReadKey;
@@ -38,29 +36,4 @@ impl ReadKey {
         let read = keystore.read_key(repository).inspect_err(|error| tracing::warn!(%error, "cannot read a read key"));
         Some(PrivateKey::new(Secret::new(*read.ok()??.expose())))
     }
-}
-
-/// Deletes the keys that are no longer granted.
-pub(super) async fn sweep(state: &ReplicatedState, keystore: &Keystore) -> Result<(), ClusterError> {
-    let store = keystore.clone();
-    if state.read_local(move |view| revoked(&view, &store)).await?.is_empty() {
-        return Ok(());
-    }
-    // The linearizable read rules out that this node merely lags.
-    let store = keystore.clone();
-    let delete = move |view: View| {
-        for repository in revoked(&view, &store)? {
-            store.remove_read_key(repository)?;
-        }
-        Ok::<_, ClusterError>(())
-    };
-    state.read(delete).await
-}
-
-fn revoked(view: &View, keystore: &Keystore) -> Result<Vec<RepositoryId>, ClusterError> {
-    let mut revoked = Vec::new();
-    for repository in keystore.readable_repositories()? {
-        revoked.extend((!ReadKey::is_granted(view, repository)?).then_some(repository));
-    }
-    Ok(revoked)
 }

@@ -81,7 +81,7 @@ mod tests {
     use proto::work_server::Work as _;
 
     use super::*;
-    use crate::run::rpc::convert::examples;
+    use crate::rpc::convert::examples;
 
     #[tokio::test]
     async fn only_the_workers_own_node_is_served() {

@@ -10,7 +10,6 @@
 //! private keys are only ever in this process's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use namespace::View;
 use repo::names::BOOTSTRAP_NAME;
@@ -22,9 +21,9 @@ use repo::{
 use tokio::sync::mpsc;
 use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
 
-use super::session::{Lock, Session};
-use super::{Maintainer, MaintenanceError, tiered};
-use crate::verify::Verification;
+use crate::sites::maintenance::session::{Lock, Session};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::{Repositories, Verification};
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
 const FIRST_SET: u64 = 1 << 52;
@@ -118,12 +117,13 @@ impl Maintainer {
         source: &types::Site,
         kit: RecoveryKit,
     ) -> Result<Repository<Listed>, MaintenanceError> {
-        if self.context.shares_storage(target, source, &self.options).await {
+        let repositories = self.context.repositories(&self.options);
+        if repositories.shares_storage(target, source).await {
             let reason = format!("it is on the same storage system as site {}", source.name);
             return Err(MaintenanceError::CannotRebuild { site: target.name.clone(), reason });
         }
-        let site = self.context.open_site_with_retries(source, &self.options.impatient()).await?;
-        let site = self.context.with_retries(&site, &self.options);
+        let opening = self.context.repositories(&self.options.impatient()).opening;
+        let site = Repositories { opening, ..repositories }.open_site(source).await?;
         let repository = Box::pin(Repository::open_head(&site, Unlock::Kit(kit))).await?;
         match repository.lost().first() {
             Some(lost) if repository.backups().is_empty() => Err(lost.error().into()),
@@ -133,15 +133,11 @@ impl Maintainer {
 
     /// Creates the repository again if it is lost. `record` must have been read before this lists the site.
     async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<(), MaintenanceError> {
-        let context = self.context.clone();
-        let owned = record.clone();
-        let sites = Arc::clone(&context.sites);
         let id = record.repository;
-        let cluster = context.cluster;
-        let (site, keys) = runtime::blocking(move || (sites.open(&owned), context.writer_keys(&owned))).await;
-        let keys =
-            keys.ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node: self.context.node })?;
-        let site = self.context.with_retries(&site?, &self.options.impatient());
+        let cluster = self.context.cluster;
+        let repositories = self.context.repositories(&self.options.impatient());
+        let keys = repositories.keys(record).await?;
+        let site = repositories.open_unchecked(record).await?;
         let has_bootstrap = match Box::pin(Bootstrap::new(id).confirm(&site)).await {
             Err(RepoError::Missing { .. }) => false,
             confirmed => confirmed.map(|()| true)?,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
 use wire::{Failure, v1};
 
-use crate::verify::{ReadData, Verifier, VerifyError};
+use super::{ReadData, Verifier, VerifyError};
 
 /// Verifies a repository, and heals it from the cluster's data. The job succeeds even if it finds damage, which the
 /// status of the site reports.

@@ -9,7 +9,7 @@ use types::{
 
 use super::Planner;
 use crate::fixture::Fixture;
-use crate::run::plan::{Item, PlanError, Unit, UnitOptions};
+use crate::plan::{Item, PlanError, Unit, UnitOptions};
 
 fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
     Job {

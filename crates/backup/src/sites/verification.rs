@@ -16,7 +16,7 @@ use crate::BackupContext;
 /// Delay between a sign of damage and the verification that follows it up.
 const SUSPICION_DELAY: Duration = Duration::from_mins(1);
 /// Longest delay before a failed verification is repeated.
-pub(super) const RETRY_DELAY: Duration = Duration::from_hours(1);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// How much of the data objects one verification reads.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub enum ReadData {
 impl ReadData {
     /// Returns the budget in bytes, given the total size of the objects.
     #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
-    pub(super) fn of(self, total: u64) -> u64 {
+    pub(crate) fn of(self, total: u64) -> u64 {
         match self {
             Self::Percent(100.0..) => total,
             Self::Percent(percent) => (total as f64 * percent / 100.0).ceil() as u64,
@@ -190,7 +190,7 @@ impl Verification {
     }
 
     /// Returns when the next verification is due.
-    pub(super) fn next_run(&self) -> Option<Timestamp> {
+    pub(crate) fn next_run(&self) -> Option<Timestamp> {
         let interval = Some(self.interval).filter(|interval| !interval.is_zero())?;
         if let Some((failed, _)) = &self.failure {
             return Some(failed.plus(interval.min(RETRY_DELAY)));
@@ -204,12 +204,12 @@ impl Verification {
     }
 
     /// Returns whether there may be damage beyond the files that the record lists.
-    pub(super) const fn is_suspect(&self) -> bool {
+    pub(crate) const fn is_suspect(&self) -> bool {
         self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
     }
 
     /// Describes what needs attention.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let failure = self.failure.iter().map(|(_, reason)| format!("the last verification failed: {reason}"));
         let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
         let files = self.damaged_files_total;

@@ -16,7 +16,7 @@ mod unit_builder;
 mod walk;
 
 pub use error::PlanError;
-pub use membership::Membership;
+pub use membership::{Membership, members};
 pub(crate) use membership::optional;
 pub use pieces::{Piece, Pieces};
 pub use planner::{Comparison, PlanTotals, Planner};

@@ -10,7 +10,7 @@ use site::{Retry, Site};
 use types::{Digest, RepositoryId, SiteId};
 
 use super::{CloudTier, TierError};
-use crate::run::dedup::IndexFile;
+use backup::IndexFile;
 
 /// A reader is waiting, so requests are retried for only about three seconds.
 const RETRIES: u32 = 4;

@@ -15,18 +15,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use backup::{BlockSource, IndexCache, Keys, Sites};
 use control::State;
-use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, Files};
-use serde::{Deserialize, Serialize};
-use types::{Lin, Record, SetDefinition, SiteId, Timestamp};
+use types::SiteId;
 
 use self::read::SlotCache;
 use self::source::Connection;
-use crate::run::dedup::IndexCache;
-use crate::run::plan::{Membership, Piece};
-use crate::{BlockSource, Keys, PlanError, Sites};
 
 /// What the cloud tier needs from its node.
 #[derive(Clone)]
@@ -73,46 +69,3 @@ impl CloudTier {
     }
 }
 
-/// Returns those of `files` that a backup set includes. Blocks.
-///
-/// # Errors
-/// A pattern is invalid, or the store failed.
-pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>, PlanError> {
-    let mut set = Membership::new(view.clone(), definition)?;
-    let mut members = Vec::new();
-    for lin in files {
-        members.extend((!set.links(lin)?.is_empty()).then_some(lin));
-    }
-    Ok(members)
-}
-
-/// Discards the pieces that are not known to be tiered to `site`. Blocks.
-pub(crate) fn only_tiered(state: &dyn State, site: SiteId, pieces: Vec<Option<Piece>>) -> Vec<Option<Piece>> {
-    let view = state.view().ok();
-    let site_of = |piece: &Piece| {
-        let Piece::Block(extent) = piece else { return None };
-        Some(view.as_ref()?.block_location(extent.block).ok()??.cloud()?.site)
-    };
-    pieces.into_iter().map(|piece| piece.filter(|piece| site_of(piece) == Some(site))).collect()
-}
-
-/// The record that exempts a file or tree from tiering, named by its LIN. Backups save it, since recovery keeps LINs.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Pin;
-
-impl Record for Pin {
-    const KIND: &'static str = "tiering pin";
-}
-
-/// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct AccessesReset(pub Timestamp);
-
-impl AccessesReset {
-    /// The name of the only such record.
-    pub const NAME: &'static str = "recovery";
-}
-
-impl Record for AccessesReset {
-    const KIND: &'static str = "reset of last accesses";
-}

@@ -9,7 +9,7 @@ use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Operation, Relocatio
 
 use super::MaintenanceError;
 use super::session::Session;
-use crate::verify::Verification;
+use crate::sites::Verification;
 
 /// Blocks read per page, and relocated per operation.
 const PAGE: usize = 1024;

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use types::{Fence, Incarnation, JobId, NodeId, ObjectReport};
 
-use crate::run::plan::{Unit, UnitName};
+use crate::plan::{Unit, UnitName};
 
 /// Identifies one start of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

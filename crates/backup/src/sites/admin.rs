@@ -1,0 +1,281 @@
+//! Adds, updates and tests sites.
+//!
+//! Adding a site probes it, distributes its secrets, creates the repository's first objects, and only then registers
+//! it. Updates follow the same order. Every step is idempotent, so a failed request can be repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::Keystore;
+use bytes::Bytes;
+use control::StateError;
+use control::secrets::{Distributor, SharedSecret};
+use namespace::View;
+use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
+use repo::{Bootstrap, RepoError, Secret, WriterKeys};
+use runtime::blocking;
+use site::{Config, Credentials, Retry, Site, SiteError};
+use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
+use wire::{Failure, InvalidMessage, v1};
+
+use super::maintenance::Maintainer;
+use super::{OpenError, Repositories, site_credentials};
+use crate::BackupContext;
+
+/// A key object has about 1 KiB; anything much longer is foreign.
+const KEY_OBJECT_LENGTH_MAX: u64 = 16 << 10;
+/// A probe is a handful of requests; slow stores take a second for each.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// An admin is waiting, so transient errors are retried for only about three seconds.
+const PROBE_RETRIES: u32 = 7;
+const PROBE_RETRY_FIRST: Duration = Duration::from_millis(25);
+
+/// Changes the cluster's sites on behalf of an administrator.
+pub struct SiteAdmin {
+    /// This node's access to sites.
+    pub maintainer: Maintainer,
+    /// This node's keystore.
+    pub keystore: Keystore,
+    /// Sends keys and credentials to the other nodes.
+    pub keyring: Arc<dyn Distributor>,
+    /// The administrator.
+    pub principal: Principal,
+}
+
+/// The new properties of a site.
+pub struct SiteUpdate {
+    /// Who operates it.
+    pub organization: String,
+    /// Where it is.
+    pub location: String,
+    /// How it is reached.
+    pub settings: SiteSettings,
+    /// The credentials that change; the others are kept.
+    pub credentials: Credentials,
+}
+
+impl SiteAdmin {
+    /// Assembles a repository's write keys and verifies them against the record's fingerprint.
+    pub fn writer_keys(record: &types::Site, metadata: &[u8], digest: &[u8]) -> Result<WriterKeys, Failure> {
+    let key = |field, bytes: &[u8]| {
+        let invalid = || InvalidMessage::Length { field, found: bytes.len(), expected: 32 };
+        <[u8; 32]>::try_from(bytes).map(Secret::new).map_err(|_| invalid())
+    };
+    let keys = WriterKeys {
+        data_public: record.data_key_public,
+        metadata: key("metadata_key", metadata)?,
+        digest: key("digest_key", digest)?,
+    };
+        if keys.fingerprint() != record.keys_fingerprint {
+            let message = "the keys do not match the site's fingerprint";
+            return Err(Failure::new(ErrorKind::InvalidRequest, "wrong_keys", message));
+        }
+        Ok(keys)
+    }
+
+    /// Creates a repository from its first `objects`, given by name, and registers its site.
+    pub async fn add(
+        &self,
+        mut record: types::Site,
+        keys: &WriterKeys,
+        credentials: Credentials,
+        objects: Vec<(String, Bytes)>,
+    ) -> Result<types::Site, Failure> {
+        // Fails before anything is written. The state machine makes the final check and recognizes retries.
+        let sites = self.read(|view| Ok(view.sites()?)).await?;
+        if sites.iter().any(|site| site.name == record.name && site.repository != record.repository) {
+            return Err(OperationError::RecordExists { what: RecordKind::Site, name: record.name }.into());
+        }
+        // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
+        let site = self.open_unless_occupied(&record, credentials.clone()).await?;
+        self.in_time(self.probe(&site)).await?;
+        record.credentials = self.distribute(&record, keys, &credentials).await?;
+        for (name, bytes) in objects {
+            self.in_time(site.put_same(&name, bytes)).await?;
+        }
+        self.register(Registration::AddSite(record.into())).await
+    }
+
+    /// Changes a site, if it is usable afterwards.
+    pub async fn update(&self, id: SiteId, update: SiteUpdate) -> Result<types::Site, Failure> {
+        let SiteUpdate { organization, location, settings, credentials: given } = update;
+        let current = self.record(id).await?;
+        let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
+        let check = async {
+            let keystore = self.keystore.clone();
+            let current = current.clone();
+            let stored = blocking(move || site_credentials(&keystore, &current)).await;
+            // A rotation must also repair a site whose credentials are lost.
+            let stored = if given.identity.is_some() { stored.unwrap_or_default() } else { stored? };
+            let credentials = given.or(stored.clone());
+            let site = self.open_proposed(&record, credentials.clone()).await?;
+            expect_repository(&site, &record).await?;
+            self.probe(&site).await?;
+            Ok((credentials, stored))
+        };
+        let (credentials, stored) = self.in_time(check).await?;
+        let credentials = self.store_credentials(&credentials, &stored).await?;
+        if credentials.is_none() && record == current {
+            return Ok(current);
+        }
+        let types::Site { organization, location, settings, .. } = record;
+        self.register(Registration::UpdateSite { site: id, organization, location, settings, credentials }).await
+    }
+
+    /// Tests whether this node can use a site.
+    pub async fn test(&self, id: SiteId) -> Result<v1::SiteTest, Failure> {
+        let context = self.context();
+        let record = self.record(id).await?;
+        let has_keys = self.repositories().keys(&record).await.is_ok();
+        let test = v1::SiteTest { node: context.node.0, has_keys, ..Default::default() };
+        // Check before probing, so that nothing is written to a wrong or missing mount.
+        if let Some(problem) = context.site_problem(&record, &self.maintainer.options).await {
+            return Ok(v1::SiteTest { problem, ..test });
+        }
+        let probing = async { Ok::<_, OpenError>(self.probe(&self.repositories().open_unchecked(&record).await?).await?) };
+        Ok(match context.clock.timeout(PROBE_TIMEOUT, Box::pin(probing)).await {
+            Ok(Ok(site::ProbeReport { conditional_create, can_overwrite, can_delete })) => {
+                let problem = if has_keys { "" } else { "the node lacks the repository's keys" }.to_owned();
+                v1::SiteTest { conditional_create, can_overwrite, can_delete, problem, ..test }
+            }
+            Ok(Err(error)) => v1::SiteTest { problem: error.to_string(), ..test },
+            Err(timeout) => v1::SiteTest { problem: timeout.to_string(), ..test },
+        })
+    }
+
+    /// Returns the bootstrap and key objects of a site and their mirrors, by name.
+    pub async fn key_objects(&self, id: SiteId) -> Result<Vec<(String, Bytes)>, Failure> {
+        let site = self.open(&self.record(id).await?).await?;
+        let reading = async {
+            let mut objects = Vec::new();
+            for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX].map(repo::mirror::names).as_flattened() {
+                let listed = site.list(prefix, None, site::LIST_LIMIT_MAX).await?;
+                for object in listed.into_iter().filter(|object| (1..=KEY_OBJECT_LENGTH_MAX).contains(&object.size)) {
+                    match site.get(&object.name).await {
+                        Err(SiteError::BadName { .. } | SiteError::NotFound { .. }) => {}
+                        read => objects.push((object.name, read?)),
+                    }
+                }
+            }
+            Ok(objects)
+        };
+        self.in_time(reading).await
+    }
+
+    pub(super) const fn context(&self) -> &BackupContext {
+        &self.maintainer.context
+    }
+
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        let view = self.context().state.latest().await?;
+        blocking(move || read(&view)).await
+    }
+
+    pub(super) async fn record(&self, id: SiteId) -> Result<types::Site, StateError> {
+        self.read(move |view| Ok(view.site(id)?)).await
+    }
+
+    async fn register(&self, registration: Registration) -> Result<types::Site, Failure> {
+        match self.context().state.submit(Some(self.principal.clone()), Operation::Register(registration)).await? {
+            Outcome::Site(site) => Ok(site),
+            other => Err(Failure::new(ErrorKind::Internal, "site", format!("registering a site returned {other:?}"))),
+        }
+    }
+
+    /// Distributes the secrets of a site that has none yet, and returns the ID of its credentials.
+    pub(super) async fn distribute(
+        &self,
+        record: &types::Site,
+        keys: &WriterKeys,
+        credentials: &Credentials,
+    ) -> Result<Option<u64>, Failure> {
+        self.keyring.distribute(SharedSecret::Repository(record.repository), keys.to_bytes().to_vec()).await?;
+        self.store_credentials(credentials, &Credentials::default()).await
+    }
+
+    /// Distributes credentials under a new ID, unless they equal the current ones.
+    async fn store_credentials(&self, new: &Credentials, current: &Credentials) -> Result<Option<u64>, Failure> {
+        if new == current {
+            return Ok(None);
+        }
+        let id = self.context().seed.u64();
+        self.keyring.distribute(SharedSecret::Credentials(id), new.encode()).await?;
+        Ok(Some(id))
+    }
+
+    fn repositories(&self) -> Repositories {
+        let requests = (PROBE_TIMEOUT, Retry::new(&self.context().clock, PROBE_RETRIES, PROBE_RETRY_FIRST));
+        Repositories { requests, ..self.context().repositories(&self.maintainer.options) }
+    }
+
+    /// Opens a registered site.
+    pub(super) async fn open(&self, record: &types::Site) -> Result<Site, Failure> {
+        self.repositories().open_unchecked(record).await.map_err(|error| self.failure(error.kind(), &error))
+    }
+
+    /// Opens a site with settings and credentials that are not in effect yet.
+    async fn open_proposed(&self, record: &types::Site, credentials: Credentials) -> Result<Site, SiteError> {
+        let location = record.url.parse()?;
+        site::settings::validate(&location, &record.settings)?;
+        let config = Config { settings: (*record.settings).clone(), credentials };
+        let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
+        Ok(self.repositories().with_retries(&if record.is_read_only() { site.read_only() } else { site }))
+    }
+
+    /// Like [`Self::open_proposed`], but fails if the site holds another repository.
+    pub(super) async fn open_unless_occupied(
+        &self,
+        record: &types::Site,
+        credentials: Credentials,
+    ) -> Result<Site, Failure> {
+        let site = self.in_time(self.open_proposed(record, credentials)).await?;
+        if self.in_time(holds_repository(&site, record)).await? == Some(false) {
+            let url = &record.url;
+            let message = format!(
+                "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
+            );
+            return Err(Failure::new(ErrorKind::Conflict, "site", message));
+        }
+        Ok(site)
+    }
+
+    async fn probe(&self, site: &Site) -> Result<site::ProbeReport, SiteError> {
+        site.probe(&self.context().seed.uuid().to_string()).await
+    }
+
+    /// Applies the probe timeout to site requests.
+    async fn in_time<T>(&self, requests: impl Future<Output = Result<T, SiteError>>) -> Result<T, Failure> {
+        let timeout =
+            |_| self.failure(ErrorKind::Unavailable, &format!("the site did not respond within {PROBE_TIMEOUT:?}"));
+        let result = self.context().clock.timeout(PROBE_TIMEOUT, Box::pin(requests)).await.map_err(timeout)?;
+        result.map_err(|error| self.failure(error.kind(), &error))
+    }
+
+    /// Names this node, since the others may well reach the site.
+    fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
+        Failure::new(kind, "site", format!("node {}: {error}", self.context().node))
+    }
+}
+
+/// Returns whether the site holds the record's repository, or `None` if it holds none.
+async fn holds_repository(site: &Site, record: &types::Site) -> Result<Option<bool>, SiteError> {
+    match Bootstrap::new(record.repository).confirm(site).await {
+        Err(RepoError::Site(error)) => Err(error),
+        Err(RepoError::Missing { .. }) => Ok(None),
+        confirmed => Ok(Some(confirmed.is_ok())),
+    }
+}
+
+/// Precedes the probe, so that nothing is written to an empty mount point or a wrong endpoint.
+async fn expect_repository(site: &Site, record: &types::Site) -> Result<(), SiteError> {
+    let found = match holds_repository(site, record).await? {
+        Some(true) => return Ok(()),
+        Some(false) => "another",
+        None => "no",
+    };
+    let types::Site { url, repository, .. } = record;
+    Err(SiteError::Config(format!("{url} does not hold repository {repository}: it has {found} {BOOTSTRAP_NAME}")))
+}

@@ -1,0 +1,46 @@
+//! Changes to a repository other than backups: prunes, healing, rebuilds and adoption.
+//!
+//! Each operation runs on one node under the site's [lock](session). Jobs that start meanwhile wait; restores are not
+//! affected.
+
+mod error;
+pub(crate) mod session;
+pub(crate) mod tiered;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use namespace::{StoreError, View};
+use parking_lot::Mutex;
+use types::{Job, SiteId};
+
+pub use self::error::MaintenanceError;
+use crate::{BackupContext, Options};
+
+/// Runs maintenance operations on one node.
+#[derive(Clone)]
+pub struct Maintainer {
+    pub(crate) context: BackupContext,
+    pub(crate) options: Options,
+    /// Numbers the objects that this process writes.
+    sequence: Arc<AtomicU64>,
+    /// The sites on which this process has an operation in progress.
+    active: Arc<Mutex<BTreeSet<SiteId>>>,
+}
+
+impl Maintainer {
+    pub(crate) fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>) -> Self {
+        Self { context, options, sequence, active: Arc::default() }
+    }
+}
+
+/// Returns the open jobs that are not waiting for the maintenance of their site.
+pub(crate) fn runnable_jobs(view: &View) -> Result<Vec<Job>, StoreError> {
+    let mut jobs = view.open_jobs()?;
+    if !jobs.is_empty() {
+        let sites = view.sites()?;
+        jobs.retain(|job| !sites.iter().any(|site| site.id == job.site && site.state.is_queued(job.epoch)));
+    }
+    Ok(jobs)
+}

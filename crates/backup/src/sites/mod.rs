@@ -1,0 +1,18 @@
+//! The sites that hold repositories: how they are opened, added and adopted, and what the cluster knows about them.
+
+mod admin;
+mod adopt;
+pub(crate) mod maintenance;
+mod open;
+mod read_keys;
+mod secrets;
+mod storage_system;
+pub(crate) mod verification;
+
+pub use admin::{SiteAdmin, SiteUpdate};
+pub(crate) use open::Repositories;
+pub use open::{OpenError, OpenRepository};
+pub use read_keys::ReadKey;
+pub use secrets::{Secrets, site_credentials};
+pub(crate) use storage_system::is_in_cluster;
+pub use verification::Verification;

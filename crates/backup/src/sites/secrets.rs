@@ -1,0 +1,212 @@
+//! The keys and credentials of sites in this node's keystore.
+//!
+//! Each version of a site's credentials is immutable and has a random ID. It is stored on the nodes first, and takes
+//! effect when Raft commits that ID, so a failed rotation leaves the previous version in force.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Keystore, KeystoreError, RepositoryKeys};
+use control::secrets::{SharedSecret, SiteSecrets};
+use control::{State, StateError};
+use futures::future::BoxFuture;
+use namespace::View;
+use parking_lot::Mutex;
+use repo::WriterKeys;
+use runtime::{Clock, blocking};
+use site::{Config, Credentials, Site, SiteError};
+use tokio::time::Instant;
+use types::RepositoryId;
+use wire::Failure;
+
+use super::ReadKey;
+use crate::{Keys, Sites};
+
+/// How long credentials may wait for their commit; far longer than a request lives.
+const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
+
+/// Stores the secrets of sites, and opens sites with them.
+#[derive(Clone)]
+pub struct Secrets {
+    state: Arc<dyn State>,
+    keystore: Keystore,
+    clock: Clock,
+    /// When each version of credentials may be deleted, if no site refers to it.
+    expiry: Arc<Mutex<BTreeMap<u64, Instant>>>,
+}
+
+impl Secrets {
+    /// Creates the store.
+    pub fn new(state: Arc<dyn State>, keystore: Keystore, clock: Clock) -> Self {
+        Self { state, keystore, clock, expiry: Arc::default() }
+    }
+
+    /// Returns the credentials that were replaced, whose site was removed, or that were never committed, and the
+    /// repositories whose read keys are no longer granted. Blocks.
+    fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
+        let sites = view.sites().map_err(StateError::from)?;
+        let now = self.clock.now();
+        let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
+        let mut expiries = self.expiry.lock();
+        expiries.retain(|id, _| credentials.contains(id));
+        credentials.retain(|&id| {
+            let expiry = expiries.entry(id).or_insert(now + UNCOMMITTED_GRACE);
+            let is_used = sites.iter().any(|site| site.credentials == Some(id));
+            if is_used {
+                *expiry = now;
+            }
+            !is_used && *expiry <= now
+        });
+        drop(expiries);
+        let mut revoked = Vec::new();
+        for repository in self.keystore.readable_repositories().map_err(failure)? {
+            revoked.extend((!ReadKey::is_granted(view, repository).map_err(StateError::from)?).then_some(repository));
+        }
+        Ok((credentials, revoked))
+    }
+
+    fn remove_unused(&self, view: &View) -> Result<(), Failure> {
+        let (credentials, revoked) = self.unused(view)?;
+        credentials.into_iter().try_for_each(|id| self.keystore.remove_site_credentials(id)).map_err(failure)?;
+        revoked.into_iter().try_for_each(|repository| self.keystore.remove_read_key(repository)).map_err(failure)
+    }
+}
+
+impl SiteSecrets for Secrets {
+    fn missing(&self, view: &View) -> Result<Vec<SharedSecret>, Failure> {
+        let mut missing = Vec::new();
+        for site in view.sites().map_err(StateError::from)?.into_iter().filter(|site| !site.awaits_adoption()) {
+            let id = site.repository;
+            if !self.keystore.repository(id).map_err(failure)?.is_some_and(|keys| keys_match(&site, &keys)) {
+                missing.push(SharedSecret::Repository(id));
+            }
+            if ReadKey::is_granted(view, id).map_err(StateError::from)? && self.read_key(id).is_none() {
+                missing.push(SharedSecret::ReadKey(id));
+            }
+            let absent = site.credentials.filter(|id| stored(&self.keystore, *id).is_none());
+            missing.extend(absent.map(SharedSecret::Credentials));
+        }
+        Ok(missing)
+    }
+
+    fn export(&self, name: SharedSecret) -> Result<Option<Vec<u8>>, Failure> {
+        let keystore = &self.keystore;
+        Ok(match name {
+            SharedSecret::Authority => None,
+            SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
+            SharedSecret::Grant(job) => {
+                keystore.grant(job).map_err(failure)?.map(|grant| grant.expose().as_bytes().to_vec())
+            }
+            SharedSecret::ReadKey(id) => keystore.read_key(id).map_err(failure)?.map(|key| key.expose().to_vec()),
+            SharedSecret::Repository(id) => keystore.repository(id).map_err(failure)?.map(|keys| keys.expose().to_vec()),
+        })
+    }
+
+    fn install(&self, view: &View, name: SharedSecret, bytes: &[u8]) -> Result<(), Failure> {
+        let keystore = &self.keystore;
+        let site_of = |repository| {
+            Ok::<_, StateError>(view.sites()?.into_iter().find(|site: &types::Site| site.repository == repository))
+        };
+        let written = match name {
+            SharedSecret::Authority => return Err(name.mismatch()),
+            SharedSecret::Credentials(id) => {
+                let offered = Credentials::decode(bytes).map_err(|_| name.mismatch())?;
+                if stored(keystore, id).is_some_and(|stored| stored != offered) {
+                    return Err(name.mismatch());
+                }
+                keystore.put_site_credentials(id, &offered.encode())
+            }
+            SharedSecret::Grant(job) => keystore.put_grant(job, bytes),
+            SharedSecret::ReadKey(repository) => {
+                let key = site_of(repository)?.and_then(|site| ReadKey::verify(&site, bytes));
+                keystore.put_read_key(repository, &key.ok_or_else(|| name.mismatch())?)
+            }
+            SharedSecret::Repository(repository) => {
+                let keys = RepositoryKeys::new(bytes.try_into().map_err(|_| name.mismatch())?);
+                // Keys arrive before the site is registered; until then they must not replace different ones.
+                let accepted = match (site_of(repository)?, keystore.repository(repository).map_err(failure)?) {
+                    (Some(site), _) => keys_match(&site, &keys),
+                    (None, stored) => stored.is_none_or(|stored| stored == keys),
+                };
+                if !accepted {
+                    return Err(name.mismatch());
+                }
+                keystore.put_repository(repository, &keys)
+            }
+        };
+        written.map_err(failure)
+    }
+
+    fn sweep(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let this = self.clone();
+            let view = self.state.view()?;
+            let (credentials, revoked) = blocking(move || this.unused(&view)).await?;
+            if credentials.is_empty() && revoked.is_empty() {
+                return Ok(());
+            }
+            // The linearizable read rules out that this node merely lags.
+            let this = self.clone();
+            let view = self.state.latest().await?;
+            blocking(move || this.remove_unused(&view)).await
+        })
+    }
+}
+
+impl Keys for Secrets {
+    fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
+        let read = self.keystore.repository(repository);
+        let keys = read.inspect_err(|error| tracing::error!(%repository, %error, "failed to read repository keys"));
+        WriterKeys::from_bytes(keys.ok()??.expose())
+    }
+
+    fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
+        ReadKey::stored(&self.keystore, repository)
+    }
+}
+
+impl Sites for Secrets {
+    /// The site follows later updates of its record.
+    fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
+        let this = self.clone();
+        let opened = record.clone();
+        let site = Site::connect(&record.url.parse()?, move || {
+            let current = this.state.view().ok().and_then(|view| view.site(opened.id).ok());
+            let record = current.unwrap_or_else(|| opened.clone());
+            Ok(Config { credentials: site_credentials(&this.keystore, &record)?, settings: *record.settings })
+        })?;
+        Ok(if record.is_read_only() { site.read_only() } else { site })
+    }
+}
+
+/// Returns the current credentials of a site. Blocks.
+///
+/// # Errors
+/// This node has not received them.
+pub fn site_credentials(keystore: &Keystore, record: &types::Site) -> Result<Credentials, SiteError> {
+    let Some(id) = record.credentials else { return Ok(Credentials::default()) };
+    stored(keystore, id).ok_or_else(|| SiteError::NoCredentials {
+        site: record.url.clone(),
+        advice: format!(
+            "this node has not received them; if that persists, run `holdfast site update {}`",
+            record.name
+        ),
+    })
+}
+
+/// Reads credentials. A damaged file counts as missing, so that it is fetched again. Blocks.
+fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
+    let read = keystore.site_credentials(id).inspect_err(|error| tracing::warn!(%error, "cannot read credentials"));
+    let json = read.ok()?.filter(|json| !json.expose().is_empty())?;
+    Credentials::decode(json.expose().as_bytes()).ok()
+}
+
+fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {
+    WriterKeys::from_bytes(keys.expose()).is_some_and(|keys| keys.fingerprint() == site.keys_fingerprint)
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn failure(error: KeystoreError) -> Failure {
+    Failure::new(error.kind(), "keystore", error.to_string())
+}

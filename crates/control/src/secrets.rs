@@ -1,0 +1,81 @@
+//! The secrets that nodes share outside Raft (docs/protocols.md#secrets), and the interfaces between their transport
+//! and their users.
+
+use std::fmt;
+use std::str::FromStr;
+
+use futures::future::BoxFuture;
+use namespace::View;
+use types::{ErrorKind, RepositoryId};
+use wire::Failure;
+
+/// The name of a secret shared between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SharedSecret {
+    /// The CA's private key, held only by voters.
+    Authority,
+    /// The keys of a repository, in the encoding of the `repo` crate.
+    Repository(RepositoryId),
+    /// One version of a site's credentials.
+    Credentials(u64),
+    /// The private key and site credentials that a restore job may use until it ends.
+    Grant(u64),
+    /// The private key of a repository that the cluster tiers to.
+    ReadKey(RepositoryId),
+}
+
+impl fmt::Display for SharedSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Authority => f.write_str("authority"),
+            Self::Credentials(id) => write!(f, "credentials/{id}"),
+            Self::Grant(job) => write!(f, "grant/{job}"),
+            Self::ReadKey(repository) => write!(f, "read-key/{repository}"),
+            Self::Repository(repository) => write!(f, "repository/{repository}"),
+        }
+    }
+}
+
+impl FromStr for SharedSecret {
+    type Err = Failure;
+
+    fn from_str(name: &str) -> Result<Self, Failure> {
+        let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
+        match name.split_once('/') {
+            Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
+            Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
+            Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
+            Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
+            None if name == "authority" => Ok(Self::Authority),
+            _ => Err(unknown()),
+        }
+    }
+}
+
+impl SharedSecret {
+    /// Returns the error for a value that is not this secret.
+    pub fn mismatch(self) -> Failure {
+        Failure::new(ErrorKind::Denied, "wrong_secret", format!("{self} does not match the cluster's secret"))
+    }
+}
+
+/// Sends secrets to the nodes.
+pub trait Distributor: Send + Sync + 'static {
+    /// Stores a secret on this node and all reachable ones; the others fetch it when they return.
+    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), Failure>>;
+}
+
+/// This node's store of all secrets but [`SharedSecret::Authority`].
+pub trait SiteSecrets: Send + Sync + 'static {
+    /// Returns the secrets that this node should have but lacks. Blocks.
+    fn missing(&self, view: &View) -> Result<Vec<SharedSecret>, Failure>;
+
+    /// Returns a secret, if this node has it. Blocks.
+    fn export(&self, name: SharedSecret) -> Result<Option<Vec<u8>>, Failure>;
+
+    /// Verifies and stores a secret. Blocks.
+    fn install(&self, view: &View, name: SharedSecret, bytes: &[u8]) -> Result<(), Failure>;
+
+    /// Deletes the secrets that are no longer in use.
+    fn sweep(&self) -> BoxFuture<'_, Result<(), Failure>>;
+}
