@@ -13,7 +13,7 @@ use types::{
 };
 use wire::{Connection, Failure, Requester, v1};
 
-use super::{Certificate, DEADLINE, DENIED, run, words};
+use super::{Certificate, DEADLINE, DENIED};
 
 /// `/home` is exported to the attacker, who runs as user 1000. `/secret` is not, although anyone may read and write it.
 struct Attack {
@@ -61,15 +61,15 @@ impl Attack {
         let mut data = vec![0; 100_000];
         testkit::seed().fill(&mut data);
         fs::write(cluster.path("data"), data).unwrap();
-        run(&cluster, "fs mkdir -p /home/private /secret");
+        cluster.cli_without_cluster().ok("fs mkdir -p /home/private /secret");
         for path in ["/secret/data", "/home/data", "/home/private/data", "/home/moved"] {
-            run(&cluster, &format!("fs put {} {path}", cluster.path("data").display()));
+            cluster.cli_without_cluster().ok(&format!("fs put {} {path}", cluster.path("data").display()));
         }
         for line in ["fs ln /home/data /secret/link", "snapshot create monday", "fs mv /home/moved /secret"] {
-            run(&cluster, line);
+            cluster.cli_without_cluster().ok(line);
         }
-        run(&cluster, "export create home /home --clients 127.0.0.0/8");
-        run(&cluster, "export create secret /secret");
+        cluster.cli_without_cluster().ok("export create home /home --clients 127.0.0.0/8");
+        cluster.cli_without_cluster().ok("export create secret /secret");
         let certificate = Certificate::create(&cluster, "mallory", "--role client --export home --run-as 1000:1000");
         let admin = Certificate::create(&cluster, "ada", "--role admin").endpoint(0);
         let admin = Client::connect(Options::new(vec![admin], tasks.clone())).await.unwrap();
@@ -236,12 +236,12 @@ impl Attack {
         assert_eq!(self.reads(own, None).await, ["ok"; 5], "an unlinked file stays open");
         let left = self.create_own("left").await;
         self.execute(Change::OpenHandle { lin: left }).await.unwrap();
-        run(&self.cluster, "fs mv /home/left /secret");
-        run(&self.cluster, "fs rm /secret/left");
+        self.cluster.cli_without_cluster().ok("fs mv /home/left /secret");
+        self.cluster.cli_without_cluster().ok("fs rm /secret/left");
         assert_eq!(self.reads(left, None).await, ["no_inode"; 5], "it left the export before it was unlinked");
         let other = self.admin.open_session("test").await.unwrap();
         let unlinked = other.create_and_open(Create::new(outside, name("unlinked"), file())).await.unwrap().lin;
-        run(&self.cluster, "fs rm /secret/unlinked");
+        self.cluster.cli_without_cluster().ok("fs rm /secret/unlinked");
         assert_eq!(self.reads(unlinked, None).await, ["no_inode"; 5]);
     }
 
@@ -286,7 +286,7 @@ impl Attack {
         // After a failover, the node that receives the change has not seen the acknowledgements.
         self.to = self.certificate.endpoint(2).connect().await.unwrap();
         self.execute(write(own, stored.clone())).await.unwrap();
-        assert_eq!(run(&self.cluster, "fs cat /home/blocks"), "block");
+        assert_eq!(self.cluster.cli_without_cluster().ok("fs cat /home/blocks"), "block");
     }
 
     async fn replicate(&self, block: BlockId) -> Result<NewExtent, Failure> {
@@ -313,18 +313,18 @@ impl Attack {
         let viewers = connect_all(&viewer);
         let attach = async |to: &Connection| to.exports().attach(v1::AttachRequest {}).await.is_ok();
 
-        run(&self.cluster, "export update home --clients 192.0.2.0/24");
+        self.cluster.cli_without_cluster().ok("export update home --clients 192.0.2.0/24");
         until_all(&clients, attach, false).await;
         let output = self
             .cluster
             .cli_without_cluster()
-            .run(&words(&format!("--config {} fs ls /", self.certificate.dir.with_file_name("config.toml").display())));
-        assert_eq!(output.unwrap().code, DENIED);
-        run(&self.cluster, "export update home --no-clients");
+            .run(&format!("--config {} fs ls /", self.certificate.dir.with_file_name("config.toml").display()));
+        assert_eq!(output.code, DENIED);
+        self.cluster.cli_without_cluster().ok("export update home --no-clients");
         until_all(&clients, attach, true).await;
         until_all(&viewers, list, true).await;
-        run(&self.cluster, "user revoke mallory");
-        run(&self.cluster, "user revoke dashboard");
+        self.cluster.cli_without_cluster().ok("user revoke mallory");
+        self.cluster.cli_without_cluster().ok("user revoke dashboard");
         until_all(&clients, attach, false).await;
         until_all(&viewers, list, false).await;
         until_all(&[brief], list, false).await;

@@ -7,27 +7,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::Value;
-use testkit::cluster::{Cli, Cluster};
+use testkit::cluster::Cluster;
 use wire::{Authority, ClientTls, Endpoint, Identity};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const DENIED: Option<i32> = Some(5);
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
-/// Runs a command with the first admin's certificate, or with the context that `line` selects.
-#[track_caller]
-fn run(cluster: &Cluster, line: &str) -> String {
-    String::from_utf8(cluster.cli_without_cluster().ok(&words(line)).unwrap()).unwrap()
-}
-
-#[track_caller]
-fn json(cli: &Cli, line: &str) -> Value {
-    cli.json(&words(line)).unwrap()
-}
 
 /// The files that `user create --output` wrote.
 struct Certificate {
@@ -40,9 +24,9 @@ impl Certificate {
     fn create(cluster: &Cluster, name: &str, options: &str) -> Self {
         wire::install_crypto_provider();
         let output = cluster.path(&format!("user-{name}"));
-        run(cluster, &format!("user create {name} {options} --output {}", output.display()));
+        cluster.cli_without_cluster().ok(&format!("user create {name} {options} --output {}", output.display()));
         let context =
-            json(cluster.cli_without_cluster(), &format!("--config {}/config.toml context list", output.display()));
+            cluster.cli_without_cluster().json(&format!("--config {}/config.toml context list", output.display()));
         let addresses = context["endpoints"].as_array().unwrap().iter().map(|address| address.as_str().unwrap().into());
         let server_name = format!("{}.holdfast", context["cluster"].as_str().unwrap());
         Self { dir: output.join(name), server_name, addresses: addresses.collect() }

@@ -8,7 +8,7 @@ use testkit::cluster::Cluster;
 use tonic::Code;
 use tonic::transport::{self, ClientTlsConfig};
 
-use super::{Certificate, DENIED, json, run, words};
+use super::{Certificate, DENIED};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
 const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
@@ -60,7 +60,7 @@ async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_is_tried_with_every_role() {
     let cluster = Cluster::formed(1).unwrap();
-    run(&cluster, "export create all /");
+    cluster.cli_without_cluster().ok("export create all /");
     for (name, options, allowed) in [
         ("laptop", "--role client --export all", vec![EVERYONE, CLIENT]),
         ("dashboard", "--role viewer", vec![EVERYONE, VIEWER]),
@@ -78,9 +78,9 @@ fn certificates_are_issued_renewed_and_revoked() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli_without_cluster();
     let socket = &cluster.cli(1);
-    let exit = |line: &str| cli.run(&words(line)).unwrap().code;
-    let admin = json(cli, "user list")["name"].as_str().unwrap().to_owned();
-    run(&cluster, "user create backup-bot --role operator");
+    let exit = |line: &str| cli.run(line).code;
+    let admin = cli.json("user list")["name"].as_str().unwrap().to_owned();
+    cluster.cli_without_cluster().ok("user create backup-bot --role operator");
     for (line, code) in [
         ("user create backup-bot --role viewer", 4),
         ("user create laptop --role client", 2),
@@ -95,11 +95,11 @@ fn certificates_are_issued_renewed_and_revoked() {
     }
 
     let output = cluster.path("handed-over").display().to_string();
-    run(&cluster, &format!("user create one --role admin --output {output}"));
+    cluster.cli_without_cluster().ok(&format!("user create one --role admin --output {output}"));
     assert_eq!(exit(&format!("user create two --role viewer --output {output}")), Some(4));
 
-    run(&cluster, "--context backup-bot snapshot create monday");
-    let record = json(cli, "audit --limit 1");
+    cluster.cli_without_cluster().ok("--context backup-bot snapshot create monday");
+    let record = cli.json("audit --limit 1");
     assert_eq!(record["principal"]["operator"], "backup-bot", "{record}");
     for line in
         ["fs ls /", "user list", "cluster token", "export create all /", "job cancel prune-1", "job cancel restore-1"]
@@ -107,27 +107,27 @@ fn certificates_are_issued_renewed_and_revoked() {
         assert_eq!(exit(&format!("--context backup-bot {line}")), DENIED, "{line}");
     }
     assert_eq!(exit("--context backup-bot job cancel verify-1"), Some(3));
-    run(&cluster, "user create ada --role viewer");
+    cluster.cli_without_cluster().ok("user create ada --role viewer");
     assert_eq!(exit("--context backup-bot user renew ada"), DENIED);
 
-    let config = std::path::PathBuf::from(json(cli, "user renew backup-bot")["config"].as_str().unwrap());
+    let config = std::path::PathBuf::from(cli.json("user renew backup-bot")["config"].as_str().unwrap());
     let pem = config.with_file_name("backup-bot/user.pem");
     let key = config.with_file_name("backup-bot/user.key");
     let before = fs::read(&pem).unwrap();
-    run(&cluster, "--context backup-bot user renew");
+    cluster.cli_without_cluster().ok("--context backup-bot user renew");
     let stolen = [&pem, &key].map(|file| (file, fs::read(file).unwrap()));
     assert_ne!(stolen[0].1, before);
-    run(&cluster, "--context backup-bot snapshot list");
+    cluster.cli_without_cluster().ok("--context backup-bot snapshot list");
 
-    run(&cluster, "user revoke backup-bot");
+    cluster.cli_without_cluster().ok("user revoke backup-bot");
     assert_eq!(exit("--context backup-bot user renew"), DENIED);
-    run(&cluster, "user create backup-bot --role viewer");
-    run(&cluster, "--context backup-bot snapshot list");
+    cluster.cli_without_cluster().ok("user create backup-bot --role viewer");
+    cluster.cli_without_cluster().ok("--context backup-bot snapshot list");
     stolen.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
     assert_eq!(exit("--context backup-bot snapshot list"), DENIED, "an earlier generation stays revoked");
 
-    run(&cluster, &format!("user revoke {admin}"));
+    cluster.cli_without_cluster().ok(&format!("user revoke {admin}"));
     assert_eq!(exit("user list"), DENIED);
-    json(socket, "user create rescue --role admin");
-    run(&cluster, "--context rescue user list");
+    socket.json("user create rescue --role admin");
+    cluster.cli_without_cluster().ok("--context rescue user list");
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use testkit::cluster::{Cluster, free_ports};
+use testkit::cluster::{Cluster, Programs, free_ports};
 
 /// The steps are in `browser/steps`.
 #[test]
@@ -16,21 +16,12 @@ fn browser_works_through_every_page() {
     }
     let port = free_ports(1).unwrap()[0];
     let config = format!("[share]\nlisten = \"127.0.0.1:{port}\"\nregions.office = [\"127.0.0.0/8\"]\n");
-    let cluster = Cluster::start_prepared(1, |node| node.configure(&config).unwrap()).unwrap();
-    cluster.form().unwrap();
+    let cluster = Cluster::formed_with(1, &config).unwrap();
     let scratch = cluster.path("browser");
     fs::create_dir(&scratch).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("browser/run.py");
-    let cli = cluster.cli_without_cluster().command::<&str>(&[]);
-    // The script runs the CLI in the same isolated environment.
-    let mut driver = Command::new("python3");
-    driver.arg("-B").arg(script).arg(cli.get_program()).arg(scratch);
-    for (name, value) in cli.get_envs() {
-        match value {
-            Some(value) => driver.env(name, value),
-            None => driver.env_remove(name),
-        };
-    }
+    let mut driver = cluster.cli_without_cluster().other_program("python3");
+    driver.arg("-B").arg(script).arg(Programs::find().unwrap().holdfast).arg(scratch);
     let output = driver.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use testkit::cluster::{Cli, Cluster, Daemon, Programs, free_ports, wait_for};
+use testkit::cluster::{Cluster, Daemon, Programs, free_ports, wait_for};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -27,11 +27,6 @@ fn curl(url: &str, options: &[&str]) -> Reply {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
     Reply { status: text.split(' ').nth(1).unwrap().parse().unwrap(), text }
-}
-
-#[track_caller]
-fn run(cli: &Cli, line: &str) -> String {
-    String::from_utf8(cli.ok(&line.split(' ').collect::<Vec<_>>()).unwrap()).unwrap().trim().to_owned()
 }
 
 struct Session {
@@ -71,7 +66,7 @@ impl Session {
 #[test]
 fn console_admits_only_its_users_and_survives_outages() {
     let mut cluster = Cluster::start(3).unwrap();
-    let link = run(&cluster.cli(1), "console");
+    let link = cluster.cli(1).ok("console").trim().to_owned();
     assert_eq!(curl(&link, &["-I"]).status, 200, "HEAD does not use the link up");
     let admin = Session::open(&link);
     assert_eq!(curl(&link, &[]).status, 401, "a link works once");
@@ -89,7 +84,7 @@ fn check_sessions(cluster: &Cluster, admin: &Session) {
     for header in ["frame-ancestors 'none'", "script-src 'self';", "nosniff", "cache-control: no-store"] {
         assert!(page.text.contains(header), "{header}: {}", page.text);
     }
-    let login = curl(&run(&cluster.cli(2), "console"), &[]);
+    let login = curl(cluster.cli(2).ok("console").trim(), &[]);
     assert!(login.text.contains("; HttpOnly; SameSite=Lax"), "{}", login.text);
     let (name, _) = admin.cookie.split_once('=').unwrap();
     assert_ne!(login.between("set-cookie: ", '='), name, "nodes on one host keep their cookies apart");
@@ -100,7 +95,7 @@ fn check_sessions(cluster: &Cluster, admin: &Session) {
 }
 
 fn check_forgery(cluster: &Cluster) {
-    let [session, other] = [(); 2].map(|()| Session::open(&run(&cluster.cli(1), "console")));
+    let [session, other] = [(); 2].map(|()| Session::open(cluster.cli(1).ok("console").trim()));
     let csrf = session.csrf.as_str();
     let own_origin = format!("Origin: {}", session.origin);
     let forgeries: [&[&str]; 5] = [
@@ -121,33 +116,33 @@ fn check_forgery(cluster: &Cluster) {
 
 fn check_roles(cluster: &Cluster) {
     let cli = cluster.cli_without_cluster();
-    run(cli, "export create all /");
+    cli.ok("export create all /");
     let as_user = |name: &str, options: &str| {
         let dir = cluster.path(name);
-        run(cli, &format!("user create {name} {options} --output {}", dir.display()));
+        cli.ok(&format!("user create {name} {options} --output {}", dir.display()));
         format!("--config {}/config.toml console", dir.display())
     };
     let client = as_user("laptop", "--role client --export all");
     let viewer = as_user("vera", "--role viewer");
     for line in [client, format!("{viewer} --role operator"), format!("{viewer} --role admin")] {
-        assert_eq!(cli.run(&line.split(' ').collect::<Vec<_>>()).unwrap().code, Some(5), "{line}");
+        assert_eq!(cli.run(&line).code, Some(5), "{line}");
     }
 
-    let session = Session::open(&run(cli, &viewer));
-    let unused_link = run(cli, &viewer);
-    let restricted = [cli.clone(), cluster.cli(1)].map(|cli| Session::open(&run(&cli, "console --role viewer")));
+    let session = Session::open(cli.ok(&viewer).trim());
+    let unused_link = cli.ok(&viewer).trim().to_owned();
+    let restricted = [cli.clone(), cluster.cli(1)].map(|cli| Session::open(cli.ok("console --role viewer").trim()));
     for session in restricted.iter().chain([&session]) {
         assert_eq!(session.request("/audit", &[]).status, 200);
         assert_eq!(session.request("/files", &[]).status, 403);
         assert_eq!(session.request("/snapshots", &["-d", &session.csrf, "-d", "name=denied"]).status, 403);
     }
-    let operator = Session::open(&run(cli, &as_user("otto", "--role operator")));
+    let operator = Session::open(cli.ok(&as_user("otto", "--role operator")).trim());
     assert_eq!(operator.request("/snapshots", &["-d", &operator.csrf, "-d", "name=allowed"]).status, 303);
-    let log = run(cli, "audit");
+    let log = cli.ok("audit");
     let snapshots: Vec<_> = log.lines().filter(|line| line.contains("snapshot.create")).collect();
     assert!(matches!(snapshots[..], [line] if line.contains("operator otto") && line.contains("allowed")), "{log}");
 
-    run(cli, "user revoke vera");
+    cli.ok("user revoke vera");
     session.expect("/audit", &["401 Unauthorized", "has been revoked"]);
     let (origin, _) = unused_link.split_once("/login").unwrap();
     let cookie = curl(&unused_link, &[]).between("set-cookie: ", ';');
@@ -161,30 +156,30 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     fs::write(cluster.path("passphrase"), "correct horse battery staple").unwrap();
     fs::write(cluster.path("file"), vec![7; 100_000]).unwrap();
     fs::create_dir(cluster.path("vault")).unwrap();
-    run(&cli, &format!("fs put {dir}/file /file"));
-    run(&cli, &format!("site add vault file://{dir}/vault --passphrase-file {dir}/passphrase"));
-    run(&cli, &format!("repo kit vault --passphrase-file {dir}/passphrase --output {dir}/kit"));
-    run(&cli, "policy create daily --site vault /");
+    cli.ok(&format!("fs put {dir}/file /file"));
+    cli.ok(&format!("site add vault file://{dir}/vault --passphrase-file {dir}/passphrase"));
+    cli.ok(&format!("repo kit vault --passphrase-file {dir}/passphrase --output {dir}/kit"));
+    cli.ok("policy create daily --site vault /");
     admin.expect("/", &["verdict warn", "Waiting for the first backup"]);
-    run(&cli, "backup run daily");
+    cli.ok("backup run daily");
     admin.expect("/", &["verdict good"]);
-    run(&cli, &format!("fs put {dir}/file /later"));
+    cli.ok(&format!("fs put {dir}/file /later"));
     admin.expect("/", &["verdict warn", "Changes are not backed up"]);
-    run(&cli, "policy update daily --schedule @daily");
+    cli.ok("policy update daily --schedule @daily");
     admin.expect("/", &["verdict good"]);
     let commits = ["vault/commits", "vault/mirror/commits"].map(|name| cluster.path(name));
     commits.iter().for_each(|path| fs::rename(path, path.with_extension("away")).unwrap());
-    assert_eq!(cli.run(&["repo", "prune", "vault"]).unwrap().code, Some(4));
+    assert_eq!(cli.run("repo prune vault").code, Some(4));
     commits.iter().for_each(|path| fs::rename(path.with_extension("away"), path).unwrap());
     admin.expect("/", &["verdict bad", "job prune-1 (failed)"]);
-    run(&cli, "job dismiss prune-1");
+    cli.ok("job dismiss prune-1");
 
     cluster.node(3).kill().unwrap();
     admin.expect("/", &["verdict bad", "cluster (degraded)", "2 of 3"]);
-    assert_eq!(cli.run(&["status"]).unwrap().code, Some(1));
+    assert_eq!(cli.run("status").code, Some(1));
     admin.expect("/nodes", &["offline", "<h2>Recovery</h2>"]);
     cluster.node(2).kill().unwrap();
-    let late = Session::open(&run(&cli, "console"));
+    let late = Session::open(cli.ok("console").trim());
     late.expect("/", &["200 OK", "The cluster is unavailable", "1 of 3"]);
 }
 
@@ -233,9 +228,9 @@ fn check_configuration(pem: &str) {
         node.configure(&format!("[console]\n{table}\n")).unwrap();
     };
     let cluster = Cluster::start_prepared(2, configure).unwrap();
-    let link = run(&cluster.cli(1), "console");
+    let link = cluster.cli(1).ok("console").trim().to_owned();
     assert!(link.starts_with(&format!("https://localhost:{port}/")), "{link}");
     assert_eq!(curl(&link, &["--cacert", pem]).status, 303);
-    let refusal = cluster.cli(2).run(&["console"]).unwrap();
+    let refusal = cluster.cli(2).run("console");
     assert!(refusal.code != Some(0) && refusal.stderr.contains("the console is disabled"), "{refusal:?}");
 }

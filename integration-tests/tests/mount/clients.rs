@@ -102,29 +102,51 @@ fn sqlite_transactions_serialize_across_clients() {
     );
 }
 
-#[test]
-fn open_never_uses_a_stale_name() {
+/// Runs a snippet twice in each of three directories `top`. The first round recalls leases; the second runs without any.
+#[track_caller]
+fn with_and_without_leases(snippet: &str) {
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
-    // The first round of each pair recalls leases; the second runs without any.
-    fixture.python(
+    let snippet = snippet.replace('\n', "\n    ");
+    fixture.python(&format!(
         "
         for round in range(6):
-            top = f'{round // 2}'
-            os.makedirs(f'b/{top}/d', exist_ok=True)
-            write(f'b/{top}/r', b'old')
-            os.rename(f'a/{top}/r', f'a/{top}/r.bak')
-            write(f'b/{top}/r', b'new')
-            assert (read(f'a/{top}/r.bak'), read(f'a/{top}/r')) == (b'old', b'new'), round
+            top = round // 2
+            os.makedirs(f'b/{{top}}/d', exist_ok=True){snippet}"
+    ));
+}
 
-            write(f'b/{top}/d/r', b'old')
-            os.rename(f'a/{top}/d', f'a/{top}/d{round}')
-            os.mkdir(f'a/{top}/d')
-            write(f'b/{top}/d/r', b'new')
-            assert (read(f'a/{top}/d{round}/r'), read(f'a/{top}/d/r')) == (b'old', b'new'), round
+#[test]
+fn open_sees_a_new_file_under_a_name_that_it_renamed() {
+    with_and_without_leases(
+        "
+        write(f'b/{top}/r', b'old')
+        os.rename(f'a/{top}/r', f'a/{top}/r.bak')
+        write(f'b/{top}/r', b'new')
+        assert (read(f'a/{top}/r.bak'), read(f'a/{top}/r')) == (b'old', b'new'), round
+        ",
+    );
+}
 
-            assert not os.path.exists(f'b/{top}/absent{round}')
-            write(f'a/{top}/absent{round}', b'')
-            os.stat(f'b/{top}/absent{round}')
+#[test]
+fn open_sees_a_new_file_below_a_directory_that_it_replaced() {
+    with_and_without_leases(
+        "
+        write(f'b/{top}/d/r', b'old')
+        os.rename(f'a/{top}/d', f'a/{top}/d{round}')
+        os.mkdir(f'a/{top}/d')
+        write(f'b/{top}/d/r', b'new')
+        assert (read(f'a/{top}/d{round}/r'), read(f'a/{top}/d/r')) == (b'old', b'new'), round
+        ",
+    );
+}
+
+#[test]
+fn absent_name_appears_once_another_client_creates_it() {
+    with_and_without_leases(
+        "
+        assert not os.path.exists(f'b/{top}/absent{round}')
+        write(f'a/{top}/absent{round}', b'')
+        os.stat(f'b/{top}/absent{round}')
         ",
     );
 }

@@ -96,7 +96,7 @@ impl Fixture {
 
     fn mount(&mut self, name: &'static str, options: &[&str]) {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
-        let mut command = self.cluster.cli_without_cluster().command(&["mount"]);
+        let mut command = self.cluster.cli_without_cluster().command("mount");
         let mut child = command.args(options).arg(self.cluster.path(name)).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
@@ -106,14 +106,9 @@ impl Fixture {
 
     /// Returns a command that runs in the cluster's directory, with `holdfast` on its path and the cluster's context.
     fn command(&self, program: &str) -> Command {
-        let cli = self.cluster.cli_without_cluster().command::<&str>(&[]);
-        let programs = std::path::Path::new(cli.get_program()).parent().unwrap();
-        let mut command = Command::new(program);
-        command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
+        let mut command = self.cluster.cli_without_cluster().other_program(program);
         command.envs(self.mounts.iter().map(|(name, child)| (format!("PID_{name}"), child.id().to_string())));
         command.env("METRICS_PORT", self.metrics_port.to_string());
-        command.current_dir(self.cluster.dir());
         command
     }
 

@@ -89,7 +89,7 @@ fn instant_recovery_serves_at_once_and_recalls_across_a_restart() {
     new.shell(r#"holdfast --json job wait restore-1 | grep '"tiered_bytes":0'"#);
     let lengths: Vec<_> = proxy.take_requests().iter().filter_map(data_length).collect();
     assert!(lengths.len() < 60 && lengths.iter().sum::<u64>() < 2 * DATA_LENGTH, "{lengths:?}");
-    let stored = new.cluster.cli(1).json(&["cluster", "status"]).unwrap()["nodes"][0]["block_bytes"].as_u64().unwrap();
+    let stored = new.cluster.cli(1).json("cluster status")["nodes"][0]["block_bytes"].as_u64().unwrap();
     assert!(stored < DATA_LENGTH, "{stored} bytes: blocks were recalled once for each extent");
 
     withhold_data(&proxy);

@@ -35,13 +35,13 @@ fn load(dir: &Path, acknowledged: &AtomicU64, stop: &mpsc::Receiver<()>) {
 /// Restarts each node during a backup. `more_files` returns once the load has made progress.
 fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
     let admin = cluster.cli_without_cluster().clone();
-    let limit = |rate| admin.ok(&["policy", "update", "all", "--bandwidth-limit", rate]).unwrap();
-    admin.ok(&["node", "maintenance", "n1", "--wait"]).unwrap();
+    let limit = |rate| admin.ok(&["policy", "update", "all", "--bandwidth-limit", rate]);
+    admin.ok("node maintenance n1 --wait");
     for node in 1..=3 {
         // At this rate the backup is still running when the node stops.
         limit("100");
-        admin.ok(&["backup", "run", "all", "--full", "--no-wait"]).unwrap();
-        assert!(admin.json(&["job", "show"]).unwrap()["finished"].is_null());
+        admin.ok("backup run all --full --no-wait");
+        assert!(admin.json("job show")["finished"].is_null());
         assert!(cluster.node(node).terminate(DEADLINE).unwrap().unwrap().success());
         limit("1GiB");
         more_files();
@@ -54,12 +54,12 @@ fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
         assert!(reasons.any(|reason| reason.contains("no quorum")));
 
         cluster.node(node).start().unwrap();
-        cluster.cli(node).ok(&["cluster", "status", "--wait"]).unwrap();
-        cluster.cli(node).ok(&["node", "resume", &format!("n{node}")]).unwrap();
+        cluster.cli(node).ok("cluster status --wait");
+        cluster.cli(node).ok(&["node", "resume", &format!("n{node}")]);
         assert!(waiting.wait().unwrap().success(), "{:?}", reasons.collect::<Vec<_>>());
-        assert_eq!(admin.json(&["job", "wait"]).unwrap()["phase"], "succeeded");
+        assert_eq!(admin.json("job wait")["phase"], "succeeded");
     }
-    admin.ok(&["node", "resume", "n1"]).unwrap();
+    admin.ok("node resume n1");
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn no_operation_fails_and_no_write_is_lost() {
         assert!(fs::read(dir.join(format!("copy/{number}"))).unwrap() == contents(number), "file {number}");
     }
     let cli = fixture.cluster.cli(1);
-    wait_for("full redundancy", DEADLINE, || cli.ok(&["cluster", "status", "--check"])).unwrap();
-    let status = cli.json(&["cluster", "status"]).unwrap();
+    wait_for("full redundancy", DEADLINE, || cli.try_ok("cluster status --check")).unwrap();
+    let status = cli.json("cluster status");
     for node in status["nodes"].as_array().unwrap() {
         assert_eq!(node["version"], env!("CARGO_PKG_VERSION"));
         assert_eq!(node["format_level"], types::encoding::FORMAT_LEVEL);

@@ -28,7 +28,7 @@ fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
     let mut fixture = Fixture::new(1);
     let home = fixture.export("home");
     let file = fixture.client(1, 1000).create(&home, "file", 0o644).unwrap();
-    let mut holder = crate::leases::Holder::new(&mut fixture.cluster);
+    let mut holder = crate::support::Holder::new(&mut fixture.cluster);
     holder.lease(holder.lin("/home"));
     let changes = types::AttributeChanges { mode: Some(0o600), ..Default::default() };
     let chmod = types::Change::SetAttributes { lin: holder.lin("/home/file"), changes };
@@ -55,7 +55,7 @@ fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
     let directory = root.mkdir(home, "leaving").unwrap();
     let file = root.create(&directory, "file", 0o666).unwrap();
     assert_eq!(root.mount("/home/leaving/").as_ref(), Ok(&directory));
-    fixture.holdfast("fs mv /home/leaving /left");
+    fixture.cluster.cli(1).ok("fs mv /home/leaving /left");
     assert_eq!((root.read(&file), root.write(&file, 0, b"x", UNSTABLE)), (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE)));
     assert_eq!(
         (root.lookup(&directory, ".."), root.remove(&directory, "file")),
@@ -92,7 +92,7 @@ fn unprivileged_writes_clear_set_id(fixture: &Fixture, home: &nfs_fh3) {
 
 fn snapshots_are_read_only(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {
     let alice = fixture.client(1, 1000);
-    fixture.holdfast("snapshot create monday");
+    fixture.cluster.cli(1).ok("snapshot create monday");
     alice.write(secret, 0, b"friday", FILE_SYNC).unwrap();
     let old = alice.lookup(home, ".snapshot/monday/secret").unwrap();
     assert_eq!(alice.read(&old).unwrap(), b"monday");
@@ -105,25 +105,25 @@ fn snapshots_are_read_only(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) 
     let snapshots = alice.lookup(home, ".snapshot").unwrap();
     assert_eq!(names(home), [".", "..", "secret"]);
     assert_eq!(names(&snapshots), [".", "..", "monday"]);
-    fixture.holdfast("snapshot delete monday");
+    fixture.cluster.cli(1).ok("snapshot delete monday");
     assert_eq!(alice.read(&old), Err(NFS3ERR_STALE));
 }
 
 fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {
     let root = fixture.client(1, 0);
     let alice = fixture.client(1, 1000);
-    fixture.holdfast("export update home --root-squash");
+    fixture.cluster.cli(1).ok("export update home --root-squash");
     assert_eq!(root.read(secret), Err(NFS3ERR_ACCES));
     assert_eq!(root.stat(&root.create(home, "squashed", 0o644).unwrap()).unwrap().uid, 65_534);
-    fixture.holdfast("export update home --read-only");
+    fixture.cluster.cli(1).ok("export update home --read-only");
     assert_eq!(
         (alice.write(secret, 0, b"x", UNSTABLE), alice.remove(home, "secret")),
         (Err(NFS3ERR_ROFS), Err(NFS3ERR_ROFS))
     );
     assert_eq!(alice.read(secret).unwrap(), b"friday");
-    fixture.holdfast("export update home --clients 192.0.2.0/24");
+    fixture.cluster.cli(1).ok("export update home --clients 192.0.2.0/24");
     assert_eq!((alice.read(secret), alice.mount("/home")), (Err(NFS3ERR_ACCES), Err("MNT3ERR_ACCES".to_owned())));
-    fixture.holdfast("export delete home");
-    fixture.holdfast("export create home /home --clients 127.0.0.1/32");
+    fixture.cluster.cli(1).ok("export delete home");
+    fixture.cluster.cli(1).ok("export create home /home --clients 127.0.0.1/32");
     assert_eq!(alice.read(secret), Err(NFS3ERR_STALE), "a new export does not revive old handles");
 }

@@ -42,15 +42,10 @@ impl Fixture {
         self.client(node, 0)
     }
 
-    #[track_caller]
-    fn holdfast(&self, command: &str) -> String {
-        String::from_utf8(self.cluster.cli(1).ok(&command.split(' ').collect::<Vec<_>>()).unwrap()).unwrap()
-    }
-
     /// Exports a new, world-writable `/NAME` without root squashing, and returns its handle.
     fn export(&self, name: &str) -> nfs_fh3 {
-        self.holdfast(&format!("fs mkdir /{name}"));
-        self.holdfast(&format!("export create {name} /{name} --clients 127.0.0.0/8 --no-root-squash"));
+        self.cluster.cli(1).ok(&format!("fs mkdir /{name}"));
+        self.cluster.cli(1).ok(&format!("export create {name} /{name} --clients 127.0.0.0/8 --no-root-squash"));
         let root = self.client(1, 0);
         let handle = root.mount(&format!("/{name}")).unwrap();
         root.set_attributes(&handle, mode(0o777)).unwrap();

@@ -12,7 +12,7 @@ use super::Fixture;
 fn handles_cookies_and_data_are_valid_on_every_node() {
     let mut fixture = Fixture::new(3);
     let home = fixture.export("home");
-    let shown = fixture.holdfast("export show home");
+    let shown = fixture.cluster.cli(1).ok("export show home");
     for port in &fixture.ports {
         assert!(shown.contains(&format!("port={port},mountproto=tcp,mountport={port} 127.0.0.1:/home ")), "{shown}");
     }

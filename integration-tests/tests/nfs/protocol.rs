@@ -37,7 +37,7 @@ fn retransmission_gets_the_first_result(fixture: &Fixture, home: &nfs_fh3) {
 fn write_back_error_is_reported(fixture: &Fixture, home: &nfs_fh3) {
     let client = fixture.client(1, 0);
     let directory = client.mkdir(home, "limited").unwrap();
-    fixture.holdfast("quota set /home/limited --bytes 64KiB");
+    fixture.cluster.cli(1).ok("quota set /home/limited --bytes 64KiB");
     let file = client.create(&directory, "file", 0o644).unwrap();
     assert_eq!(client.write(&file, 0, &vec![1; 100_000], UNSTABLE), Err(NFS3ERR_DQUOT));
     // Another file takes the room after this write has been accepted, and before it is committed.
@@ -109,7 +109,7 @@ fn libnfs_copies_and_lists(fixture: &Fixture) {
     fs::write(fixture.cluster.path("data"), &data).unwrap();
     run("nfs-cp", &["data", &url("/copy")]);
     assert!(run("nfs-cat", &[&url("/copy")]) == data);
-    assert!(fixture.cluster.cli(1).ok(&["fs", "cat", "/tools/copy"]).unwrap() == data);
+    assert!(fixture.cluster.cli(1).bytes("fs cat /tools/copy") == data);
     let listing = String::from_utf8(run("nfs-ls", &[&url("")])).unwrap();
     assert!(listing.trim_end().ends_with(" 3000000 copy"), "{listing}");
 }

@@ -14,11 +14,7 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     let proxy = FaultProxy::start(&store.endpoint);
     let old = Fixture::new(1);
     let new = Fixture::new(1);
-    let dir = old.cluster.dir().display().to_string();
-    let run = |fixture: &Fixture, line: &str| {
-        let words: Vec<_> = line.split(' ').map(|word| word.replace("DIR", &dir)).collect();
-        fixture.cluster.cli(1).with_variables(&store.variables).json(&words).unwrap()
-    };
+    let cli = |fixture: &Fixture| fixture.cluster.cli(1).with_variables(&store.variables).in_dir(old.cluster.dir());
     let home = old.export("home");
     let client = old.client(1, 0);
     for name in ["a", "b"] {
@@ -26,10 +22,10 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     }
     fs::write(old.cluster.path("passphrase"), "correct horse battery\n").unwrap();
     let site = format!("{} --endpoint {} --allow-http", store.url("instant"), proxy.endpoint());
-    run(&old, &format!("site add cloud {site} --passphrase-file DIR/passphrase"));
-    run(&old, "repo kit cloud --output DIR/kit --passphrase-file DIR/passphrase");
-    run(&old, "policy create p --site cloud /home --tier-after 90d --kit DIR/kit");
-    run(&old, "backup run p");
+    cli(&old).json(&format!("site add cloud {site} --passphrase-file DIR/passphrase"));
+    cli(&old).json("repo kit cloud --output DIR/kit --passphrase-file DIR/passphrase");
+    cli(&old).json("policy create p --site cloud /home --tier-after 90d --kit DIR/kit");
+    cli(&old).json("backup run p");
 
     let data_requests = || {
         let requests = proxy.take_requests();
@@ -37,8 +33,8 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
         requests.iter().filter(|request| request.target.contains("/instant/objects/")).count()
     };
     proxy.take_requests();
-    run(&new, "cluster recover --kit DIR/kit --instant --no-adopt");
-    assert_eq!(run(&new, "job wait restore-1")["tiered_bytes"], 2);
+    cli(&new).json("cluster recover --kit DIR/kit --instant --no-adopt");
+    assert_eq!(cli(&new).json("job wait restore-1")["tiered_bytes"], 2);
     assert_eq!(data_requests(), 0);
 
     let client = new.client(1, 0);

@@ -17,22 +17,26 @@ fn tiered_file_is_read_from_any_site_that_has_it() {
     testkit::seed().fill(&mut data);
     fs::write(fixture.cluster.path("file"), &data).unwrap();
     fs::write(fixture.cluster.path("passphrase"), "correct horse battery\n").unwrap();
-    fixture.holdfast(&format!("fs put {dir}/file /home"));
+    fixture.cluster.cli(1).ok(&format!("fs put {dir}/file /home"));
     for site in ["a", "b"] {
         fs::create_dir(fixture.cluster.path(site)).unwrap();
-        fixture.holdfast(&format!("site add {site} file://{dir}/{site} --passphrase-file {dir}/passphrase"));
-        fixture.holdfast(&format!("repo kit {site} --output {dir}/{site}.kit --passphrase-file {dir}/passphrase"));
+        fixture.cluster.cli(1).ok(&format!("site add {site} file://{dir}/{site} --passphrase-file {dir}/passphrase"));
+        fixture
+            .cluster
+            .cli(1)
+            .ok(&format!("repo kit {site} --output {dir}/{site}.kit --passphrase-file {dir}/passphrase"));
     }
-    fixture.holdfast("policy create p --site a --site b /home");
-    fixture.holdfast("backup run p");
-    fixture.holdfast(&format!("fs tier /home --kit {dir}/a.kit --kit {dir}/b.kit"));
+    fixture.cluster.cli(1).ok("policy create p --site a --site b /home");
+    fixture.cluster.cli(1).ok("backup run p");
+    fixture.cluster.cli(1).ok(&format!("fs tier /home --kit {dir}/a.kit --kit {dir}/b.kit"));
     // Site b must keep the block although it is tiered to a, and no backup has it any more.
     for command in
         ["fs mkdir /other", "policy update p /other --keep-last 1", "backup run p", "repo prune b --grace 0s"]
     {
-        fixture.holdfast(command);
+        fixture.cluster.cli(1).ok(command);
     }
-    let is_deleted = || fixture.holdfast("--json cluster status").find("\"block_bytes\":0").ok_or("a replica is left");
+    let is_deleted =
+        || fixture.cluster.cli(1).ok("--json cluster status").find("\"block_bytes\":0").ok_or("a replica is left");
     wait_for("the replicas to be deleted", Duration::from_mins(2), is_deleted).unwrap();
 
     let rename = |from: &str, to: &str| fs::rename(fixture.cluster.path(from), fixture.cluster.path(to)).unwrap();
@@ -43,7 +47,7 @@ fn tiered_file_is_read_from_any_site_that_has_it() {
     assert_eq!(client.read(&file), Err(NFS3ERR_IO));
     rename("b.away", "b");
     assert!(client.read(&file).unwrap() == data);
-    fixture.holdfast("fs recall /");
-    fixture.holdfast("policy update p --site b");
-    fixture.holdfast("site remove a");
+    fixture.cluster.cli(1).ok("fs recall /");
+    fixture.cluster.cli(1).ok("policy update p --site b");
+    fixture.cluster.cli(1).ok("site remove a");
 }

@@ -23,29 +23,18 @@ fn history() -> Fixture {
     );
     fixture.put_and_back_up();
     fixture.shell("echo two > tree/docs/report; touch -r tree/large tree/docs/report; rm tree/build/a.o");
-    for line in ["fs put tree/docs/report /tree/docs", "fs rm /tree/build/a.o", "backup run p"] {
-        fixture.ok(line);
-    }
-    for line in
-        ["fs mv /tree/docs /tree/papers", "backup run p", "policy create q --site cloud /tree/build", "backup run q"]
-    {
-        fixture.ok(line);
-    }
+    fixture.cli.all_ok(&["fs put tree/docs/report /tree/docs", "fs rm /tree/build/a.o", "backup run p"]);
+    fixture.cli.all_ok(&[
+        "fs mv /tree/docs /tree/papers",
+        "backup run p",
+        "policy create q --site cloud /tree/build",
+        "backup run q",
+    ]);
     fixture.cluster.destroy().unwrap();
     fixture
 }
 
 impl Fixture {
-    #[track_caller]
-    fn stdout(&self, arguments: &str) -> String {
-        text(&self.ok(arguments).stdout)
-    }
-
-    #[track_caller]
-    fn rows(&self, arguments: &str) -> Vec<Value> {
-        self.stdout(&format!("--json {arguments}")).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
-    }
-
     /// Returns the paths in `out`, sorted and separated by spaces.
     fn restored(&self) -> String {
         let mut find = Command::new("find");
@@ -75,7 +64,7 @@ fn history_is_browsed_without_a_cluster() {
 
 fn find(fixture: &Fixture) {
     let find = |arguments: &str| {
-        let rows = fixture.rows(&format!("repo find --kit kit {arguments}"));
+        let rows = fixture.cli.rows(&format!("repo find --kit kit {arguments}"));
         rows.iter().map(|row| json!([row["path"], row["backups"]])).collect::<Value>()
     };
     let report = json!([["/tree/docs/report", [1]], ["/tree/docs/report", [2]], ["/tree/papers/report", [3]]]);
@@ -84,8 +73,8 @@ fn find(fixture: &Fixture) {
     assert_eq!(find("/tree/build/a.txt"), json!([["/tree/build/a.txt", [1, 2, 3]], ["/tree/build/a.txt", [4]]]));
     assert_eq!(find("--policy p a.o"), json!([["/tree/build/a.o", [1]]]));
     assert_eq!(find("--backup 2 report"), json!([["/tree/docs/report", [2]]]));
-    fixture.run(3, "", "repo find --kit kit /report");
-    fixture.run(2, "", "repo find --kit kit [");
+    fixture.cli.exits(3, "repo find --kit kit /report");
+    fixture.cli.exits(2, "repo find --kit kit [");
 
     for line in ["find *31m*", "diff 2 3", "ls --backup 1 /tree/docs"] {
         let words: Vec<_> = ["repo"].into_iter().chain(line.split(' ')).chain(["--kit", "kit"]).collect();
@@ -96,24 +85,24 @@ fn find(fixture: &Fixture) {
 }
 
 fn diff_cat_and_stats(fixture: &Fixture) {
-    assert_eq!(fixture.stdout("repo diff --kit kit 1 2"), "- /tree/build/a.o\nM /tree/docs/report\n");
-    assert_contains(&fixture.stdout("repo diff --kit kit 1 2 --metadata"), "U /tree/build/\n");
+    assert_eq!(fixture.cli.ok("repo diff --kit kit 1 2"), "- /tree/build/a.o\nM /tree/docs/report\n");
+    assert_contains(&fixture.cli.ok("repo diff --kit kit 1 2 --metadata"), "U /tree/build/\n");
     assert_eq!(
-        fixture.stdout("repo diff --kit kit 2 3 --path /tree/papers/old"),
+        fixture.cli.ok("repo diff --kit kit 2 3 --path /tree/papers/old"),
         "+ /tree/papers/old/\n+ /tree/papers/old/note.txt\n"
     );
-    assert_eq!(fixture.stdout("repo diff --kit kit 3 4 --path /tree/build --metadata"), "");
-    fixture.run(3, "", "repo diff --kit kit 1 9");
+    assert_eq!(fixture.cli.ok("repo diff --kit kit 3 4 --path /tree/build --metadata"), "");
+    fixture.cli.exits(3, "repo diff --kit kit 1 9");
 
-    assert_eq!(fixture.stdout("repo cat --kit kit --backup 1 /tree/docs/report /tree/build/a.o"), "one\nobject\n");
+    assert_eq!(fixture.cli.ok("repo cat --kit kit --backup 1 /tree/docs/report /tree/build/a.o"), "one\nobject\n");
     let large = fs::read(fixture.tree.join("large")).unwrap();
-    assert!(fixture.ok("repo cat --kit kit --policy p /tree/large").stdout == large);
-    let part = fixture.ok("repo cat --kit kit --policy p /tree/large --offset 5999000 --length 2MiB").stdout;
+    assert!(fixture.cli.exits(0, "repo cat --kit kit --policy p /tree/large").stdout == large);
+    let part = fixture.cli.exits(0, "repo cat --kit kit --policy p /tree/large --offset 5999000 --length 2MiB").stdout;
     assert!(part == large[5_999_000..][..2 << 20]);
-    assert_contains(&fixture.run(2, "", "repo cat --kit kit --policy p /tree/link").stderr, "symbolic link to docs");
-    assert_contains(&fixture.run(2, "", "repo cat --kit kit /tree/large").stderr, "--policy");
+    fixture.cli.exits(2, "repo cat --kit kit --policy p /tree/link").assert_stderr("symbolic link to docs");
+    fixture.cli.exits(2, "repo cat --kit kit /tree/large").assert_stderr("--policy");
 
-    let stats = &fixture.rows("repo stats --kit kit")[0];
+    let stats = &fixture.cli.rows("repo stats --kit kit")[0];
     let sizes = fixture.objects("").into_iter().map(|name| fixture.repository.join(name).metadata().unwrap().len());
     assert_eq!([&stats["backups"], &stats["bytes_stored"]], [4, sizes.sum::<u64>()].map(Value::from).each_ref());
     assert_eq!([&stats["newest"][0]["files"], &stats["newest"][1]["files"]], [305, 1].map(Value::from).each_ref());
@@ -123,7 +112,7 @@ fn select(fixture: &Fixture) {
     // The dry run must predict the real one.
     let restore = |options: &str| {
         let [plan, report] =
-            ["--dry-run ", ""].map(|dry| fixture.rows(&format!("restore --kit kit {dry}{options} out")).remove(0));
+            ["--dry-run ", ""].map(|dry| fixture.cli.rows(&format!("restore --kit kit {dry}{options} out")).remove(0));
         for field in
             ["files", "directories", "bytes", "requests", "bytes_fetched", "total_requests", "total_bytes_fetched"]
         {
@@ -146,14 +135,12 @@ fn select(fixture: &Fixture) {
         }
         fixture.shell("rm -r out");
     }
-    assert_contains(
-        &fixture.run(3, "", "restore --kit kit --backup 1 --include nothing empty").stderr,
-        "matches --include",
-    );
-    let time = fixture.rows("repo list --kit kit").into_iter().find(|row| row["backup"] == 2).unwrap()["time"].clone();
+    fixture.cli.exits(3, "restore --kit kit --backup 1 --include nothing empty").assert_stderr("matches --include");
+    let time =
+        fixture.cli.rows("repo list --kit kit").into_iter().find(|row| row["backup"] == 2).unwrap()["time"].clone();
     let all = restore(&format!("--at {}", time.as_str().unwrap()));
     assert_eq!(fs::read(fixture.cluster.path("out/tree/docs/report")).unwrap(), b"two\n");
-    assert_contains(&fixture.run(3, "", "restore --kit kit --at 2001-01-01 none").stderr, "at or before");
+    fixture.cli.exits(3, "restore --kit kit --at 2001-01-01 none").assert_stderr("at or before");
 
     edit(&fixture.cluster.path("out/tree/large"), |bytes| bytes[0] ^= 1);
     let repaired = restore("--backup 2 --overwrite")["bytes"].as_u64().unwrap();
@@ -172,7 +159,7 @@ print(db.execute("SELECT backup, policy, path, size FROM files WHERE path SIMILA
 print(db.execute("SELECT backup, count(*) FROM files WHERE kind = 'file' AND year(mtime) > 2000 GROUP BY ALL ORDER BY ALL").fetchall())
 "#;
     let output =
-        Command::new(python).args(["-c", script, &fixture.stdout("repo keys duckdb --kit kit")]).output().unwrap();
+        Command::new(python).args(["-c", script, &fixture.cli.ok("repo keys duckdb --kit kit")]).output().unwrap();
     let expected = "[(1, 'p', '/tree/build/a.o', 7), (1, 'p', '/tree/docs/report', 4), (2, 'p', '/tree/docs/report', 4), \
                     (3, 'p', '/tree/papers/report', 4)]\n[(1, 306), (2, 305), (3, 305), (4, 1)]\n";
     assert_eq!(text(&output.stdout), expected, "{}", text(&output.stderr));
@@ -188,7 +175,7 @@ impl Mounted {
     fn new(fixture: &Fixture) -> Self {
         let path = fixture.cluster.path("mnt");
         fs::create_dir_all(&path).unwrap();
-        let process = fixture.command("", "repo mount --kit kit mnt").stdout(Stdio::piped()).spawn().unwrap();
+        let process = fixture.cli.command("repo mount --kit kit mnt").stdout(Stdio::piped()).spawn().unwrap();
         let mut mounted = Self { path, process };
         let mut line = String::new();
         BufReader::new(mounted.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
@@ -233,7 +220,7 @@ fn mount_and_damage(fixture: &Fixture) {
     let objects = fixture.objects("objects/").into_iter().map(|name| fixture.repository.join(name));
     edit(&objects.max_by_key(|path| path.metadata().unwrap().len()).unwrap(), |bytes| bytes[3_000_000] ^= 1);
     let large = fs::read(fixture.tree.join("large")).unwrap();
-    let cat = fixture.run(7, "", "repo cat --kit kit --backup 1 /tree/large");
+    let cat = fixture.cli.exits(7, "repo cat --kit kit --backup 1 /tree/large");
     assert!(large.starts_with(&cat.stdout) && cat.stderr.contains("/tree/large"), "{}", cat.stderr);
     let mounted = Mounted::new(fixture);
     let file = File::open(mounted.path.join("p/1/tree/large")).unwrap();
@@ -257,24 +244,24 @@ fn passphrases_are_added_changed_and_removed() {
     fixture.shell("echo second passphrase > second; echo third passphrase > third; echo short > short");
     let with = |file: &str| format!("--url file://{} --passphrase-file {file}", fixture.repository.display());
     let id = |row: &Value| row["id"].as_str().unwrap().to_owned();
-    let first = id(&fixture.rows("repo keys list --kit kit")[0]);
-    assert_contains(&fixture.run(4, "", &format!("repo keys remove --kit kit {first}")).stderr, "last one");
-    fixture.run(2, "", "repo keys add --kit kit --new-passphrase-file short");
+    let first = id(&fixture.cli.rows("repo keys list --kit kit")[0]);
+    fixture.cli.exits(4, &format!("repo keys remove --kit kit {first}")).assert_stderr("last one");
+    fixture.cli.exits(2, "repo keys add --kit kit --new-passphrase-file short");
 
-    fixture.ok(&format!("repo keys add {} --new-passphrase-file second --label bob", with("passphrase")));
-    let third = id(&fixture.rows(&format!("repo keys change {} --new-passphrase-file third", with("second")))[0]);
-    let keys = fixture.rows(&format!("repo keys list {}", with("third")));
+    fixture.cli.ok(&format!("repo keys add {} --new-passphrase-file second --label bob", with("passphrase")));
+    let third = id(&fixture.cli.rows(&format!("repo keys change {} --new-passphrase-file third", with("second")))[0]);
+    let keys = fixture.cli.rows(&format!("repo keys list {}", with("third")));
     let keys: Value = keys.iter().map(|key| json!([key["id"], key["current"], key["label"]])).collect();
     assert_eq!(keys, json!([[first, false, null], [third, true, "bob"]]));
-    assert_contains(&fixture.run(2, "", &format!("repo keys remove {} {third}", with("third"))).stderr, "in use");
-    fixture.ok(&format!("repo keys remove {} {}", with("third"), &first[..8]));
+    fixture.cli.exits(2, &format!("repo keys remove {} {third}", with("third"))).assert_stderr("in use");
+    fixture.cli.ok(&format!("repo keys remove {} {}", with("third"), &first[..8]));
 
     for old in ["passphrase", "second"] {
-        fixture.run(9, "", &format!("repo list {}", with(old)));
+        fixture.cli.exits(9, &format!("repo list {}", with(old)));
     }
-    assert_eq!(fixture.ok("backup run p").stderr, "");
+    assert_eq!(fixture.cli.exits(0, "backup run p").stderr, "");
     assert_eq!(fixture.restore(&with("third")), "");
-    fixture.ok("repo kit cloud --passphrase-file third --output kit2");
+    fixture.cli.ok("repo kit cloud --passphrase-file third --output kit2");
     assert_eq!(fixture.restore("--kit kit"), "");
 }
 
@@ -287,9 +274,9 @@ fn mount_follows_a_prune() {
     let mounted = Mounted::new(&fixture);
     let mut open = File::open(mounted.path.join("p/3/tree/file-3")).unwrap();
     let tables = fixture.objects("tables/");
-    fixture.ok("policy update p --keep-last 2");
+    fixture.cli.ok("policy update p --keep-last 2");
     for _ in 0..2 {
-        fixture.ok("repo prune cloud --grace 0s");
+        fixture.cli.ok("repo prune cloud --grace 0s");
     }
     assert!(tables.iter().all(|name| !fixture.repository.join(name).exists()));
     let mut bytes = Vec::new();

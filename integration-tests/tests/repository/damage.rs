@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Fixture, assert_contains, edit, text};
+use super::{Fixture, assert_contains, edit};
 
 fn flip(path: &Path) {
     edit(path, |bytes| {
@@ -34,10 +34,10 @@ fn no_single_object_destroys_more_than_the_file_data_inside_it() {
         for (how, damage) in damages.iter().cycle().skip(seed.below(3) as usize).take(kinds) {
             println!("{how} {name}");
             damage(&path);
-            assert_contains(&text(&fixture.run(10, "", "repo check --kit kit").stdout), &name);
+            fixture.cli.exits(10, "repo check --kit kit").assert_stdout(&name);
             if name.starts_with("objects/") {
                 fixture.shell("rm -rf out");
-                assert_contains(&fixture.run(7, "", "restore --kit kit out").stderr, &name);
+                fixture.cli.exits(7, "restore --kit kit out").assert_stderr(&name);
                 fixture.shell("cd out/tree; test $(ls -A | wc -l) = 2; for f in *; do cmp $f ../../tree/$f; done");
             } else {
                 fixture.restore("--kit kit");
@@ -57,13 +57,13 @@ fn backup_reports_damaged_metadata_and_rewrites_missing_copies() {
         for damage in [flip, truncate, delete] {
             names.iter().for_each(|name| damage(&fixture.repository.join(name)));
             fixture.shell("rm kit");
-            fixture.ok("repo kit cloud --passphrase-file passphrase --output kit");
-            let warnings = fixture.ok("backup run p").stderr;
+            fixture.cli.ok("repo kit cloud --passphrase-file passphrase --output kit");
+            let warnings = fixture.cli.exits(0, "backup run p").stderr;
             names.iter().for_each(|name| assert_contains(&warnings, &format!(" {name}")));
             fixture.restore_by_passphrase();
         }
-        assert_eq!(fixture.ok("backup run p").stderr, "");
-        fixture.ok("repo check --kit kit");
+        assert_eq!(fixture.cli.exits(0, "backup run p").stderr, "");
+        fixture.cli.ok("repo check --kit kit");
     }
 }
 
@@ -71,13 +71,13 @@ fn backup_reports_damaged_metadata_and_rewrites_missing_copies() {
 fn backup_that_builds_on_lost_objects_is_not_a_plain_success() {
     let fixture = Fixture::with_backups(1);
     fixture.shell("rm repository/objects/*");
-    assert_contains(&fixture.run(1, "", "backup run p").stderr, "data objects of backup 1");
+    fixture.cli.exits(1, "backup run p").assert_stderr("data objects of backup 1");
     fixture.shell("rm -r repository/{,mirror/}tables/entries");
-    assert_contains(&fixture.run(1, "", "backup run p").stderr, "tables/entries");
-    assert_eq!(fixture.ok("backup run p --full").stderr, "");
+    fixture.cli.exits(1, "backup run p").assert_stderr("tables/entries");
+    assert_eq!(fixture.cli.exits(0, "backup run p --full").stderr, "");
 
     fixture.shell("truncate -s 0 repository/{,mirror/}keys/*");
-    assert_contains(&fixture.ok("backup run p").stderr, "only the recovery kit");
+    fixture.cli.exits(0, "backup run p").assert_stderr("only the recovery kit");
     fixture.restore("--kit kit");
 }
 
@@ -97,7 +97,7 @@ fn objects_that_do_not_authenticate_are_skipped_whatever_version_they_claim() {
             assert_contains(&warnings, expected);
         }
     }
-    let warnings = fixture.ok("backup run p").stderr;
+    let warnings = fixture.cli.exits(0, "backup run p").stderr;
     assert_contains(&warnings, &key);
     assert_contains(&warnings, &newer);
 }
@@ -114,10 +114,10 @@ fn foreign_files_are_listed_and_ignored() {
     foreign
         .retain(|name| !own.contains(name) && name.is_ascii() && !name.contains('\r') && !name.starts_with("probe/"));
     for check in ["repo check --kit kit", "repo check --kit kit --without-key"] {
-        let listed = text(&fixture.ok(check).stdout);
+        let listed = fixture.cli.ok(check);
         foreign.iter().for_each(|name| assert_contains(&listed, &format!("{name}: foreign")));
     }
-    assert_eq!(fixture.ok("backup run p").stderr, "");
+    assert_eq!(fixture.cli.exits(0, "backup run p").stderr, "");
     assert_eq!(fixture.restore("--kit kit") + &fixture.restore_by_passphrase(), "");
 }
 
@@ -126,6 +126,7 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
     let fixture = Fixture::with_backups(1);
     fixture.shell("mkdir other");
     fixture
+        .cli
         .ok(&format!("site add other file://{} --passphrase-file passphrase", fixture.cluster.path("other").display()));
     let ids = ["repository", "other"].map(|directory| {
         let bootstrap = fs::read(fixture.cluster.path(directory).join("holdfast.json")).unwrap();
@@ -139,7 +140,7 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
     for (code, command) in
         [(4, "repo kit cloud --passphrase-file passphrase --output wrong"), (7, "restore --kit kit wrong")]
     {
-        let error = fixture.run(code, "", command).stderr;
+        let error = fixture.cli.exits(code, command).stderr;
         ids.iter().for_each(|id| assert_contains(&error, id));
         assert!(!fixture.cluster.path("wrong").exists());
     }
@@ -148,18 +149,18 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
 #[test]
 fn recreated_policy_restores_the_newest_backup_of_its_name() {
     let fixture = Fixture::with_backups(1);
-    fixture.ok("policy delete p");
-    fixture.ok("policy create p --site cloud /tree");
+    fixture.cli.ok("policy delete p");
+    fixture.cli.ok("policy create p --site cloud /tree");
     fixture.shell("echo new > tree/new");
     fixture.put_and_back_up();
     fixture.restore("--kit kit");
 
-    fixture.ok("policy create q --site cloud /tree/new");
+    fixture.cli.ok("policy create q --site cloud /tree/new");
     for _ in 0..5 {
-        fixture.ok("backup run q");
+        fixture.cli.ok("backup run q");
     }
     fixture.restore("--kit kit --policy p");
-    assert_contains(&fixture.run(2, "", "restore --kit kit ambiguous").stderr, "(p, q)");
+    fixture.cli.exits(2, "restore --kit kit ambiguous").assert_stderr("(p, q)");
 }
 
 #[test]
@@ -168,5 +169,5 @@ fn check_fails_when_every_commit_is_lost() {
     for name in [fixture.objects("commits/"), fixture.objects("mirror/commits/")].concat() {
         delete(&fixture.repository.join(name));
     }
-    assert_contains(&text(&fixture.run(10, "", "repo check --kit kit").stdout), "nothing can be restored");
+    fixture.cli.exits(10, "repo check --kit kit").assert_stdout("nothing can be restored");
 }

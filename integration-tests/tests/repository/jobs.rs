@@ -12,15 +12,14 @@ impl Fixture {
     /// Runs a command with `--json`, and returns one field of each object that it printed.
     #[track_caller]
     fn column(&self, arguments: &str, field: &str) -> Vec<Value> {
-        let printed = text(&self.ok(&format!("--json {arguments}")).stdout);
-        printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()[field].clone()).collect()
+        self.cli.rows(arguments).iter().map(|row| row[field].clone()).collect()
     }
 
     /// Waits until a job is in a phase, on a node for which `is_expected` holds. Returns that node.
     #[track_caller]
     fn wait_for_phase(&self, job: &str, phase: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
         let look = || {
-            let job = self.cluster.cli(1).json(&["job", "show", job]).unwrap_or_default();
+            let job = self.cluster.cli(1).try_json(&["job", "show", job]).unwrap_or_default();
             if job["phase"] == phase && is_expected(&job["node"]) { Ok(job["node"].clone()) } else { Err(job) }
         };
         wait_for(phase, Duration::from_mins(2), look).unwrap()
@@ -29,9 +28,9 @@ impl Fixture {
     /// Starts a backup that does not end, so that prunes wait for it.
     fn start_endless_backup(&self) {
         self.shell("head -c 4M /dev/urandom > tree/large");
-        self.ok("fs put tree/large /tree");
-        self.ok("policy update p --bandwidth-limit 1");
-        self.ok("backup run p --no-wait");
+        self.cli.ok("fs put tree/large /tree");
+        self.cli.ok("policy update p --bandwidth-limit 1");
+        self.cli.ok("backup run p --no-wait");
     }
 }
 
@@ -40,20 +39,19 @@ fn prune_outlives_its_command_and_its_node() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.put_and_back_up();
     fixture.put_and_back_up();
-    fixture.ok("policy update p --keep-last 1");
+    fixture.cli.ok("policy update p --keep-last 1");
     assert_eq!(fixture.column("backup list", "backup"), [2, 1]);
     fixture.start_endless_backup();
 
-    let mut command =
-        fixture.cluster.cli(3).command(&["repo", "prune", "cloud"]).stderr(Stdio::null()).spawn().unwrap();
+    let mut command = fixture.cluster.cli(3).command("repo prune cloud").stderr(Stdio::null()).spawn().unwrap();
     let lost = fixture.wait_for_phase("prune-1", "waiting for backups", |_| true);
     command.kill().unwrap();
     command.wait().unwrap();
     fixture.cluster.node(3).kill().unwrap();
     fixture.wait_for_phase("prune-1", "waiting for backups", |node| *node != lost);
 
-    fixture.ok("job cancel backup-3");
-    assert_contains(&text(&fixture.ok("job wait prune-1").stdout), "1 removed");
+    fixture.cli.ok("job cancel backup-3");
+    assert_contains(&fixture.cli.ok("job wait prune-1"), "1 removed");
     assert_eq!(fixture.column("backup list", "backup"), [2]);
     assert_eq!(fixture.column("job list", "job"), ["prune-1", "backup-3", "backup-2", "backup-1"]);
     assert_eq!(fixture.column("audit", "action").iter().filter(|action| *action == "repo.prune").count(), 1);
@@ -62,20 +60,20 @@ fn prune_outlives_its_command_and_its_node() {
 #[test]
 fn cancelled_prune_changes_nothing_and_releases_the_site() {
     let fixture = Fixture::with_backups(2);
-    fixture.ok("policy update p --keep-last 1");
+    fixture.cli.ok("policy update p --keep-last 1");
     fixture.start_endless_backup();
     assert_eq!(fixture.column("repo prune cloud --detach", "job"), ["prune-1"]);
     fixture.wait_for_phase("prune-1", "waiting for backups", |_| true);
-    assert_contains(&text(&fixture.ok("status").stdout), "job prune-1 (cloud): waiting for backups");
-    assert_contains(&fixture.run(4, "", "job dismiss prune-1").stderr, "still running");
+    assert_contains(&fixture.cli.ok("status"), "job prune-1 (cloud): waiting for backups");
+    fixture.cli.exits(4, "job dismiss prune-1").assert_stderr("still running");
 
     assert_eq!(fixture.column("job cancel prune-1", "state"), ["cancelled"]);
-    assert_contains(&fixture.run(1, "", "job wait prune-1").stderr, "job prune-1 was cancelled");
+    fixture.cli.exits(1, "job wait prune-1").assert_stderr("job prune-1 was cancelled");
     assert_eq!(fixture.column("audit", "action")[0], "job.cancel");
-    fixture.ok("job cancel backup-3");
+    fixture.cli.ok("job cancel backup-3");
     assert_eq!(fixture.column("backup list", "backup"), [2, 1]);
-    fixture.ok("policy update p --bandwidth-limit 1GiB");
-    fixture.ok("backup run p");
+    fixture.cli.ok("policy update p --bandwidth-limit 1GiB");
+    fixture.cli.ok("backup run p");
 }
 
 #[test]
@@ -83,23 +81,23 @@ fn status_reports_a_failed_prune_until_one_succeeds_or_it_is_dismissed() {
     let fixture = Fixture::with_backups(1);
     let fail = |job: &str| {
         fixture.shell("mv repository/commits commits; mv repository/mirror/commits mirrored");
-        assert_contains(&fixture.run(4, "", "repo prune cloud").stderr, &format!("job {job} failed"));
+        fixture.cli.exits(4, "repo prune cloud").assert_stderr(&format!("job {job} failed"));
         fixture.shell("mv commits repository/commits; mv mirrored repository/mirror/commits");
-        let status = fixture.run(1, "", "status");
+        let status = fixture.cli.exits(1, "status");
         assert_contains(&status.stderr, &format!("job {job} (failed)"));
         assert_contains(&text(&status.stdout), "is not the one that this cluster wrote last");
     };
     fail("prune-1");
-    fixture.ok("repo prune cloud --dry-run");
-    fixture.run(1, "", "status");
-    fixture.ok("repo prune cloud");
-    fixture.ok("status");
+    fixture.cli.ok("repo prune cloud --dry-run");
+    fixture.cli.exits(1, "status");
+    fixture.cli.ok("repo prune cloud");
+    fixture.cli.ok("status");
 
     fail("prune-4");
-    assert_contains(&fixture.run(4, "", "job cancel prune-4").stderr, "already finished");
-    fixture.ok("job dismiss prune-4");
-    fixture.ok("status");
-    assert_contains(&fixture.run(3, "", "job wait prune-5").stderr, "does not exist");
+    fixture.cli.exits(4, "job cancel prune-4").assert_stderr("already finished");
+    fixture.cli.ok("job dismiss prune-4");
+    fixture.cli.ok("status");
+    fixture.cli.exits(3, "job wait prune-5").assert_stderr("does not exist");
 }
 
 #[test]
@@ -109,6 +107,6 @@ fn detached_verification_keeps_its_report() {
     for _ in 0..2 {
         assert_eq!(fixture.column("job wait", "objects_read"), [fixture.objects("objects/").len()]);
     }
-    fixture.ok("repo verify cloud --every never");
+    fixture.cli.ok("repo verify cloud --every never");
     assert_eq!(fixture.column("audit", "action")[..2], ["repo.schedule_verification", "repo.verify"]);
 }

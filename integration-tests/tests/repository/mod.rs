@@ -5,20 +5,22 @@ mod damage;
 mod jobs;
 mod retention;
 mod transfer;
+mod upgrades;
 mod verification;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use testkit::cluster::{Cluster, Output};
+use testkit::cluster::{Cli, Cluster};
 use testkit::compare::{CompareOptions, compare};
 
-use crate::backups::files_under;
+use crate::support::files_under;
 
-/// A cluster with policy `p`, which backs up `/tree` to `repository`. Commands run in the cluster's directory.
+/// A cluster with policy `p`, which backs up `/tree` to `repository`.
 struct Fixture {
     cluster: Cluster,
+    cli: Cli,
     tree: PathBuf,
     repository: PathBuf,
 }
@@ -30,12 +32,13 @@ impl Fixture {
 
     fn with_nodes(count: usize) -> Self {
         let cluster = Cluster::formed(count).unwrap();
-        let fixture = Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cluster };
+        let fixture =
+            Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cli: cluster.cli(1), cluster };
         fixture.shell("mkdir tree repository; echo correct horse battery > passphrase");
-        fixture.ok(&format!("site add cloud file://{} --passphrase-file passphrase", fixture.repository.display()));
-        fixture.ok("repo kit cloud --passphrase-file passphrase --output kit");
-        fixture.ok("fs mkdir /tree");
-        fixture.ok("policy create p --site cloud /tree");
+        fixture.cli.ok(&format!("site add cloud file://{} --passphrase-file passphrase", fixture.repository.display()));
+        fixture.cli.ok("repo kit cloud --passphrase-file passphrase --output kit");
+        fixture.cli.ok("fs mkdir /tree");
+        fixture.cli.ok("policy create p --site cloud /tree");
         fixture
     }
 
@@ -44,19 +47,19 @@ impl Fixture {
         let fixture = Self::new();
         for number in 1..=count {
             fixture.shell(&format!("head -c 50000 /dev/urandom > tree/file-{number}"));
-            fixture.ok(&format!("fs put tree/file-{number} /tree"));
+            fixture.cli.ok(&format!("fs put tree/file-{number} /tree"));
             if number == count {
                 fixture.shell("mkdir empty; touch -r tree empty");
-                fixture.ok("fs put -r empty/. /tree");
+                fixture.cli.ok("fs put -r empty/. /tree");
             }
-            assert_eq!(fixture.ok("backup run p").stderr, "");
+            assert_eq!(fixture.cli.exits(0, "backup run p").stderr, "");
         }
         fixture
     }
 
     fn put_and_back_up(&self) {
-        self.ok("fs put -r tree /");
-        self.ok("backup run p");
+        self.cli.ok("fs put -r tree /");
+        self.cli.ok("backup run p");
     }
 
     fn shell(&self, script: &str) {
@@ -64,35 +67,11 @@ impl Fixture {
         assert!(status.success(), "{script}");
     }
 
-    /// Builds `holdfast ARGUMENTS`, started through `wrapper`. Both are split at spaces.
-    fn command(&self, wrapper: &str, arguments: &str) -> Command {
-        let inner = self.cluster.cli(1).command(&arguments.split(' ').collect::<Vec<_>>());
-        let mut command = Command::new("env");
-        command.args(wrapper.split_whitespace()).arg(inner.get_program()).args(inner.get_args());
-        command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.current_dir(self.cluster.dir());
-        command
-    }
-
-    #[track_caller]
-    fn run(&self, code: i32, wrapper: &str, arguments: &str) -> Output {
-        let output = self.command(wrapper, arguments).output().unwrap();
-        let stdout = output.stdout;
-        let stderr = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{arguments}: {}{stderr}", text(&stdout));
-        Output { code: Some(code), stdout, stderr }
-    }
-
-    #[track_caller]
-    fn ok(&self, arguments: &str) -> Output {
-        self.run(0, "", arguments)
-    }
-
     /// Restores into a fresh `out`, compares it with the source, and returns the warnings.
     #[track_caller]
     fn restore(&self, options: &str) -> String {
         self.shell("rm -rf out");
-        let warnings = self.ok(&format!("restore {options} out")).stderr;
+        let warnings = self.cli.exits(0, &format!("restore {options} out")).stderr;
         self.assert_restored();
         warnings
     }

@@ -26,11 +26,11 @@ fn restore_needs_few_descriptors_and_few_requests() {
     }
     fixture.put_and_back_up();
     for options in ["", "--overwrite "] {
-        fixture.run(0, "prlimit --nofile=64:64", &format!("restore {options}--kit kit out"));
+        fixture.cli.through("prlimit --nofile=64:64").exits(0, &format!("restore {options}--kit kit out"));
         fixture.assert_restored();
         fixture.shell("truncate -s 100 out/tree/*/*[0-4]");
     }
-    let report = fixture.run(0, "prlimit --nofile=4096:4096", "--json restore --kit kit again").stdout;
+    let report = fixture.cli.through("prlimit --nofile=4096:4096").exits(0, "--json restore --kit kit again").stdout;
     let report: Value = serde_json::from_slice(&report).unwrap();
     assert!(
         report["requests"].as_u64().unwrap() <= 4 && report["bytes_fetched"].as_u64().unwrap() < 16 << 20,
@@ -66,12 +66,12 @@ fn unprivileged_restore_sets_exactly_the_saved_xattrs_and_acls() {
     fixture.put_and_back_up();
     let unprivileged =
         if rustix::process::geteuid().is_root() { "setpriv --inh-caps=-all --bounding-set=-all" } else { "" };
-    fixture.run(0, unprivileged, "restore --kit kit out");
+    fixture.cli.through(unprivileged).exits(0, "restore --kit kit out");
     fixture.assert_restored();
 
     rustix::fs::setxattr(fixture.cluster.path("out/tree/dir/file"), "user.extra", b"", XattrFlags::empty()).unwrap();
     fixture.shell("chmod 400 out/tree/dir/file");
-    fixture.run(0, unprivileged, "restore --overwrite --kit kit out");
+    fixture.cli.through(unprivileged).exits(0, "restore --overwrite --kit kit out");
     fixture.assert_restored();
 }
 
@@ -86,7 +86,7 @@ fn overwrite_replaces_any_file_type_with_any_other() {
         }
     }
     fixture.put_and_back_up();
-    fixture.ok("restore --overwrite --kit kit out");
+    fixture.cli.ok("restore --overwrite --kit kit out");
     fixture.assert_restored();
 }
 
@@ -96,7 +96,7 @@ fn restore_whose_sync_fails_is_not_a_success() {
         return testkit::skip("strace is not available");
     }
     let fixture = Fixture::with_backups(1);
-    let failed = fixture.run(1, "strace -f -o trace -e inject=syncfs:error=EIO", "restore --kit kit out");
+    let failed = fixture.cli.through("strace -f -o trace -e inject=syncfs:error=EIO").exits(1, "restore --kit kit out");
     assert_contains(&failed.stderr, "cannot sync");
     // The sync comes after every write.
     fixture.assert_restored();
@@ -107,10 +107,10 @@ fn paths_longer_than_path_max_round_trip() {
     let fixture = Fixture::new();
     let descend = format!("for _ in $(seq 45); do mkdir -p {0}; cd {0}; done", "d".repeat(200));
     fixture.shell(&format!("cd tree; {descend}; echo x > small; seq 400000 > large; ln small hard; ln -s small soft"));
-    assert_eq!(fixture.ok("fs put -r tree /").stderr, "");
-    fixture.ok("backup run p");
-    fixture.ok("restore --kit kit out");
-    fixture.ok("fs get -r /tree copy");
+    assert_eq!(fixture.cli.exits(0, "fs put -r tree /").stderr, "");
+    fixture.cli.ok("backup run p");
+    fixture.cli.ok("restore --kit kit out");
+    fixture.cli.ok("fs get -r /tree copy");
     for copy in ["out/tree", "copy"] {
         fixture.shell(&format!(
             "cd {copy}; {descend}; seq 400000 | cmp - large; echo x | cmp - soft; test small -ef hard"
@@ -125,7 +125,7 @@ fn put_warns_when_a_file_changes_with_constant_mtime() {
     let file = File::options().write(true).open(fixture.cluster.path("large")).unwrap();
     let mtime = file.metadata().unwrap().modified().unwrap();
     let mut put =
-        fixture.command("", "fs put large /tree").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        fixture.cli.command("fs put large /tree").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     while put.try_wait().unwrap().is_none() {
         file.write_all_at(b"rewritten", 0).unwrap();
         file.set_modified(mtime).unwrap();

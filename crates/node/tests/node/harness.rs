@@ -1,13 +1,14 @@
-//! The test harness: daemon processes, each with its own directory, and file helpers.
+//! Drives a [`Cluster`] through the `client` crate instead of the CLI, and file helpers.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientError, Options, Session, SmallFile};
 use runtime::{Clock, Files, Tasks};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use testkit::cluster::{Cluster, Daemon, Programs};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use types::{Change, Create, FileKind, Lin, Name, NewInode, Removal, SnapshotId};
 use wire::{Endpoint, v1};
@@ -15,23 +16,10 @@ use wire::{Endpoint, v1};
 /// Generous, for loaded machines.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// The ports of a node.
-#[derive(Clone, Copy)]
-pub struct Ports {
-    /// For peers and clients.
-    pub network: u16,
-    /// For Prometheus.
-    pub metrics: u16,
-}
-
-/// A set of daemons, killed on drop.
+/// The nodes of a cluster, by index from 0. Each keeps its data and its volume in the directory `disk`.
 pub struct Daemons {
-    dir: tempfile::TempDir,
-    processes: Vec<Option<Child>>,
-    ports: Vec<Ports>,
+    cluster: Cluster,
     tasks: Tasks,
-    /// A wrapper program for the daemons, and its argument.
-    wrapper: Option<(&'static str, String)>,
 }
 
 impl Daemons {
@@ -49,21 +37,28 @@ impl Daemons {
 
     /// Creates directories and configuration files without starting the daemons.
     pub fn prepare(nodes: usize, more: &str) -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-node-").tempdir().expect("a temporary directory");
-        let mut daemons =
-            Self { dir, processes: Vec::new(), ports: Vec::new(), tasks: Tasks::new("test"), wrapper: None };
+        let holdfastd = PathBuf::from(env!("CARGO_BIN_EXE_holdfastd"));
+        let programs = Programs { holdfast: holdfastd.with_file_name("holdfast"), holdfastd };
+        let mut daemons = Self { cluster: Cluster::prepare(nodes, &programs).unwrap(), tasks: Tasks::new("test") };
         for number in 0..nodes {
-            let ports = Ports { network: free_port(), metrics: free_port() };
-            daemons.ports.push(ports);
-            daemons.configure(number, ports, more);
-            daemons.processes.push(None);
+            daemons.reconfigure(number, "\"data\"", "\"disk/data\"");
+            daemons.reconfigure(number, "\"volume\"", "\"disk/volume\"");
+            daemons.node_mut(number).configure(more).unwrap();
         }
         daemons
     }
 
+    pub fn node(&self, number: usize) -> &Daemon {
+        &self.cluster.nodes()[number]
+    }
+
+    pub fn node_mut(&mut self, number: usize) -> &mut Daemon {
+        self.cluster.node(number + 1)
+    }
+
     /// Returns a node's directory.
     pub fn home(&self, number: usize) -> PathBuf {
-        self.dir.path().join(format!("n{number}"))
+        self.node(number).dir().to_owned()
     }
 
     /// Returns the directory of a node's state store.
@@ -73,127 +68,38 @@ impl Daemons {
         dir.join(String::from_utf8(current).expect("the pointer is a name").trim())
     }
 
-    /// Returns a node's ports.
-    pub fn ports(&self, number: usize) -> Ports {
-        self.ports[number]
-    }
-
-    fn configure(&self, number: usize, Ports { network: port, metrics }: Ports, more: &str) {
-        let text = format!(
-            "data_dir = \"disk/data\"\nvolumes = [\"disk/volume\"]\n[network]\nlisten = \"127.0.0.1:{port}\"\n\
-             advertise = \"127.0.0.1:{port}\"\n[admin]\nsocket = \"admin.sock\"\n\
-             [metrics]\nlisten = \"127.0.0.1:{metrics}\"\n{more}"
-        );
-        Files::real().create_dirs(&self.home(number)).expect("the node's directory");
-        Files::real().write_atomic(&self.configuration(number), text.as_bytes(), 0o600).expect("the configuration");
-    }
-
-    /// Assigns a new port to a stopped node.
-    pub fn move_to_another_port(&mut self, number: usize) {
-        self.ports[number].network = free_port();
-        self.configure(number, self.ports[number], "");
-    }
-
-    /// Adds a volume to a node that has never run.
-    pub fn add_volume(&self, number: usize, dir: &str) {
-        self.reconfigure(number, "volumes = [", &format!("volumes = [\"{dir}\", "));
-    }
-
     /// Edits a node's configuration, effective at its next start.
     pub fn reconfigure(&self, number: usize, from: &str, to: &str) {
-        let files = Files::real();
-        let path = self.configuration(number);
-        let text = String::from_utf8(files.read(&path).expect("the configuration")).expect("UTF-8");
-        assert!(text.contains(from), "{text}");
-        files.write_atomic(&path, text.replace(from, to).as_bytes(), 0o600).expect("the configuration");
+        self.node(number).reconfigure(from, to).unwrap();
     }
 
-    fn configuration(&self, number: usize) -> PathBuf {
-        self.home(number).join("holdfastd.toml")
-    }
-
-    /// Runs the daemons in the mount namespace of a process.
-    pub fn run_in_namespace_of(&mut self, process: u32) {
-        self.wrapper = Some(("nsenter", format!("--mount=/proc/{process}/ns/mnt")));
-    }
-
-    /// Runs the daemons with these open file limits.
-    pub fn limit_open_files(&mut self, soft: u64, hard: u64) {
-        self.wrapper = Some(("prlimit", format!("--nofile={soft}:{hard}")));
-    }
-
-    fn program(&self) -> Command {
-        let daemon = env!("CARGO_BIN_EXE_holdfastd");
-        let Some((wrapper, argument)) = &self.wrapper else { return Command::new(daemon) };
-        let mut command = Command::new(wrapper);
-        command.arg(argument).arg(daemon);
-        command
-    }
-
-    /// Waits for a node to exit by itself.
-    pub async fn wait_for_exit(&mut self, number: usize) -> ExitStatus {
-        let mut child = self.processes[number].take().expect("the node is running");
-        tokio::task::spawn_blocking(move || child.wait()).await.expect("join").expect("wait")
-    }
-
-    /// Starts a node.
+    /// Starts a node without waiting for it.
     pub fn spawn(&mut self, number: usize) {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.home(number).join("log"));
-        let child = self
-            .program()
-            .arg("--config")
-            .arg(self.configuration(number))
-            .stdin(Stdio::null())
-            .stderr(log.expect("the log"))
-            .spawn()
-            .expect("the daemon starts");
-        self.processes[number] = Some(child);
-    }
-
-    /// Runs a second process with a node's configuration and returns its exit status and standard error.
-    pub fn run_another(&self, number: usize) -> (ExitStatus, String) {
-        let output = Command::new(env!("CARGO_BIN_EXE_holdfastd"))
-            .arg("--config")
-            .arg(self.configuration(number))
-            .output()
-            .expect("the daemon starts");
-        (output.status, String::from_utf8_lossy(&output.stderr).into_owned())
+        self.node_mut(number).launch().unwrap();
     }
 
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, number: usize) {
-        let mut child = self.processes[number].take().expect("the node is running");
-        child.kill().expect("kill");
-        child.wait().expect("wait");
+        self.node_mut(number).kill().unwrap();
     }
 
     /// Sends SIGTERM to a node and waits for it to exit.
     pub fn terminate(&mut self, number: usize) -> ExitStatus {
-        self.signal(number, Signal::TERM);
-        let mut child = self.processes[number].take().expect("the node is running");
-        child.wait().expect("wait")
+        self.node_mut(number).terminate(DEADLINE).unwrap().expect("the node is running")
     }
 
-    /// Sends SIGTERM to a node and returns a handle to its exit status.
-    pub fn start_shutdown(&mut self, number: usize) -> tokio::task::JoinHandle<ExitStatus> {
-        self.signal(number, Signal::TERM);
-        let mut child = self.processes[number].take().expect("the node is running");
-        tokio::task::spawn_blocking(move || child.wait().expect("wait"))
+    pub fn signal(&self, number: usize, signal: Signal) {
+        self.node(number).signal(signal).unwrap();
     }
 
-    /// Pauses a node with SIGSTOP.
-    pub fn pause(&self, number: usize) {
-        self.signal(number, Signal::STOP);
-    }
-
-    /// Resumes a paused node.
-    pub fn resume(&self, number: usize) {
-        self.signal(number, Signal::CONT);
-    }
-
-    fn signal(&self, number: usize, signal: Signal) {
-        let child = self.processes[number].as_ref().expect("the node is running");
-        kill_process(Pid::from_child(child), signal).expect("send signal");
+    /// Waits for a node to exit, without blocking other tasks.
+    pub async fn wait_for_exit(&mut self, number: usize) -> ExitStatus {
+        loop {
+            if let Some(status) = self.node_mut(number).exit_status().unwrap() {
+                return status;
+            }
+            Clock::real().sleep(Duration::from_millis(25)).await;
+        }
     }
 
     /// Connects to a node's admin socket, waiting until it is up.
@@ -203,11 +109,11 @@ impl Daemons {
 
     /// Connects a client that fails over between all nodes.
     pub async fn client_of_all(&self) -> Client {
-        self.client_of(0..self.processes.len()).await
+        self.client_of(0..self.cluster.nodes().len()).await
     }
 
     async fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
-        let socket = |number| Endpoint::Unix(self.home(number).join("admin.sock"));
+        let socket = |number| Endpoint::Unix(self.node(number).socket());
         self.connect(nodes.into_iter().map(socket).collect()).await
     }
 
@@ -226,14 +132,14 @@ impl Daemons {
             match attempt().await {
                 Ok(value) => return value,
                 Err(_) if clock.now() < end => clock.sleep(Duration::from_millis(100)).await,
-                Err(last) => panic!("{what}: {last}\n{}", self.logs()),
+                Err(last) => panic!("{what}: {last}"),
             }
         }
     }
 
     /// Forms a cluster of all nodes and waits until it is ready.
     pub async fn form(&self) -> v1::InitializeResponse {
-        self.form_of(self.processes.len()).await
+        self.form_of(self.cluster.nodes().len()).await
     }
 
     /// Forms a cluster of the first `nodes` nodes and waits until it is ready.
@@ -251,8 +157,7 @@ impl Daemons {
 
     /// Joins a node to the cluster.
     pub async fn join(&self, number: usize, token: &str) {
-        let joined = self.client(number).await.join(token.to_owned(), None).await;
-        joined.unwrap_or_else(|error| panic!("{error}\n{}", self.logs()));
+        self.client(number).await.join(token.to_owned(), None).await.unwrap();
     }
 
     /// Waits until a node reports that the cluster is ready.
@@ -269,7 +174,7 @@ impl Daemons {
     /// Returns the index of the leader.
     pub async fn leader(&self) -> usize {
         let poll = || async {
-            for number in 0..self.processes.len() {
+            for number in 0..self.cluster.nodes().len() {
                 let status = self.ready(number).await;
                 if status.leader == Some(status.answered_by) {
                     return Ok(number);
@@ -282,7 +187,7 @@ impl Daemons {
 
     /// Scrapes a node's metrics.
     pub async fn metrics(&self, number: usize) -> Result<String, String> {
-        let address = format!("127.0.0.1:{}", self.ports(number).metrics);
+        let address = format!("127.0.0.1:{}", self.node(number).metrics_port());
         let mut stream = runtime::net::connect(&address).await.map_err(|error| error.to_string())?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").await.map_err(|error| error.to_string())?;
         let mut text = String::new();
@@ -308,32 +213,8 @@ impl Daemons {
 
     /// Returns a node's log.
     pub fn log(&self, number: usize) -> String {
-        let log = Files::real().read(&self.home(number).join("log")).unwrap_or_default();
-        String::from_utf8_lossy(&log).into_owned()
+        self.node(number).log()
     }
-
-    /// Returns the tail of every log, for failure messages.
-    pub fn logs(&self) -> String {
-        let end = |number| {
-            let text = self.log(number);
-            let lines: Vec<&str> = text.lines().collect();
-            format!("--- node {number}\n{}\n", lines[lines.len().saturating_sub(40)..].join("\n"))
-        };
-        (0..self.processes.len()).map(end).collect()
-    }
-}
-
-impl Drop for Daemons {
-    fn drop(&mut self) {
-        for child in self.processes.iter_mut().flatten() {
-            let _already_gone = child.kill();
-            let _reaped = child.wait();
-        }
-    }
-}
-
-fn free_port() -> u16 {
-    testkit::cluster::free_ports(1).expect("a free port")[0]
 }
 
 /// Returns the inode of an empty regular file.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 
 use super::dir::NodeDir;
-use super::{ClusterError, wait_for};
+use super::{ClusterError, free_ports, wait_for};
 
 /// Time allowed for the admin socket to accept connections; generous for loaded machines.
 const START_DEADLINE: Duration = Duration::from_secs(60);
@@ -26,6 +26,8 @@ pub struct Daemon {
     number: usize,
     program: PathBuf,
     dir: NodeDir,
+    /// A program that starts the daemon, and its arguments.
+    wrapper: Vec<String>,
     environment: Vec<(String, OsString)>,
     working_dir: PathBuf,
     process: Option<Child>,
@@ -33,12 +35,25 @@ pub struct Daemon {
 
 impl Daemon {
     pub(super) fn new(number: usize, program: PathBuf, dir: NodeDir) -> Self {
-        Self { number, program, dir, environment: Vec::new(), working_dir: ".".into(), process: None }
+        Self {
+            number,
+            program,
+            dir,
+            wrapper: Vec::new(),
+            environment: Vec::new(),
+            working_dir: ".".into(),
+            process: None,
+        }
     }
 
     /// Sets an environment variable for subsequent starts.
     pub fn set_variable(&mut self, name: &str, value: impl Into<OsString>) {
         self.environment.push((name.to_owned(), value.into()));
+    }
+
+    /// Starts the daemon through another program from now on, such as `prlimit --nofile=64`.
+    pub fn run_through(&mut self, wrapper: &str) {
+        self.wrapper = wrapper.split(' ').map(str::to_owned).collect();
     }
 
     /// Makes the node's directory its working directory, from the next start.
@@ -47,9 +62,6 @@ impl Daemon {
     }
 
     /// Appends TOML tables to the configuration for subsequent starts.
-    ///
-    /// # Errors
-    /// [`ClusterError::File`] if the file cannot be written.
     pub fn configure(&mut self, tables: &str) -> Result<(), ClusterError> {
         let path = self.dir.configuration();
         let written =
@@ -57,32 +69,60 @@ impl Daemon {
         written.map_err(|source| self.dir.error("write", &path, source))
     }
 
+    /// Replaces text in the configuration for subsequent starts.
+    ///
+    /// # Panics
+    /// The configuration does not contain `from`.
+    pub fn reconfigure(&self, from: &str, to: &str) -> Result<(), ClusterError> {
+        let path = self.dir.configuration();
+        let text = std::fs::read_to_string(&path).map_err(|source| self.dir.error("read", &path, source))?;
+        assert!(text.contains(from), "{from:?} is not in: {text}");
+        std::fs::write(&path, text.replace(from, to)).map_err(|source| self.dir.error("write", &path, source))
+    }
+
+    /// Assigns a new port for subsequent starts.
+    pub fn move_to_another_port(&mut self) -> Result<(), ClusterError> {
+        let port = free_ports(1)?.remove(0);
+        self.reconfigure(&format!(":{}\"", self.dir.port), &format!(":{port}\""))?;
+        self.dir.port = port;
+        Ok(())
+    }
+
+    /// Returns the loopback port for peers and clients.
+    pub fn port(&self) -> u16 {
+        self.dir.port
+    }
+
     /// Returns the loopback port of the Prometheus endpoint.
     pub fn metrics_port(&self) -> u16 {
         self.dir.metrics_port
     }
 
+    /// Scrapes all metrics.
+    pub fn metrics(&self) -> std::io::Result<String> {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port))?;
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")?;
+        std::io::read_to_string(stream)
+    }
+
     /// Scrapes one metric, or returns `None` if the node does not export it.
     pub fn metric(&self, name: &str) -> Option<u64> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port)).ok()?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").ok()?;
-        let metrics = std::io::read_to_string(stream).ok()?;
-        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        self.metrics().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// Starts the process and waits for its admin socket.
-    ///
-    /// # Errors
-    /// [`ClusterError::Exited`] if the process exits first.
     pub fn start(&mut self) -> Result<(), ClusterError> {
-        self.process = Some(self.spawn()?);
+        self.launch()?;
         self.wait_for_socket()
     }
 
+    /// Starts the process without waiting for it.
+    pub fn launch(&mut self) -> Result<(), ClusterError> {
+        self.process = Some(self.spawn()?);
+        Ok(())
+    }
+
     /// Starts a second process on the same directory, which should refuse to run, and returns its exit status.
-    ///
-    /// # Errors
-    /// [`ClusterError::Deadline`] if it keeps running.
     pub fn start_another(&self) -> Result<ExitStatus, ClusterError> {
         let mut another = self.spawn()?;
         let exited = wait_for("the second process to exit", START_DEADLINE, || match another.try_wait() {
@@ -100,7 +140,10 @@ impl Daemon {
         let path = self.dir.log();
         let log = OpenOptions::new().create(true).append(true).open(&path);
         let log = log.map_err(|source| self.dir.error("open", &path, source))?;
-        crate::cloud::isolate(&mut Command::new(&self.program))
+        // `env` executes the rest of its arguments in place, with or without a wrapper.
+        crate::cloud::isolate(&mut Command::new("env"))
+            .args(&self.wrapper)
+            .arg(&self.program)
             .env("HOME", self.dir())
             .current_dir(&self.working_dir)
             .arg("--config")
@@ -123,9 +166,6 @@ impl Daemon {
     }
 
     /// Returns the exit status, if the process has exited.
-    ///
-    /// # Errors
-    /// [`ClusterError::Process`] if the wait fails.
     pub fn exit_status(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let Some(process) = &mut self.process else { return Ok(None) };
         process.try_wait().map_err(|source| ClusterError::Process {
@@ -136,9 +176,6 @@ impl Daemon {
     }
 
     /// Sends SIGKILL and waits for the process to exit.
-    ///
-    /// # Errors
-    /// [`ClusterError::Process`] if the signal or the wait fails.
     pub fn kill(&mut self) -> Result<(), ClusterError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.kill().map_err(|source| self.process_error("kill", source))?;
@@ -146,16 +183,11 @@ impl Daemon {
     }
 
     /// Sends SIGTERM and returns the exit status.
-    ///
-    /// # Errors
-    /// [`ClusterError::Deadline`] if the process is still running at the deadline.
     pub fn terminate(&mut self, deadline: Duration) -> Result<Option<ExitStatus>, ClusterError> {
-        let Some(process) = &self.process else { return Ok(None) };
-        let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
-        if let Some(pid) = pid {
-            rustix::process::kill_process(pid, Signal::TERM)
-                .map_err(|errno| self.process_error("terminate", errno.into()))?;
+        if self.process.is_none() {
+            return Ok(None);
         }
+        self.signal(Signal::TERM)?;
         let status = wait_for("the node to exit", deadline, || match self.exit_status() {
             Ok(Some(status)) => Ok(Ok(status)),
             Ok(None) => Err("still running"),
@@ -163,6 +195,15 @@ impl Daemon {
         })??;
         self.process = None;
         Ok(Some(status))
+    }
+
+    /// Sends a signal.
+    ///
+    /// # Panics
+    /// The node is not running.
+    pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
+        let pid = Pid::from_child(self.process.as_ref().expect("the node is running"));
+        rustix::process::kill_process(pid, signal).map_err(|errno| self.process_error("signal", errno.into()))
     }
 
     /// Returns the process ID while running.

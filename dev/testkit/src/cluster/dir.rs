@@ -9,13 +9,14 @@ use super::ClusterError;
 #[derive(Clone, Debug)]
 pub(super) struct NodeDir {
     root: PathBuf,
+    pub(super) port: u16,
     pub(super) metrics_port: u16,
 }
 
 impl NodeDir {
     /// Creates the directory and a configuration with paths relative to it.
     pub(super) fn create(root: PathBuf, name: &str, port: u16, metrics_port: u16) -> Result<Self, ClusterError> {
-        let dir = Self { root, metrics_port };
+        let dir = Self { root, port, metrics_port };
         fs::create_dir_all(&dir.root).map_err(|source| dir.error("create", &dir.root, source))?;
         let configuration = format!(
             "name = \"{name}\"\n\

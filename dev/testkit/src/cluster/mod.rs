@@ -14,10 +14,10 @@ mod processes;
 mod programs;
 mod wait;
 
-pub use cli::{Cli, Output};
+pub use cli::{Arguments, Cli, Output, PASSPHRASE};
 pub use daemon::Daemon;
 pub use error::ClusterError;
 pub use ports::free_ports;
 pub use processes::Cluster;
 pub use programs::Programs;
-pub use wait::wait_for;
+pub use wait::{eventually, wait_for};

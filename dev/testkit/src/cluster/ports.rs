@@ -20,9 +20,6 @@ const TRIES_MAX: u32 = 1000;
 static CLAIMS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
 
 /// Reserves `count` distinct free ports for the lifetime of this process.
-///
-/// # Errors
-/// [`ClusterError::NoPort`] if too few are free.
 pub fn free_ports(count: usize) -> Result<Vec<u16>, ClusterError> {
     let seed = Seed::from_os();
     // Keep the listeners bound until the end, so that no port is picked twice.

@@ -24,19 +24,22 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts processes that are not in a cluster yet.
-    ///
-    /// # Errors
-    /// A program is missing or fails to start.
     pub fn start(nodes: usize) -> Result<Self, ClusterError> {
         Self::start_prepared(nodes, |_| ())
     }
 
     /// Like [`Cluster::start`], but calls `prepare` on each node before starting it.
-    ///
-    /// # Errors
-    /// As for [`Cluster::start`].
     pub fn start_prepared(nodes: usize, mut prepare: impl FnMut(&mut Daemon)) -> Result<Self, ClusterError> {
-        let programs = Programs::find()?;
+        let mut cluster = Self::prepare(nodes, &Programs::find()?)?;
+        for daemon in &mut cluster.daemons {
+            prepare(daemon);
+            daemon.start()?;
+        }
+        Ok(cluster)
+    }
+
+    /// Creates the directories and configurations of nodes, without starting them.
+    pub fn prepare(nodes: usize, programs: &Programs) -> Result<Self, ClusterError> {
         let dir = tempfile::Builder::new().prefix("holdfast-test-").tempdir();
         let dir = dir.map_err(|source| ClusterError::File { action: "create", path: std::env::temp_dir(), source })?;
         let ports = free_ports(nodes * 2)?;
@@ -45,46 +48,49 @@ impl Cluster {
             let [port, metrics_port] = pair else { continue };
             let name = format!("n{number}");
             let node = NodeDir::create(dir.path().join(&name), &name, *port, *metrics_port)?;
-            let mut daemon = Daemon::new(number, programs.holdfastd.clone(), node);
-            prepare(&mut daemon);
-            daemon.start()?;
-            daemons.push(daemon);
+            daemons.push(Daemon::new(number, programs.holdfastd.clone(), node));
         }
-        let cli = Cli::without_cluster(&programs.holdfast, &dir.path().join("home"));
+        let cli = Cli::new(&programs.holdfast, dir.path());
         Ok(Self { daemons, cli, dir })
     }
 
     /// Starts processes and forms a writable cluster.
-    ///
-    /// # Errors
-    /// A program is missing or fails to start, or the cluster does not form in time.
     pub fn formed(nodes: usize) -> Result<Self, ClusterError> {
-        let cluster = Self::start(nodes)?;
+        Self::formed_with(nodes, "")
+    }
+
+    /// Like [`Cluster::formed`], with TOML tables appended to each node's configuration.
+    pub fn formed_with(nodes: usize, tables: &str) -> Result<Self, ClusterError> {
+        let mut cluster = Self::prepare(nodes, &Programs::find()?)?;
+        for daemon in &mut cluster.daemons {
+            daemon.configure(tables)?;
+            daemon.start()?;
+        }
         cluster.form()?;
         Ok(cluster)
     }
 
     /// Forms a writable cluster from the started processes.
-    ///
-    /// # Errors
-    /// The cluster does not form in time.
     pub fn form(&self) -> Result<(), ClusterError> {
         let nodes = self.daemons.len();
-        let response = self.cli(1).json(&["cluster", "init", "--bootstrap-expect", &nodes.to_string()])?;
+        let response = self.cli(1).try_json(&format!("cluster init --bootstrap-expect {nodes}"))?;
         let tokens = response.get("tokens").and_then(Value::as_array).cloned().unwrap_or_default();
         for (node, token) in (2..=nodes).zip(tokens.iter().filter_map(Value::as_str)) {
-            self.cli(node).ok(&["cluster", "join", token])?;
+            self.cli(node).try_ok(&["cluster", "join", token])?;
         }
         self.wait_until_ready()
     }
 
+    /// Joins a started node to the cluster, with a token from the member `through`.
+    pub fn join(&self, node: usize, through: usize) -> Result<(), ClusterError> {
+        let token = wait_for("a join token", FORM_DEADLINE, || self.cli(through).try_ok("cluster token"))?.text();
+        self.cli(node).try_ok(&["cluster", "join", token.trim()]).map(drop)
+    }
+
     /// Waits until the first node reports the cluster as ready.
-    ///
-    /// # Errors
-    /// [`ClusterError::Deadline`] on timeout.
     pub fn wait_until_ready(&self) -> Result<(), ClusterError> {
         wait_for("the cluster to be ready", FORM_DEADLINE, || {
-            let status = self.cli(1).json(&["cluster", "status"]).map_err(|error| error.to_string())?;
+            let status = self.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
             if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
         })
     }
@@ -107,6 +113,11 @@ impl Cluster {
         self.daemons.iter_mut().find(|daemon| daemon.number() == number).expect("no such node")
     }
 
+    /// Returns all nodes, in order.
+    pub fn nodes(&self) -> &[Daemon] {
+        &self.daemons
+    }
+
     /// Returns a path in the cluster's directory for the test's own files.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
@@ -118,9 +129,6 @@ impl Cluster {
     }
 
     /// Kills every node and deletes its data, leaving only the test's own files.
-    ///
-    /// # Errors
-    /// A process cannot be killed, or a directory cannot be removed.
     pub fn destroy(&mut self) -> Result<(), ClusterError> {
         for mut daemon in std::mem::take(&mut self.daemons) {
             daemon.kill()?;

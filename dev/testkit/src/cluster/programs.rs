@@ -16,11 +16,10 @@ pub struct Programs {
 impl Programs {
     /// Finds the binaries in `HOLDFAST_PROGRAMS`, or in Cargo's output directory.
     ///
-    /// # Errors
-    /// [`ClusterError::MissingProgram`] if one is not built. Cargo does not build other packages' binaries for a test.
+    /// Cargo does not build other packages' binaries for a test, so they may be missing.
     pub fn find() -> Result<Self, ClusterError> {
         let dir = match std::env::var_os("HOLDFAST_PROGRAMS") {
-            Some(dir) => PathBuf::from(dir),
+            Some(dir) => std::path::absolute(&dir).unwrap_or_else(|_| dir.into()),
             None => output_dir(&std::env::current_exe().unwrap_or_default()),
         };
         let found = |name: &str| {

@@ -9,10 +9,7 @@ use super::ClusterError;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// Calls `poll` until it returns `Ok`. An `Err` describes the current state.
-///
-/// # Errors
-/// [`ClusterError::Deadline`] on timeout, with the last state seen.
+/// Calls `poll` until it returns `Ok`. An `Err` describes the current state, which a timeout reports.
 pub fn wait_for<T, E: Display>(
     waiting_for: &str,
     deadline: Duration,
@@ -29,6 +26,12 @@ pub fn wait_for<T, E: Display>(
         }
         std::thread::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
+}
+
+/// Waits until a condition holds, and panics if it does not within two minutes.
+#[track_caller]
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, Duration::from_mins(2), || condition().then_some(()).ok_or("not yet")).expect("the condition holds");
 }
 
 #[cfg(test)]

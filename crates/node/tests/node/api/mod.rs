@@ -1,0 +1,8 @@
+//! The API as any client sees it: listeners, errors, retries, logs and audit.
+
+mod audit;
+mod grpcurl;
+mod idempotency;
+pub mod listeners;
+mod rejections;
+mod requests;

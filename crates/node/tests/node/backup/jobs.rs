@@ -1,0 +1,44 @@
+//! Starting and cancelling backup jobs.
+
+use client::Client;
+use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage};
+use wire::JobName;
+use wire::v1::JobState;
+
+use super::secrets;
+use crate::harness::Daemons;
+
+pub async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
+    let look = || async {
+        let jobs = client.backup_jobs(None).await.map_err(|error| error.to_string())?;
+        let job = jobs.into_iter().find(|job| job.id == id).ok_or("job is not listed")?;
+        if phase(&job.phase) { Ok(job) } else { Err(format!("{job:?}")) }
+    };
+    daemons.until("the job reaches the phase", look).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_needs_exported_kit_and_can_be_cancelled() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let client = daemons.client(0).await;
+    let site = client.add_site(secrets::request(&daemons, "cloud", 7)).await.unwrap();
+    let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
+    let rejected = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap_err();
+    assert_eq!(rejected.kind(), ErrorKind::Conflict);
+    assert!(rejected.to_string().contains("holdfast repo kit cloud"), "{rejected}");
+    client.kit_exported(site.id).await.unwrap();
+
+    // The limit keeps the job from finishing.
+    client.update_policy(PolicySpec { bandwidth_limit: Some(1), ..policy.spec.clone() }).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
+    assert_eq!(client.cancel_job(&JobName::backup(job.id)).await.unwrap().state(), JobState::Cancelled);
+
+    client.update_policy(policy.spec).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
+    let done = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
+    assert_eq!(done.totals.lins_in_set, 1);
+    let late = client.cancel_job(&JobName::backup(job.id)).await.unwrap_err();
+    assert_eq!(late.kind(), ErrorKind::Conflict);
+    assert!(late.to_string().contains("already finished"), "{late}");
+}

@@ -1,0 +1,5 @@
+//! Sites, their secrets, and backup jobs.
+
+pub mod jobs;
+pub mod secrets;
+mod sites;

@@ -1,0 +1,21 @@
+//! Site tests.
+
+use runtime::Files;
+
+use super::secrets::request;
+use crate::harness::Daemons;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn site_test_reports_missing_mount_and_writes_nothing() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let client = daemons.client(0).await;
+    let site = client.add_site(request(&daemons, "cloud", 7)).await.unwrap();
+    let files = Files::real();
+    let dir = daemons.home(0).with_file_name("cloud");
+    files.rename(&dir, &dir.with_file_name("elsewhere")).unwrap();
+    files.create_dirs(&dir).unwrap();
+    let tests = client.test_site(site.id).await.unwrap();
+    assert!(tests.iter().all(|test| test.problem.contains("no holdfast.json")) && !tests.is_empty(), "{tests:?}");
+    assert!(files.list(&dir).unwrap().is_empty());
+}

@@ -1,0 +1,210 @@
+//! Directory leases between real nodes, with a holder that is driven by hand.
+
+use std::pin::pin;
+
+use client::{ChangeResult, Client, Recalls, Session};
+use types::{
+    Account, Change, Create, FileKind, Headroom, LeaseMode, Limits, Lin, LogPosition, Name, NewInode, Outcome, Recall,
+    Rename, RenameMode, Timestamp,
+};
+use wire::code;
+
+use crate::harness::{Daemons, new_file};
+
+const FLUSH: Recall = Recall { directory: None, keep_shared: false };
+
+/// A session with an exclusive lease on the root directory.
+struct Holder {
+    session: Session,
+    position: LogPosition,
+}
+
+impl Holder {
+    async fn new(client: Client) -> Self {
+        let session = client.open_session("holder").await.unwrap();
+        client.read_as(session.id());
+        let mut holder = Self { session, position: LogPosition::default() };
+        let acquire = Change::AcquireLeases { directories: vec![Lin::ROOT], mode: LeaseMode::Exclusive };
+        assert_eq!(holder.log(vec![acquire]).await, [Ok(Outcome::Leases(vec![Lin::ROOT]))]);
+        holder
+    }
+
+    async fn log(&mut self, changes: Vec<Change>) -> Vec<ChangeResult> {
+        let changes = changes.into_iter().map(|change| (now(), change)).collect();
+        let results = self.session.apply_logged(self.position, changes).await.unwrap();
+        self.position.index += results.iter().flatten().count() as u64;
+        results
+    }
+
+    /// Like [`Self::acknowledge`], and then completes the request.
+    async fn answer<T>(&mut self, request: impl Future<Output = T>, recall: Recall, buffered: Vec<Change>) -> T {
+        let mut request = pin!(request);
+        self.acknowledge(&mut request, recall, buffered).await;
+        request.await
+    }
+
+    /// Runs `request` until it causes `recall`. Then sends the `buffered` changes and the acknowledgement.
+    async fn acknowledge(&mut self, request: impl Future, recall: Recall, mut buffered: Vec<Change>) {
+        let recalled = async {
+            loop {
+                let Recalls { recalls, .. } = self.session.poll_recalls().await.unwrap();
+                if !recalls.is_empty() {
+                    return recalls;
+                }
+            }
+        };
+        tokio::select! {
+            _ = request => panic!("the request did not wait for {recall:?}"),
+            recalls = recalled => assert_eq!(recalls, [recall]),
+        }
+        buffered.push(Change::ReleaseLeases { recalls: vec![recall] });
+        assert!(self.log(buffered).await.iter().all(Result::is_ok));
+    }
+}
+
+fn now() -> Timestamp {
+    Timestamp { seconds: runtime::Clock::real().wall().seconds, nanoseconds: 123 }
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).unwrap()
+}
+
+fn create(parent: Lin, text: &str) -> Change {
+    Change::Create(Create::new(parent, name(text), new_file()))
+}
+
+async fn names(client: &Client, snapshot: Option<types::SnapshotId>) -> Vec<String> {
+    let (entries, _) = client.read_directory(Lin::ROOT, None, snapshot).await.unwrap();
+    entries.iter().map(|entry| entry.name.to_string()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_and_changes_of_others_wait_for_the_holders_log() {
+    let daemons = Daemons::start(3);
+    daemons.form().await;
+    let other = daemons.client(2).await.open_session("other").await.unwrap();
+    let mkdir = Create::new(Lin::ROOT, name("free"), NewInode::new(FileKind::Directory, 0o755));
+    let Outcome::Inode(free) = other.execute_one("mkdir", Change::Create(mkdir)).await.unwrap() else { panic!() };
+    let mut holder = Holder::new(daemons.client(1).await).await;
+    assert_eq!(names(holder.session.client(), None).await, ["free"]);
+    other.execute_one("create", create(free.lin, "unaffected")).await.unwrap();
+    assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 0, recalls: Vec::new() });
+
+    let downgrade = Recall { directory: Some(Lin::ROOT), keep_shared: true };
+    let path = [name("a")];
+    let lookup = other.client().lookup(Lin::ROOT, &path, None);
+    let steps = holder.answer(lookup, downgrade, vec![create(Lin::ROOT, "a")]).await.unwrap();
+    assert_eq!((steps[0].mtime.nanoseconds, steps[1].ctime.nanoseconds), (123, 123), "times are the holder's");
+    let leases = other.client().leases().await.unwrap();
+    let listed: Vec<_> = leases.iter().map(|it| (&it.path[..], it.mode(), it.label.as_str(), it.recalled)).collect();
+    assert_eq!(listed, [(b"/".as_slice(), wire::v1::LeaseMode::Shared, "holder", false)]);
+
+    // The last change conflicts with nothing, but would succeed if it overtook the rename.
+    let rename = Rename {
+        from_parent: Lin::ROOT,
+        from_name: name("a"),
+        to_parent: free.lin,
+        to_name: name("moved"),
+        mode: RenameMode::Replace,
+    };
+    let changes = other.execute(vec![create(free.lin, "first"), Change::Rename(rename), create(free.lin, "moved")]);
+    let results = holder.answer(changes, Recall { keep_shared: false, ..downgrade }, Vec::new()).await.unwrap();
+    let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map(|it| it.code.as_str())).collect();
+    assert_eq!(codes, [None, None, Some("entry_exists")]);
+
+    let again = Change::AcquireLeases { directories: vec![Lin::ROOT, free.lin], mode: LeaseMode::Shared };
+    assert_eq!(holder.log(vec![again]).await, [Ok(Outcome::Leases(vec![free.lin]))], "the root is cooling down");
+    assert_eq!(daemons.metric(2, "namespace_lease_recalls_total").await, Ok(2));
+    assert_eq!(daemons.metric(2, "namespace_lease_revocations_total").await, Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_stops_at_a_rejection_and_ignores_repeats() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let mut holder = Holder::new(daemons.client(0).await).await;
+    let start = holder.position;
+    let results = holder.log(["a", "a", "c"].map(|text| create(Lin::ROOT, text)).into()).await;
+    assert!(matches!(&results[..], [Ok(Outcome::Inode(_)), Err(failure)] if failure.code == "entry_exists"));
+    assert_eq!(names(holder.session.client(), None).await, ["a"]);
+    holder.position = start;
+    let results = holder.log(["a", "b", "c"].map(|text| create(Lin::ROOT, text)).into()).await;
+    assert!(matches!(&results[..], [Ok(Outcome::Done), Ok(Outcome::Inode(_)), Ok(Outcome::Inode(_))]), "{results:?}");
+
+    for _ in 0..2 {
+        assert_eq!(holder.session.reset_leases(0).await.unwrap(), 1);
+    }
+    assert_eq!(holder.session.client().leases().await.unwrap(), []);
+    holder.session.clone().close().await.unwrap();
+    let logged = holder.session.apply_logged(holder.position, vec![(now(), create(Lin::ROOT, "d"))]).await;
+    assert_eq!(logged.unwrap_err().code(), code::NO_SESSION);
+    assert_eq!(holder.session.poll_recalls().await.unwrap_err().code(), code::NO_SESSION);
+}
+
+/// The new leader starts the timeout again, so the request outlasts what a node waits for.
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_holder_is_revoked_and_fenced_across_a_leader_change() {
+    let mut daemons = Daemons::start(3);
+    daemons.form().await;
+    let leader = daemons.leader().await;
+    let mut holder = Holder::new(daemons.client((leader + 1) % 3).await).await;
+    let other = daemons.client((leader + 2) % 3).await;
+    let kill_leader = async {
+        while holder.session.poll_recalls().await.unwrap().recalls.is_empty() {}
+        runtime::Clock::real().sleep(std::time::Duration::from_secs(3)).await;
+        daemons.kill(leader);
+    };
+    let (listed, ()) = tokio::join!(names(&other, None), kill_leader);
+    assert!(listed.is_empty());
+    assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 1, recalls: Vec::new() });
+    let late = holder.log(vec![create(Lin::ROOT, "late")]).await;
+    assert!(matches!(&late[..], [Err(failure)] if failure.code == code::FENCED), "{late:?}");
+    holder.position = LogPosition { epoch: 1, index: 0 };
+    assert!(holder.log(vec![create(Lin::ROOT, "again")]).await[0].is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_and_quotas_flush_holders_without_recalling_leases() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let admin = daemons.client(0).await;
+    let mut holder = Holder::new(daemons.client(0).await).await;
+    admin.status().await.unwrap();
+    let snapshot = holder.answer(admin.create_snapshot("monday"), FLUSH, vec![create(Lin::ROOT, "a")]).await.unwrap();
+    assert_eq!(names(&admin, Some(snapshot.id)).await, ["a"]);
+
+    let available = admin.stat_fs(None).await.unwrap().available_bytes;
+    let unlimited = admin.headroom(Lin::ROOT, 0).await.unwrap();
+    assert!(unlimited.inodes == u64::MAX && (available / 2..available * 2).contains(&unlimited.bytes), "{unlimited:?}");
+    let limits = Limits { bytes: Some(1000), inodes: Some(10) };
+    // One flush request precedes the change, and one follows it.
+    let mut set = pin!(admin.set_quota(Account::User(0), limits));
+    holder.acknowledge(&mut set, FLUSH, vec![create(Lin::ROOT, "b")]).await;
+    assert_eq!(holder.answer(set, FLUSH, Vec::new()).await.unwrap().quota.used_inodes, 3);
+    assert_eq!(admin.headroom(Lin::ROOT, 0).await.unwrap(), Headroom { bytes: 1000, inodes: 7 });
+    assert_eq!(admin.leases().await.unwrap()[0].mode(), wire::v1::LeaseMode::Exclusive);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn free_space_is_reported_without_asking_a_stopped_node() {
+    let daemons = Daemons::start(3);
+    daemons.form().await;
+    let leader = daemons.leader().await;
+    let client = daemons.client(leader).await;
+    let capacity = client.stat_fs(None).await.unwrap().capacity_bytes;
+    let observer = (leader + 1) % 3;
+    let surveys = async || {
+        let metrics = daemons.metrics(observer).await.unwrap();
+        let prefix = "holdfast_grpc_requests_total{method=\"/holdfast.v1.Cluster/Status\"} ";
+        metrics.lines().find_map(|line| line.strip_prefix(prefix)).unwrap().parse::<u64>().unwrap()
+    };
+    daemons.signal((leader + 2) % 3, rustix::process::Signal::STOP);
+    let before = surveys().await;
+    for _ in 0..50 {
+        assert_eq!(client.stat_fs(None).await.unwrap().capacity_bytes, capacity);
+        assert!(client.headroom(Lin::ROOT, 0).await.unwrap().bytes > 0);
+    }
+    let surveyed = surveys().await - before;
+    assert!(surveyed < 50, "{surveyed} surveys: only background tasks may make them");
+}

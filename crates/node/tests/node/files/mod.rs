@@ -1,0 +1,10 @@
+//! Files, and the state that belongs to sessions.
+
+mod appending;
+mod kinds;
+mod leases;
+mod overwriting;
+mod quotas;
+mod sessions;
+mod snapshots;
+mod updates;

@@ -1,0 +1,65 @@
+//! Snapshot reads are served by any node.
+
+use std::pin::pin;
+
+use crate::harness::{Daemons, find, get_at, remove, small};
+use crate::lifecycle::shutdown::{large_batch, wait_for_request};
+use crate::proxy::Proxy;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_is_readable_without_quorum() {
+    let mut daemons = Daemons::start(3);
+    daemons.form().await;
+    let client = daemons.client(2).await;
+    let session = client.open_session("test").await.unwrap();
+    session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
+    let lin = find(&client, "small").await;
+    let snapshot = client.create_snapshot("before").await.unwrap().id;
+    remove(&session, "small").await.unwrap();
+    // This read waits until the node has applied the snapshot.
+    assert_eq!(get_at(&client, lin, Some(snapshot)).await.unwrap(), b"a few bytes");
+    daemons.kill(0);
+    daemons.kill(1);
+    assert_eq!(get_at(&client, lin, Some(snapshot)).await.unwrap(), b"a few bytes");
+}
+
+/// Starts a cluster whose nodes reach each other through proxies.
+async fn start_with_proxies() -> (Daemons, Vec<Proxy>) {
+    let mut daemons = Daemons::prepare(3, "");
+    let mut proxies = Vec::new();
+    for number in 0..3 {
+        let port = daemons.node(number).port();
+        let (proxy, front) = Proxy::to_port(port).await;
+        let advertise = |port: u16| format!("advertise = \"127.0.0.1:{port}\"");
+        daemons.reconfigure(number, &advertise(port), &advertise(front));
+        daemons.spawn(number);
+        proxies.push(proxy);
+    }
+    daemons.form().await;
+    (daemons, proxies)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_node_serves_snapshot_after_catching_up() {
+    let (daemons, proxies) = start_with_proxies().await;
+    let leader = daemons.leader().await;
+    let behind = (leader + 1) % 3;
+    let lagging = daemons.client(behind).await;
+    let at_leader = daemons.client(leader).await;
+    let session = at_leader.open_session("test").await.unwrap();
+
+    proxies[behind].stall();
+    // This entry stalls, and all later ones behind it.
+    let made = session.execute(large_batch()).await.unwrap();
+    assert!(made.iter().all(Result::is_ok), "{made:?}");
+    session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
+    let lin = find(&at_leader, "small").await;
+    let snapshot = at_leader.create_snapshot("before").await.unwrap().id;
+    let mut reading = pin!(get_at(&lagging, lin, Some(snapshot)));
+    tokio::select! {
+        answer = &mut reading => panic!("the node cannot have the snapshot: {answer:?}"),
+        () = wait_for_request(&daemons, behind, "admin") => {}
+    }
+    proxies[behind].release();
+    assert_eq!(reading.await.unwrap(), b"a few bytes");
+}

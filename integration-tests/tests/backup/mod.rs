@@ -1,0 +1,10 @@
+//! Backups: what they contain, when they run and where they go.
+
+mod apply;
+mod continuous;
+mod copies;
+mod restores;
+mod schedules;
+mod sets;
+mod sites;
+mod tiering;

@@ -1,0 +1,13 @@
+//! Nodes and disks: failures, growth, placement and monitoring.
+
+mod billing;
+mod clocks;
+mod failing_disk;
+mod failover;
+mod failures;
+mod fsck;
+mod membership;
+mod monitoring;
+mod placement;
+mod power;
+mod rebalancing;

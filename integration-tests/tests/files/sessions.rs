@@ -1,0 +1,80 @@
+//! The CLI closes its session on exit. By docs/protocols.md#orphans, unpublished blocks are garbage collected once
+//! their session has ended.
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use namespace::{SessionState, Store};
+use rustix::process::{Pid, Signal, kill_process};
+use testkit::cluster::{Cli, Cluster, wait_for};
+
+/// Starts an upload from standard input that holds a session open indefinitely.
+fn start_endless_put(cli: &Cli) -> Child {
+    let mut put = cli.command("fs put - /stream");
+    let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    // A pipe holds 64 KiB, so the session is open by the time this returns.
+    put.stdin.as_mut().unwrap().write_all(&vec![7; 4 << 20]).unwrap();
+    put
+}
+
+/// Returns the sessions in the state store of a stopped node.
+fn open_sessions(node: &Path) -> Vec<SessionState> {
+    let stores = node.join("data/raft/state");
+    let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
+    let store = Store::open(stores.join(current.trim())).unwrap();
+    store.view().unwrap().sessions(None, 100).unwrap()
+}
+
+#[test]
+fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
+    let mut cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    cli.ok("fs mkdir /a");
+    let failing: [&[&str]; 4] = [
+        &["fs", "mkdir", "/a"],
+        &["fs", "put", "/no/such/file", "/a"],
+        &["fs", "mv", "/missing", "/b"],
+        &["fs", "rm", "/missing"],
+    ];
+    for line in failing {
+        let output = cli.run(line);
+        assert_ne!(output.code, Some(0), "{line:?}");
+    }
+    let mut interrupted = start_endless_put(&cli);
+    kill_process(Pid::from_child(&interrupted), Signal::INT).unwrap();
+    assert_eq!(interrupted.wait().unwrap().code(), Some(130));
+    let mut killed = start_endless_put(&cli);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+
+    cluster.node(1).terminate(Duration::from_secs(30)).unwrap();
+
+    let labels: Vec<_> = open_sessions(cluster.node(1).dir()).into_iter().map(|session| session.label).collect();
+    assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
+}
+
+/// A pinned snapshot cannot be deleted (docs/protocols.md#deadlists).
+#[test]
+fn clone_pins_its_snapshot_while_running() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    fs::write(cluster.path("file"), vec![7; 1 << 20]).unwrap();
+    cli.ok(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]);
+    cli.ok("snapshot create monday");
+    // A clone may finish before the pin is observed, so retry.
+    wait_for("a pin", Duration::from_secs(60), || {
+        let clone = ["fs", "clone", "--replace", "--at", "monday", "/file", "/clone"];
+        let mut clone = cli.command(&clone).stdout(Stdio::null()).spawn().unwrap();
+        let mut pins = 0_u64;
+        while clone.try_wait().unwrap().is_none() {
+            pins = pins.max(cli.json("snapshot list")["pins"].as_u64().unwrap());
+        }
+        assert!(clone.wait().unwrap().success());
+        if pins > 0 { Ok(()) } else { Err("no pin observed") }
+    })
+    .unwrap();
+    cli.ok("snapshot delete monday");
+}

@@ -1,0 +1,67 @@
+//! A scripted holder of directory leases.
+
+use client::{Client, FilePath, LastLink, Options, Session};
+use testkit::cluster::Cluster;
+use tokio::runtime::Runtime;
+use types::{Change, Content, Create, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Outcome, Timestamp};
+
+/// A session of node 1's admin socket.
+pub struct Holder {
+    session: Session,
+    position: LogPosition,
+    runtime: Runtime,
+}
+
+impl Holder {
+    pub fn new(cluster: &mut Cluster) -> Self {
+        let runtime = Runtime::new().unwrap();
+        let options = Options::new(vec![wire::Endpoint::Unix(cluster.node(1).socket())], runtime::Tasks::new("test"));
+        let client = runtime.block_on(Client::connect(options)).unwrap();
+        let session = runtime.block_on(client.open_session("scripted holder")).unwrap();
+        client.read_as(session.id());
+        Self { session, position: LogPosition::default(), runtime }
+    }
+
+    pub fn lin(&self, path: &'static str) -> Lin {
+        let path = FilePath::new(path).unwrap();
+        self.runtime.block_on(self.session.client().resolve(&path, LastLink::Keep, None)).unwrap().lin
+    }
+
+    /// Acquires an exclusive lease.
+    pub fn lease(&mut self, directory: Lin) {
+        let granted = self.log(Change::AcquireLeases { directories: vec![directory], mode: LeaseMode::Exclusive });
+        assert_eq!(granted, Outcome::Leases(vec![directory]));
+    }
+
+    /// Runs `action`, which must cause a recall or a flush request. Only then is `buffered` sent.
+    pub fn while_buffering<T: Send>(&mut self, buffered: Change, action: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let action = scope.spawn(action);
+            let mut buffered = Some(buffered);
+            while !action.is_finished() {
+                let recalls = self.runtime.block_on(self.session.poll_recalls()).unwrap().recalls;
+                if !recalls.is_empty() {
+                    for change in buffered.take().into_iter().chain([Change::ReleaseLeases { recalls }]) {
+                        self.log(change);
+                    }
+                }
+            }
+            let result = action.join().unwrap();
+            assert_eq!(buffered, None, "the holder was not asked for its changes");
+            result
+        })
+    }
+
+    pub fn log(&mut self, change: Change) -> Outcome {
+        let results = self.session.apply_logged(self.position, vec![(Timestamp::default(), change)]);
+        self.position.index += 1;
+        self.runtime.block_on(results).unwrap().remove(0).unwrap()
+    }
+}
+
+/// Returns the creation of a file that contains its name.
+pub fn create(parent: Lin, name: &'static str) -> Create {
+    let content = Content::Inline(name.into());
+    let inode = NewInode { content, size: name.len() as u64, ..NewInode::new(FileKind::File, 0o644) };
+    Create::new(parent, Name::new(name).unwrap(), inode)
+}
