@@ -162,7 +162,7 @@ fn changes_after_a_conflict_are_deferred_even_beyond_the_budget() {
     let leased = fixture.directory(Lin::ROOT, "leased");
     let holder = fixture.open_session();
     acquire(&mut fixture, holder, &[leased], LeaseMode::Shared);
-    let expensive = crate::budget::expensive(&mut fixture, session);
+    let expensive = crate::bounds::budget::expensive(&mut fixture, session);
     let affordable = fixture.apply(vec![expensive.clone(); 2000]).len();
     let keyed = |sequence, change| Request {
         key: Some(RequestKey { session, sequence, low_water: 1 }),

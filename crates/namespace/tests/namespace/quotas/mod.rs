@@ -1,0 +1,4 @@
+//! Quotas.
+
+mod enforcement;
+mod histories;

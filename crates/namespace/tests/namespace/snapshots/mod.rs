@@ -1,0 +1,4 @@
+//! Snapshots and the differences between them.
+
+mod diffs;
+mod lifecycle;

@@ -1,0 +1,8 @@
+//! Where blocks are: publication, replicas, placement and garbage collection.
+
+mod backfill;
+mod blocks;
+mod orphans;
+mod replica_histories;
+mod replicas;
+mod rules;
