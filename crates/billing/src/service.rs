@@ -26,9 +26,6 @@ pub struct Billing {
 
 impl Billing {
     /// Changes the settings from now on.
-    ///
-    /// # Errors
-    /// A value is invalid, or there is no leader.
     pub async fn configure(
         &self,
         principal: Principal,

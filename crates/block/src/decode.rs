@@ -41,9 +41,6 @@ pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
 }
 
 /// Like [`decode()`], but returns a slice of `stored` instead of a copy if no frame is compressed.
-///
-/// # Errors
-/// See [`decode()`].
 pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes, BlockError> {
     let table = block_table(stored)?;
     if table.frames().iter().all(Frame::is_raw) {
@@ -86,9 +83,6 @@ pub fn excerpt(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockEr
 }
 
 /// Verifies the CRC-32s of an excerpt without decompressing it.
-///
-/// # Errors
-/// See [`decode_excerpt`].
 pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<(), BlockError> {
     let (table, omitted) = excerpt_table(excerpt, offset, length)?;
     table.frames_of(offset, length)?.iter().try_for_each(|frame| verified_frame(frame, excerpt, omitted).map(drop))

@@ -18,8 +18,7 @@
 //! | [`status`] | the report behind `holdfast cluster status` |
 //!
 //! Background work is written as [`Task`]s. Each holds only the handles that it needs, such as [`ReplicatedState`] or
-//! [`net::Peers`]; the `node` crate constructs and starts them. Rule numbers such as docs/protocols.md#write-quorum
-//! refer to `docs/protocols.md`.
+//! [`net::Peers`]; the `node` crate constructs and starts them.
 
 pub mod balance;
 mod control_state;

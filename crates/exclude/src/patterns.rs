@@ -47,9 +47,6 @@ struct Group {
 
 impl Excludes {
     /// Compiles the patterns of a set with these roots, which are absolute paths.
-    ///
-    /// # Errors
-    /// As [`validate`].
     pub fn new(patterns: &[String], roots: &[String]) -> Result<Self, ExcludeError> {
         let is_absolute = |pattern: &String| {
             roots.iter().any(|root| glob_of(pattern).strip_prefix(root).is_some_and(|rest| rest.starts_with('/')))

@@ -69,18 +69,12 @@ impl Gateway {
     }
 
     /// Starts a request through an export that has just been read. The caller has checked that the client may use it.
-    ///
-    /// # Errors
-    /// The session cannot be opened.
     pub async fn access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
         let subject = export.subject(credentials.clone());
         self.access_as(Some((subject, Requester { export: export.name.clone(), credentials }))).await
     }
 
     /// Starts an administrator's request, which may do anything in the whole file system.
-    ///
-    /// # Errors
-    /// The session cannot be opened.
     pub async fn unrestricted_access(&self) -> Result<Access> {
         self.access_as(None).await
     }
@@ -103,9 +97,6 @@ impl Gateway {
     }
 
     /// Commits buffered writes and closes the session.
-    ///
-    /// # Errors
-    /// As for [`Vfs::shutdown`].
     pub async fn shutdown(&self) -> Result<()> {
         match self.files.get() {
             Some(files) => files.vfs.shutdown().await,

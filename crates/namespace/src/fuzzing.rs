@@ -31,9 +31,6 @@ pub fn row(bytes: &[u8]) {
 
 /// Returns a seed corpus: all rows of a store after applying `batch` one request per entry, plus deferred-work rows
 /// that would otherwise take thousands of extents to produce.
-///
-/// # Errors
-/// Fails if the store in `dir` cannot be created, written or read.
 pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreError> {
     let store = Store::open(dir)?;
     for (index, request) in (1..).zip(&batch.requests) {

@@ -42,18 +42,12 @@ impl std::fmt::Display for NetOperation {
 }
 
 /// Listens on a TCP address. Port 0 selects a free port.
-///
-/// # Errors
-/// Returns the OS error with the address.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, NetError> {
     TcpListener::bind(address).await.map_err(|source| error(address, NetOperation::Listen, source))
 }
 
 /// Connects to `host:port` and sets `TCP_NODELAY`.
-///
-/// # Errors
-/// Returns the OS error with the address.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
     let connected = TcpStream::connect(address).await;

@@ -90,9 +90,6 @@ pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
 }
 
 /// Validates a log filter.
-///
-/// # Errors
-/// The filter is invalid.
 pub fn check_filter(filter: &str) -> Result<(), TelemetryError> {
     parse(filter).map(drop)
 }

@@ -59,9 +59,6 @@ impl Calendar {
     }
 
     /// Returns the calendar of a schedule, or `None` if it runs on demand only.
-    ///
-    /// # Errors
-    /// The expression or the time zone is invalid.
     pub fn of(spec: &ScheduleSpec) -> Result<Option<Self>, SpecError> {
         match &spec.expression {
             Some(expression) => Self::parse(expression, spec.timezone.as_deref()).map(Some),

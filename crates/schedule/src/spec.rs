@@ -44,26 +44,17 @@ pub fn validate(spec: &ScheduleSpec) -> Result<(), SpecError> {
 }
 
 /// Checks the name of a policy or snapshot schedule.
-///
-/// # Errors
-/// [`SpecError::Name`].
 pub fn validate_name(name: &str) -> Result<(), SpecError> {
     let is_valid = (1..=NAME_LENGTH_MAX).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_control());
     if is_valid { Ok(()) } else { Err(SpecError::Name(name.to_owned())) }
 }
 
 /// Looks up an IANA time zone; `None` is UTC.
-///
-/// # Errors
-/// [`SpecError::TimeZone`].
 pub fn time_zone(name: Option<&str>) -> Result<TimeZone, SpecError> {
     name.map_or(Ok(TimeZone::UTC), |name| TimeZone::get(name).map_err(|_| SpecError::TimeZone(name.to_owned())))
 }
 
 /// Parses the URL of a webhook.
-///
-/// # Errors
-/// [`SpecError::Webhook`].
 pub fn webhook_url(text: &str) -> Result<Url, SpecError> {
     Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(SpecError::Webhook)
 }

@@ -26,9 +26,6 @@ pub struct Timing {
 
 impl Timing {
     /// Evaluates a schedule at the wall clock time `now`.
-    ///
-    /// # Errors
-    /// The expression or the time zone is invalid on this host.
     pub fn of(spec: &ScheduleSpec, state: &ScheduleState, now: Timestamp) -> Result<Self, SpecError> {
         let Some(calendar) = Calendar::of(spec)?.filter(|_| !spec.paused) else { return Ok(Self::default()) };
         let slot = if state.cursor > now.plus(SKEW_MAX) { Some(now) } else { calendar.next_after(state.cursor) };

@@ -3,9 +3,6 @@
 use std::time::Duration;
 
 /// Parses a duration such as `0`, `90m`, `24h` or `7d`.
-///
-/// # Errors
-/// A description of the syntax.
 pub fn parse_duration(input: &str) -> Result<Duration, String> {
     if input == "0" {
         return Ok(Duration::ZERO);
@@ -26,9 +23,6 @@ pub fn exact_duration(duration: Duration) -> String {
 }
 
 /// Parses a byte count with an optional binary unit.
-///
-/// # Errors
-/// A description of the syntax.
 pub fn parse_bytes(input: &str) -> Result<u64, String> {
     let digits = input.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = input.strip_prefix(digits).unwrap_or_default();

@@ -43,12 +43,12 @@ pub use cluster::replica::{
 };
 pub use cluster::rule::{PlacementCheck, PlacementRule};
 pub use cluster::topology::{Node, PlacementGroup, Replica, ReplicaState};
-pub use error::OperationError;
 pub use error::detail::{
     CloneFault, CommitPart, ExtentFault, JobStep, PhaseFault, Quantity, RecordKind, UnknownNumber, UseKind,
 };
 pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
+pub use error::operation::OperationError;
 pub use fs::attributes::{
     AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN, without_set_id,
 };

@@ -57,18 +57,12 @@ impl Tls {
     }
 
     /// Reads the files for [`Self::from_pem`]. Blocks.
-    ///
-    /// # Errors
-    /// A file is unreadable or invalid.
     pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         Self::from_pem(&files.read(certificate)?, &files.read(key)?)
     }
 
     /// Reads a certificate and key from one file, which is first created with a self-signed certificate for `host` if it
     /// does not exist. Keeping the file keeps the exceptions that users have added to their browsers valid. Blocks.
-    ///
-    /// # Errors
-    /// The file cannot be read or written, or is invalid.
     pub fn self_signed(files: &Files, path: &Path, host: &str) -> Result<Self, TlsError> {
         if !files.exists(path)? {
             let generated = rcgen::generate_simple_self_signed(vec![host.to_owned()]);

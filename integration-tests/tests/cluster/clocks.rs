@@ -1,5 +1,5 @@
-//! Wrong clocks and clock jumps. By docs/protocols.md#cluster-time, cluster time follows the leader's clock only in
-//! bounded steps.
+//! Wrong clocks and clock jumps. Cluster time follows the leader's clock only in bounded steps
+//! (docs/protocols.md#cluster-time).
 
 use std::fs;
 use std::time::Duration;

@@ -112,8 +112,8 @@ fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
     purged.unwrap();
 }
 
-/// Only the first definite answer counts, because a file that appears later means a stale read. Rule
-/// docs/protocols.md#linearizable-reads: reads are linearizable.
+/// Only the first definite answer counts, because a file that appears later means a stale read
+/// (docs/protocols.md#linearizable-reads).
 fn check_files(cluster: &Cluster, acknowledged: &Acknowledged) {
     for (number, (path, length)) in acknowledged.iter().enumerate() {
         let cli = cluster.cli(number % NODES + 1);

@@ -1,5 +1,5 @@
-//! The CLI closes its session on exit. By docs/protocols.md#orphans, unpublished blocks are garbage collected once
-//! their session has ended.
+//! The CLI closes its session on exit. Unpublished blocks are garbage collected once their session has ended
+//! (docs/protocols.md#orphans).
 
 use std::fs;
 use std::io::Write;

@@ -70,9 +70,6 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Creates an acceptor that presents `credentials` and trusts client certificates issued by `authority`.
-    ///
-    /// # Errors
-    /// The credentials or the CA certificate are invalid.
     pub fn new(
         credentials: &Credentials,
         authority: &AuthorityCertificate,
@@ -87,9 +84,6 @@ impl Acceptor {
     }
 
     /// Presents `credentials` in all later handshakes.
-    ///
-    /// # Errors
-    /// The credentials or the CA certificate are invalid.
     pub fn set_credentials(&self, credentials: &Credentials, authority: &AuthorityCertificate) -> Result<(), PkiError> {
         *self.tls.write() = TlsAcceptor::from(Arc::new(server_config(credentials, authority)?));
         Ok(())

@@ -1,6 +1,7 @@
 //! Read keys: the private keys of the repositories that the cluster tiers to (docs/protocols.md#block-locations).
 //!
-//! An administrator grants a key, as an exception to docs/protocols.md#write-only-nodes.
+//! An administrator grants a key, as an exception to the rule that nodes cannot read backups
+//! (docs/protocols.md#write-only-nodes).
 //! A [`ReadKey`] record says that the nodes should hold
 //! it. Each node fetches the key while the record exists, and deletes it afterwards.
 

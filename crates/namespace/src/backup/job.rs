@@ -56,9 +56,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
     }
 }
 
-/// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy (
-/// docs/protocols.md#linear-history), or if no site is eligible. One whose recovery kit was never exported is not,
-/// since the backup could then be impossible to decrypt (docs/protocols.md#write-only-nodes).
+/// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy
+/// (docs/protocols.md#linear-history), or if no site is eligible. A site whose recovery kit was never exported is not
+/// eligible, since the backup could be impossible to decrypt (docs/protocols.md#write-only-nodes).
 fn start(
     tx: &mut Transaction<'_>,
     id: PolicyId,

@@ -8,9 +8,6 @@ use crate::storage::database::Database;
 use crate::{Family, StoreError};
 
 /// Writes a raw row into a closed store.
-///
-/// # Errors
-/// Fails if the store cannot be opened or written.
 pub fn put_row(dir: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
     let database = Database::open(dir)?;
     let mut batch = WriteBatch::default();

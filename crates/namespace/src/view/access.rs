@@ -36,9 +36,6 @@ impl View {
     }
 
     /// Like [`Self::xattrs_after`], but omits the attributes that the subject may not read.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn readable_xattrs_after(
         &self,
         subject: &Subject,

@@ -23,9 +23,6 @@ pub struct NamedLock {
 /// Advisory locks. Always read at the head.
 impl View {
     /// Returns a lock that conflicts with `wanted`, as `F_GETLK` does.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn conflicting_lock(&self, lin: Lin, session: SessionId, wanted: &Lock) -> Result<Option<HeldLock>, Failure> {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let owner = LockOwner { lin, kind: wanted.kind, session, owner: wanted.owner };
@@ -35,9 +32,6 @@ impl View {
     }
 
     /// Returns the locks of live sessions on a file, byte-range locks first.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, Failure> {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let mut locks = Vec::new();

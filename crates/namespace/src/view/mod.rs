@@ -133,9 +133,6 @@ impl View {
     }
 
     /// Checks all invariants in FORMAT.md and returns the first 100 inconsistencies. Reads every row a few times.
-    ///
-    /// # Errors
-    /// Fails if a row cannot be decoded, or if the store cannot be read.
     pub fn check(&self) -> Result<Vec<Inconsistency>, StoreError> {
         check::check(&*self.rows)
     }

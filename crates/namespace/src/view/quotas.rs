@@ -16,9 +16,6 @@ use crate::storage::tree;
 /// Quotas. Always read at the head.
 impl View {
     /// Returns an account's quota and usage.
-    ///
-    /// # Errors
-    /// Fails if the account has no quota, or if the store cannot be read.
     pub fn quota(&self, account: Account) -> Result<Quota, Failure> {
         Ok(self.find_quota(account)?.ok_or_else(|| no_quota(account))?)
     }
@@ -37,9 +34,6 @@ impl View {
     }
 
     /// Returns the enforced quota with the fewest free bytes among those that cover a directory's contents.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn tightest_quota(&self, directory: Lin) -> Result<Option<Quota>, Failure> {
         tree::directory(&*self.rows, ReadPoint::Head, directory)?;
         let limiting = self.quotas_over(directory)?.into_iter().filter(|quota| quota.state == QuotaState::Enforced);
@@ -48,9 +42,6 @@ impl View {
 
     /// Returns what the quotas leave for the owner `uid` at a file or in a directory. One whose usage is still being counted
     /// leaves nothing, since it may turn out to be exhausted.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn quota_headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, Failure> {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let mut quotas = self.quotas_over(lin)?;

@@ -14,34 +14,22 @@ use crate::storage::read::Read as _;
 /// Records are always read at the head.
 impl View {
     /// Returns a record, if it exists.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read, or the record does not decode.
     pub fn record<R: Record>(&self, name: &str) -> Result<Option<Stored<R>>, StoreError> {
         let key = RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() };
         self.rows.row::<Records>(&key)?.map(|row| decode(stored(key, row))).transpose()
     }
 
     /// Returns all records of a kind, sorted by name.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read, or a record does not decode.
     pub fn records<R: Record>(&self) -> Result<Vec<Stored<R>>, StoreError> {
         self.records_with_prefix("")
     }
 
     /// Returns the records of a kind whose names start with `prefix`, sorted by name.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read, or a record does not decode.
     pub fn records_with_prefix<R: Record>(&self, prefix: &str) -> Result<Vec<Stored<R>>, StoreError> {
         self.raw_records(R::KIND, prefix)?.into_iter().map(decode).collect()
     }
 
     /// Returns up to `limit` records of a kind whose names follow `after`, sorted by name.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read, or a record does not decode.
     pub fn records_after<R: Record>(&self, after: &str, limit: usize) -> Result<Vec<Stored<R>>, StoreError> {
         let after = RecordKey { kind: R::KIND.to_owned(), name: after.to_owned() };
         let rows = self.rows.rows::<Records>(RecordKey::range(R::KIND, "").after(&after)).take(limit);

@@ -63,9 +63,6 @@ impl View {
     }
 
     /// Returns a node by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn node(&self, id: NodeId) -> Result<Node, Failure> {
         Ok(self.rows.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
     }
@@ -83,9 +80,6 @@ impl View {
     }
 
     /// Returns a pool by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn pool(&self, id: PoolId) -> Result<Pool, Failure> {
         self.required::<Pools>(RecordKind::Pool, &id)
     }
@@ -96,9 +90,6 @@ impl View {
     }
 
     /// Returns a placement group by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn placement_group(&self, id: PgId) -> Result<PlacementGroup, Failure> {
         self.required::<Pgs>(RecordKind::PlacementGroup, &id)
     }
@@ -109,17 +100,11 @@ impl View {
     }
 
     /// Returns a site by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn site(&self, id: SiteId) -> Result<Site, Failure> {
         self.required::<Sites>(RecordKind::Site, &id)
     }
 
     /// Returns a site by name.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn site_by_name(&self, name: &str) -> Result<Site, Failure> {
         self.site(SiteId(self.id_by_name(Named::Site, RecordKind::Site, name)?))
     }
@@ -130,17 +115,11 @@ impl View {
     }
 
     /// Returns a policy by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn policy(&self, id: PolicyId) -> Result<Policy, Failure> {
         Ok(self.required::<Policies>(RecordKind::Policy, &id)?.policy)
     }
 
     /// Returns a policy by name.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn policy_by_name(&self, name: &str) -> Result<Policy, Failure> {
         self.policy(PolicyId(self.id_by_name(Named::Policy, RecordKind::Policy, name)?))
     }
@@ -158,9 +137,6 @@ impl View {
     }
 
     /// Returns a job by id.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn job(&self, id: JobId) -> Result<Job, Failure> {
         self.required::<Jobs>(RecordKind::Job, &id)
     }
@@ -195,17 +171,11 @@ impl View {
     }
 
     /// Returns a snapshot by id, even while it is being deleted.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
         Ok(self.required::<Snapshots>(RecordKind::Snapshot, &id)?.snapshot)
     }
 
     /// Returns a live snapshot by name.
-    ///
-    /// # Errors
-    /// Fails if it does not exist, or if the store cannot be read.
     pub fn snapshot_by_name(&self, name: &str) -> Result<Snapshot, Failure> {
         self.snapshot(SnapshotId(self.id_by_name(Named::Snapshot, RecordKind::Snapshot, name)?))
     }

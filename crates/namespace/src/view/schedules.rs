@@ -32,9 +32,6 @@ impl View {
     }
 
     /// Returns the sites of the policy that has the record `id`.
-    ///
-    /// # Errors
-    /// Fails if the policy does not exist, or the store cannot be read.
     pub fn destinations(&self, id: PolicyId) -> Result<Destinations, Failure> {
         Destinations::load(&*self.rows, id)
     }

@@ -93,18 +93,12 @@ pub enum SeekResult {
 /// Files and directories, at the head or at the view's snapshot.
 impl View {
     /// Returns an inode's `stat` attributes.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn attributes(&self, lin: Lin) -> Result<Attributes, Failure> {
         let version = tree::inode(&*self.rows, self.point, lin)?;
         Ok(version.row.attributes(lin, version.revision))
     }
 
     /// Like [`Self::attributes`], but subtracts the holes among a file's first extents from its allocated size.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn stat(&self, lin: Lin) -> Result<Attributes, Failure> {
         let File { mut attributes, content, .. } = self.file(lin)?;
         match content {
@@ -126,9 +120,6 @@ impl View {
     }
 
     /// Returns an inode's attributes and content in one lookup.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn file(&self, lin: Lin) -> Result<File, Failure> {
         let version = tree::inode(&*self.rows, self.point, lin)?;
         let attributes = version.row.attributes(lin, version.revision);
@@ -136,9 +127,6 @@ impl View {
     }
 
     /// Looks up a name in a directory.
-    ///
-    /// # Errors
-    /// Fails if `parent` is not an existing directory, if the name does not exist, or if the store cannot be read.
     pub fn lookup(&self, parent: Lin, name: &Name) -> Result<DirectoryEntry, Failure> {
         tree::directory(&*self.rows, self.point, parent)?;
         let key = EntryKey { parent, name: name.clone() };
@@ -147,9 +135,6 @@ impl View {
     }
 
     /// Returns up to `limit` directory entries in byte order, starting after `after`.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
         tree::directory(&*self.rows, self.point, lin)?;
         let mut range = KeyRange::prefix(lin.encode());
@@ -164,18 +149,12 @@ impl View {
     }
 
     /// Returns an inode's kind-specific content.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn content(&self, lin: Lin) -> Result<StoredContent, Failure> {
         Ok(self.file(lin)?.content)
     }
 
     /// Returns up to `limit` extents, including tails, that end after `offset`. A page may be shorter if it has many
     /// tail bytes or the file was recently truncated. Inline files have no extents.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn list_extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<FileExtents, Failure> {
         let Stamped { revision: changed, row } = tree::inode(&*self.rows, self.point, lin)?;
         let mut page = FileExtents { extents: Vec::new(), next: None, changed, size: row.size, since: None };
@@ -204,9 +183,6 @@ impl View {
 
     /// Returns up to `limit` block extents that end after `offset`, skipping tails. The next page starts at the end of
     /// the last extent.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<Vec<PublishedExtent>, Failure> {
         let inode = tree::file(&*self.rows, self.point, lin)?;
         let Body::Extents(since) = inode.body else { return Ok(Vec::new()) };
@@ -221,9 +197,6 @@ impl View {
     }
 
     /// Finds the next data or hole at or after `offset`, scanning at most `limit` extents including orphans.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn seek(&self, lin: Lin, offset: u64, what: Seek, limit: usize) -> Result<SeekResult, Failure> {
         let inode = tree::file(&*self.rows, self.point, lin)?;
         if offset >= inode.size {
@@ -250,9 +223,6 @@ impl View {
     }
 
     /// Returns the target of a symbolic link.
-    ///
-    /// # Errors
-    /// Fails if the LIN is not an existing symbolic link, or if the store cannot be read.
     pub fn symlink_target(&self, lin: Lin) -> Result<Bytes, Failure> {
         let file = self.file(lin)?;
         match file.content {
@@ -262,9 +232,6 @@ impl View {
     }
 
     /// Returns all extended attributes of an inode in name order.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs(&self, lin: Lin) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         // Most inodes have none, and a scan costs several times as much as a lookup.
         if tree::inode(&*self.rows, self.point, lin)?.row.xattrs == 0 {
@@ -275,9 +242,6 @@ impl View {
 
     /// Returns a page of extended attributes after `after`, and whether more follow. A page has at most `bytes_max`
     /// bytes, but always at least one attribute.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs_after(
         &self,
         lin: Lin,
@@ -303,9 +267,6 @@ impl View {
     }
 
     /// Returns the value of an extended attribute.
-    ///
-    /// # Errors
-    /// Fails if the inode or the attribute does not exist, or if the store cannot be read.
     pub fn xattr(&self, lin: Lin, name: &Bytes) -> Result<Bytes, Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
         let missing = || OperationError::NoXattr { lin, name: name.escape_ascii().to_string() };
@@ -314,9 +275,6 @@ impl View {
     }
 
     /// Returns an inode's links as (parent, name). The root and unlinked inodes have none.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
         Ok(tree::links(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
@@ -329,9 +287,6 @@ impl View {
     }
 
     /// Returns a directory's path, or `None` if it was removed or the path exceeds `PATH_MAX`.
-    ///
-    /// # Errors
-    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn directory_path(&self, lin: Lin) -> Result<Option<Bytes>, Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
         let Some(names) = tree::path_components(&*self.rows, self.point, lin)? else { return Ok(None) };

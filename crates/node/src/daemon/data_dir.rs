@@ -16,9 +16,6 @@ pub struct DataDir {
 
 impl DataDir {
     /// Creates the directory if needed, and locks it.
-    ///
-    /// # Errors
-    /// Another process holds the lock, or an I/O error occurred.
     pub fn open(files: &Files, path: &Path) -> Result<Self, NodeError> {
         files.create_dirs(path)?;
         let lock = files.lock(&path.join("lock"))?;

@@ -23,9 +23,6 @@ const START_LIMIT: Duration = Duration::from_secs(10);
 const TIME_LIMIT: Duration = Duration::from_secs(45);
 
 /// Has up to three nodes measure the target, one after the other, and grades it. The caller fills in the name.
-///
-/// # Errors
-/// No node could measure it.
 pub async fn diagnose(
     member: &Member,
     target: peer::MeasureRequest,

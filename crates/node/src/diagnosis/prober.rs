@@ -17,9 +17,6 @@ const TRANSFER_SECONDS: f64 = 1.0;
 const RESOLUTION: f64 = 1e-5;
 
 /// Measures the target over a new connection.
-///
-/// # Errors
-/// The target is unreachable, or a workload failed.
 pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
     let identity = crate::lifecycle::client_identity(&member.credentials.borrow());
     let tls = ClientTls {

@@ -22,9 +22,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
 
 /// Performs a workload.
-///
-/// # Errors
-/// The request is invalid, or a volume failed.
 pub async fn run(daemon: &Daemon, request: ProbeRequest) -> Result<ProbeResponse, ClusterError> {
     if request.response_length > PADDING_MAX {
         return Err(InvalidMessage::Range { field: "response_length", value: request.response_length.into() }.into());

@@ -14,9 +14,6 @@ use crate::NodeError;
 use crate::daemon::Daemon;
 
 /// Stops everything but the admin socket, for good.
-///
-/// # Errors
-/// The identity file or the keystore cannot be written.
 pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeError> {
     // Close the TLS port first, so that clients fail over instead of receiving an error.
     daemon.network.shutdown().cancel();

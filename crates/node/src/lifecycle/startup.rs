@@ -25,9 +25,6 @@ const OPEN_FILES: u64 = 4096;
 const OPEN_FILES_PER_VOLUME: u64 = 512;
 
 /// Runs a node until SIGTERM or SIGINT.
-///
-/// # Errors
-/// Startup failed, or an essential task failed.
 pub fn run(config: &Path) -> Result<(), NodeError> {
     let platform = Platform::real();
     let config = Config::read(&platform.files, config)?;

@@ -142,9 +142,6 @@ impl Tasks {
     }
 
     /// Spawns long-lived blocking work on a dedicated thread.
-    ///
-    /// # Errors
-    /// The operating system could not create the thread.
     pub fn spawn_thread<F, T>(&self, name: &str, on_error: OnError, work: F) -> std::io::Result<()>
     where
         F: FnOnce() -> T + Send + 'static,

@@ -68,9 +68,6 @@ pub struct Listener {
 
 impl Listener {
     /// Loads the certificate and binds the port.
-    ///
-    /// # Errors
-    /// Either fails.
     pub async fn bind(config: Config, files: Files) -> Result<Self, ListenError> {
         let paths = config.certificate.clone().zip(config.key.clone());
         let load = move || paths.map(|(certificate, key)| web::Tls::load(&files, &certificate, &key)).transpose();

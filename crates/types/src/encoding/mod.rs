@@ -78,9 +78,6 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeErr
 }
 
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
-///
-/// # Errors
-/// Same as [`decode`].
 pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
     let mut decoder = decoder::Decoder::new(bytes);
     let value = T::deserialize(&mut decoder)?;

@@ -47,9 +47,6 @@ pub enum NameError {
 
 impl Name {
     /// Validates a file name.
-    ///
-    /// # Errors
-    /// Returns a [`NameError`] if the bytes are not a valid name.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, NameError> {
         let bytes = bytes.into();
         if bytes.is_empty() {

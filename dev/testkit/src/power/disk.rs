@@ -88,9 +88,6 @@ impl Disk {
     }
 
     /// Checks that the disk is writable, as opening a file for writing does.
-    ///
-    /// # Errors
-    /// The disk is read-only.
     pub fn check_writable(&self) -> Result<(), FsError> {
         if self.device_state == DeviceState::ReadOnly { Err(FsError::ReadOnly) } else { Ok(()) }
     }
@@ -120,18 +117,12 @@ impl Disk {
     }
 
     /// Looks up a name in a directory.
-    ///
-    /// # Errors
-    /// The directory or the name does not exist.
     pub fn lookup(&self, parent: InodeNumber, name: &OsStr) -> Result<InodeNumber, FsError> {
         self.directory(parent)?;
         self.names.get(parent, name).ok_or(FsError::NotFound)
     }
 
     /// Returns an inode's attributes.
-    ///
-    /// # Errors
-    /// The inode does not exist.
     pub fn status(&self, number: InodeNumber) -> Result<Status, FsError> {
         let node = self.node(number)?;
         let (length, pages) = node.body.as_ref().map_or((0, 0), |body| (body.length(), body.pages()));
@@ -145,26 +136,17 @@ impl Disk {
     }
 
     /// Lists a directory.
-    ///
-    /// # Errors
-    /// The inode is not a directory.
     pub fn list(&self, directory: InodeNumber) -> Result<Entries, FsError> {
         self.directory(directory)?;
         Ok(self.names.of(directory).cloned().unwrap_or_default())
     }
 
     /// Creates an empty file.
-    ///
-    /// # Errors
-    /// The name exists, or the parent is not a directory.
     pub fn create(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
         self.create_node(parent, name, Node { mode, opens: 0, body: Some(FileBody::default()) })
     }
 
     /// Creates a directory.
-    ///
-    /// # Errors
-    /// As for [`Disk::create`].
     pub fn create_directory(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
         self.create_node(parent, name, Node { mode, opens: 0, body: None })
     }
@@ -179,9 +161,6 @@ impl Disk {
     }
 
     /// Creates a hard link.
-    ///
-    /// # Errors
-    /// The name exists, or the inode is a directory.
     pub fn link(&mut self, number: InodeNumber, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.body(number)?;
         self.check_free(parent, name)?;
@@ -189,27 +168,18 @@ impl Disk {
     }
 
     /// Unlinks a file.
-    ///
-    /// # Errors
-    /// The name does not exist or refers to a directory.
     pub fn unlink(&mut self, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.body(self.lookup(parent, name)?)?;
         self.step(Step::one(parent, name, None))
     }
 
     /// Removes an empty directory.
-    ///
-    /// # Errors
-    /// The name does not exist or is not an empty directory.
     pub fn remove_directory(&mut self, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.check_empty(self.lookup(parent, name)?)?;
         self.step(Step::one(parent, name, None))
     }
 
     /// Renames an entry. Relies on the kernel to reject moving a directory below itself.
-    ///
-    /// # Errors
-    /// As for POSIX `rename`.
     pub fn rename(
         &mut self,
         from: (InodeNumber, &OsStr),
@@ -229,9 +199,6 @@ impl Disk {
     }
 
     /// Reads a range of a file.
-    ///
-    /// # Errors
-    /// The inode is not a file, or the device has failed.
     pub fn read(&self, number: InodeNumber, offset: u64, length: u64) -> Result<Vec<u8>, FsError> {
         match self.device_state {
             DeviceState::Healthy | DeviceState::ReadOnly => Ok(self.body(number)?.read(offset, length)),
@@ -240,9 +207,6 @@ impl Disk {
     }
 
     /// Writes to a file, entirely or not at all.
-    ///
-    /// # Errors
-    /// The inode is not a file, or the disk is full.
     pub fn write(&mut self, number: InodeNumber, offset: u64, bytes: &[u8]) -> Result<(), FsError> {
         let new = self.body(number)?.new_pages(offset, bytes.len() as u64);
         if new > self.space().1 {
@@ -253,27 +217,18 @@ impl Disk {
     }
 
     /// Punches a hole.
-    ///
-    /// # Errors
-    /// The inode is not a file.
     pub fn punch(&mut self, number: InodeNumber, offset: u64, length: u64) -> Result<(), FsError> {
         self.body_mut(number)?.punch(offset, length);
         Ok(())
     }
 
     /// Sets a file's length.
-    ///
-    /// # Errors
-    /// The inode is not a file.
     pub fn resize(&mut self, number: InodeNumber, length: u64) -> Result<(), FsError> {
         self.body_mut(number)?.resize(length);
         Ok(())
     }
 
     /// Sets permission bits.
-    ///
-    /// # Errors
-    /// The inode does not exist.
     pub fn set_mode(&mut self, number: InodeNumber, mode: u16) -> Result<(), FsError> {
         self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.mode = mode;
         Ok(())
@@ -302,9 +257,6 @@ impl Disk {
     }
 
     /// Opens a handle, which keeps the file alive after it is unlinked.
-    ///
-    /// # Errors
-    /// The inode does not exist.
     pub fn open(&mut self, number: InodeNumber) -> Result<(), FsError> {
         self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.opens += 1;
         Ok(())

@@ -72,9 +72,6 @@ impl Recorder {
 
     /// Writes a disk's contents into an empty directory and starts recording there, for example to lose power again
     /// during recovery.
-    ///
-    /// # Errors
-    /// Writing the real files failed.
     pub fn materialize(root: &Path, disk: Disk) -> io::Result<Arc<Self>> {
         write_dir(&disk, ROOT, root)?;
         Ok(Self::of(root, disk))

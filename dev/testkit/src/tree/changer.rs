@@ -77,9 +77,6 @@ impl fmt::Display for Change {
 
 /// Applies up to `count` changes below `root` and returns them. Cycles through all thirteen kinds, skipping those for
 /// which the tree has no target.
-///
-/// # Errors
-/// A system call failed.
 pub fn change(root: &Path, count: u64, seed: &Seed) -> Result<Vec<Change>, TestkitError> {
     let mut changer = Changer { seed, root, directories: Vec::new(), files: Vec::new(), counter: 0 };
     changer.rescan()?;

@@ -42,9 +42,6 @@ pub struct TreeSummary {
 }
 
 /// Generates a tree at `root`, which must not exist.
-///
-/// # Errors
-/// A system call failed.
 pub fn make(root: &Path, options: TreeOptions, seed: &Seed) -> Result<TreeSummary, TestkitError> {
     let mut generator = Generator {
         seed,
