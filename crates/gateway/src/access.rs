@@ -84,7 +84,7 @@ impl Access {
     /// Resolves a path from the root of the export. Symbolic links are not followed.
     pub async fn resolve(&self, path: &[u8]) -> Result<Stat> {
         let mut stat = self.stat(self.root()).await?;
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+        for name in types::path_components(path) {
             stat = self.lookup(directory(stat)?.node, Bytes::copy_from_slice(name)).await?;
         }
         Ok(stat)

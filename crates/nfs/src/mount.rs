@@ -7,7 +7,7 @@ use nfs3_types::mount::{self, MNTPATHLEN, dirpath, export_node, fhandle3, mountr
 use nfs3_types::nfs3::nfsstat3;
 use nfs3_types::rpc::auth_flavor;
 use nfs3_types::xdr_codec::{List, Opaque};
-use types::{Credentials, Export, FileKind};
+use types::{path_components, Credentials, Export, FileKind};
 
 use crate::Server;
 use crate::convert::{Result, Status};
@@ -41,9 +41,10 @@ impl Server {
             return Err(Status(nfsstat3::NFS3ERR_NAMETOOLONG));
         }
         let exports = self.exports_for(client).await?;
-        let names = components(path);
+        let names: Vec<_> = path_components(path).collect();
         let containing = exports.iter().filter_map(|export| {
-            Some((export, names.strip_prefix(components(export.path.as_bytes()).as_slice())?.join(&b'/')))
+            let root: Vec<_> = path_components(export.path.as_bytes()).collect();
+            Some((export, names.strip_prefix(root.as_slice())?.join(&b'/')))
         });
         let (export, rest) = containing.min_by_key(|(_, rest)| rest.len()).ok_or(Status(nfsstat3::NFS3ERR_ACCES))?;
         let stat = self.gateway.access(export, credentials).await?.resolve(&rest).await?;
@@ -66,8 +67,4 @@ impl Server {
 
 pub fn empty_list() -> Bytes {
     encode(&List::<u32>::default())
-}
-
-fn components(path: &[u8]) -> Vec<Vec<u8>> {
-    path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect()
 }

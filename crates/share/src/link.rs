@@ -111,7 +111,7 @@ impl Link {
 
     /// Returns the name that visitors see. They learn nothing about the directories above it.
     pub fn name(&self) -> &[u8] {
-        self.path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()).unwrap_or(b"Files".as_slice())
+        types::path_components(&self.path).next_back().unwrap_or(b"Files".as_slice())
     }
 }
 

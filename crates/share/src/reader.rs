@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use namespace::{Accessor, Failure, File, Need, View};
-use types::{Acl, Attributes, FileKind, Lin, Name, NameError, OperationError, Permissions, Subject};
+use types::{Acl, Attributes, FileKind, Lin, Name, OperationError, Permissions, Subject};
 
 use crate::link::unless_rejected;
 
@@ -25,18 +25,6 @@ pub struct Listing {
     pub entries: Vec<(Name, Attributes)>,
     /// The name after which the next page begins, if there is one.
     pub next: Option<Name>,
-}
-
-/// Splits a path at its slashes.
-pub fn split(path: &[u8]) -> Result<Vec<Name>, NameError> {
-    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-    names.map(|name| Name::new(Bytes::copy_from_slice(name))).collect()
-}
-
-/// Returns the absolute path that consists of `names`.
-pub fn join(names: &[Name]) -> Vec<u8> {
-    let path = names.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/');
-    [b"/".as_slice(), &path].concat()
 }
 
 impl<'a> Reader<'a> {

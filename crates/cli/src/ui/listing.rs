@@ -48,7 +48,7 @@ impl ListEntry<'_> {
     fn value(&self) -> Value {
         let mut value = text::attributes(self.attributes);
         if let Some(object) = value.as_object_mut() {
-            let last = self.path.rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());
+            let last = types::path_components(self.path).next_back();
             object.insert("path".to_owned(), text::name(self.path));
             object.insert("name".to_owned(), last.map_or(json!("/"), text::name));
             if let Some(target) = self.target {

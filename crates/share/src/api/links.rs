@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{
+use types::{RelativePath, 
     Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, Stored, Subject,
     Timestamp,
 };
@@ -15,7 +15,7 @@ use wire::v1;
 use super::{Actor, Shares, failure, figures, invalid, slots};
 use crate::figures::Figures;
 use crate::link::{Confinement, Link, unconfined};
-use crate::reader::{self, Reader};
+use crate::reader::Reader;
 use crate::slot::SECONDS_PER_DAY;
 use crate::token::Token;
 
@@ -52,7 +52,7 @@ impl Shares {
             let link = Link {
                 hash: token.hash(),
                 root: root.lin,
-                path: reader::join(&names),
+                path: RelativePath::from_iter(&names).absolute(),
                 creator: actor.principal.to_string(),
                 account: actor.account.clone(),
                 owner: confinement.as_ref().map_or(root.uid, |confinement| confinement.credentials.uid),
@@ -132,7 +132,7 @@ fn parse_path(path: &[u8]) -> Result<Vec<Name>, ClusterError> {
     if path.is_empty() || path.len() > PATH_LENGTH_MAX {
         return Err(invalid(format!("the path to share must be 1 to {PATH_LENGTH_MAX} bytes long")));
     }
-    reader::split(path).map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
+    RelativePath::parse(path).map(|path| path.names()).map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
 }
 
 fn lifetime(seconds: u64) -> Result<Duration, ClusterError> {
@@ -159,7 +159,7 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, C
         }
         error => error.to_string(),
     };
-    Err(wire::Failure { message: format!("{}: {reason}", display(&reader::join(path))), ..error.into() }.into())
+    Err(wire::Failure { message: format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute())), ..error.into() }.into())
 }
 
 /// Enforces a creator's limit, and returns the deletes of its oldest ended links.
@@ -209,10 +209,10 @@ fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) ->
 /// Returns a path of an inode from the directory `base`, if its first link is beneath it.
 fn current_path(view: &View, base: Lin, lin: Lin) -> Result<Option<Vec<u8>>, ClusterError> {
     let names = |directory| -> Result<Option<Vec<Name>>, ClusterError> {
-        Ok(view.directory_path(directory)?.and_then(|path| reader::split(&path).ok()))
+        Ok(view.directory_path(directory)?.and_then(|path| RelativePath::parse(&path).ok()).map(|path| path.names()))
     };
     let Some((parent, name)) = view.links(lin)?.into_iter().next() else { return Ok(None) };
     let (Some(base), Some(mut path)) = (names(base)?, names(parent)?) else { return Ok(None) };
     path.push(name);
-    Ok(path.strip_prefix(base.as_slice()).map(reader::join))
+    Ok(path.strip_prefix(base.as_slice()).map(|names| RelativePath::from_iter(names).absolute()))
 }

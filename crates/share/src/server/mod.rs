@@ -122,7 +122,7 @@ impl Server {
     }
 
     fn count(&self, visit: &Visit, counts: Counts) {
-        let content = web::name::display(&crate::reader::join(&visit.path));
+        let content = web::name::display(&types::RelativePath::from_iter(&visit.path).absolute());
         self.counter.add(&visit.token.id(), &content, &visit.region, counts);
     }
 

@@ -1,12 +1,12 @@
 //! The pages that visitors see. They have no scripts, and load nothing but the stylesheet.
 
 use maud::{Markup, html};
-use types::{Attributes, FileKind, Name, Timestamp};
+use types::{RelativePath, Attributes, FileKind, Name, Timestamp};
 use web::format::{bytes, time};
 use web::name::{display, encode};
 
 use super::visit::{Content, Found, Visit};
-use crate::reader::{Listing, join};
+use crate::reader::Listing;
 use crate::slot::Slot;
 
 /// Returns the page of a file or directory.
@@ -39,7 +39,7 @@ fn document(title: &str, body: &Markup) -> Markup {
 }
 
 fn href(visit: &Visit, path: &[Name]) -> String {
-    format!("{}{}", visit.token.path(), encode(&join(path)).trim_end_matches('/'))
+    format!("{}{}", visit.token.path(), encode(&RelativePath::from_iter(path).absolute()).trim_end_matches('/'))
 }
 
 fn breadcrumbs(visit: &Visit, root: &[u8]) -> Markup {

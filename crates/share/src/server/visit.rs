@@ -2,10 +2,10 @@
 
 use axum::http::Uri;
 use namespace::{Accessor, Failure, File, View};
-use types::{Attributes, FileKind, Name, OperationError, Timestamp};
+use types::{RelativePath, Attributes, FileKind, Name, OperationError, Timestamp};
 
 use crate::link::{Link, unless_rejected};
-use crate::reader::{self, Listing, Reader};
+use crate::reader::{Listing, Reader};
 use crate::token::Token;
 
 /// A visitor's request.
@@ -38,7 +38,7 @@ impl Visit {
     /// Returns `None` for a URL that no link can have. The path is decoded first, so that no encoding hides a `..`.
     pub fn parse(uri: &Uri, region: String) -> Option<Self> {
         let (token, path) = Token::split(uri.path())?;
-        let path = reader::split(&web::name::decode(path)).ok()?;
+        let path = RelativePath::parse(&web::name::decode(path)).ok()?.names();
         let after = uri.query().and_then(|query| web::name::query(query, "after"));
         Some(Self { token, path, after: after.map(Name::new).transpose().ok()?, region })
     }

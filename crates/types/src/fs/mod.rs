@@ -6,6 +6,7 @@ pub(crate) mod extent;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod name;
+pub(crate) mod path;
 pub(crate) mod quota;
 pub(crate) mod range;
 pub(crate) mod snapshot;

@@ -64,7 +64,7 @@ impl Filter {
     fn accepts(&self, backup: &v1::RetainedBackup) -> bool {
         self.before.is_none_or(|before| backup.backup < before)
             && self.policy.as_ref().is_none_or(|policy| policy.as_slice() == backup.policy.as_bytes())
-            && (self.location.names.is_empty() || backup.paths.iter().any(|path| self.location.overlaps(path)))
+            && (self.location.path.is_root() || backup.paths.iter().any(|path| types::paths_overlap(self.location.path.as_bytes(), path)))
     }
 
     fn url(&self, site: &Site) -> String {
@@ -78,7 +78,7 @@ fn table(page: &Page, site: &Site, retained: v1::ListRetainedResponse, filter: &
     let backups: Vec<_> = matching.by_ref().take(BACKUPS_PER_PAGE).collect();
     let last = matching.next().and(backups.last().copied());
     let rows = html! { @for backup in &backups { (row(page, site, backup, &filter.location)) } };
-    let title = if filter.location.names.is_empty() { "No backups" } else { "No backup covers this path" };
+    let title = if filter.location.path.is_root() { "No backups" } else { "No backup covers this path" };
     html! {
         @for lost in &retained.lost { (ui::alert(Tone::Bad, ui::message(lost))) }
         @if backups.is_empty() {
@@ -99,7 +99,7 @@ fn row(page: &Page, site: &Site, backup: &v1::RetainedBackup, location: &Locatio
     let source = Source::Backup(site.id, Epoch(backup.backup));
     // The directories above a backup's only path contain nothing else.
     let start = match &backup.paths[..] {
-        [path] if location.names.is_empty() => Location::parse(source, path).ok(),
+        [path] if location.path.is_root() => Location::parse(source, path).ok(),
         _ => None,
     };
     let start = start.unwrap_or_else(|| location.within(source));

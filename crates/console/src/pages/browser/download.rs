@@ -25,7 +25,7 @@ pub async fn download(page: Page, method: Method, headers: HeaderMap) -> PageRes
     let inode = client.describe(lin, Parts { xattrs: false, content: true }, snapshot).await?;
     let Attributes { size, ctime, .. } = inode.attributes;
     let reader = client.read_inode(inode, snapshot)?;
-    let name = location.names.last().map(Name::as_bytes).unwrap_or_default();
+    let name = location.path.components().last().unwrap_or_default();
     let version = format!("{}-{}.{}", lin.0, ctime.seconds, ctime.nanoseconds);
     Ok(web::Download { name, size, version: &version }.respond(&method, &headers, |range| {
         let chunks = Chunks { offset: range.start, hole: 0, data: None, reader: reader.within(range) };

@@ -89,7 +89,7 @@ fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8]) -
             (ui::table(&["Name", "#Size", "Modified", "Mode", "Owner", ""], rows))
         } @else if !from.is_empty() {
             (ui::empty("No further names", "Names are sorted by their bytes, so capitals come first."))
-        } @else if location.names.is_empty() && location.source == Source::Live {
+        } @else if location.path.is_root() && location.source == Source::Live {
             (ui::empty("No files yet", ui::message("Add some with `holdfast mount` or `holdfast fs put`.")))
         } @else {
             (ui::empty("This directory is empty", "Deleted files may still be in a snapshot or backup."))
@@ -142,7 +142,7 @@ fn actions(page: &Page, location: &Location, entry: &Entry) -> Markup {
             @if page.may("Restores/Start") {
                 a.button.primary[entry.is_deleted] href=(location.url("/restores/new")) { "Restore" }
             }
-        } @else if !location.names.is_empty() {
+        } @else if !location.path.is_root() {
             (page.button(&location.url("/files/delete"), "Delete", Some(question.as_str())))
         }
     }
@@ -179,7 +179,7 @@ pub async fn jump(page: Page, Form(Jump { name }): Form<Jump>) -> PageResult {
 
 pub async fn delete(page: Page) -> PageResult {
     let location = Location::of(&page)?;
-    let (Source::Live, Some(name)) = (location.source, location.names.last().cloned()) else {
+    let (Source::Live, Some(name)) = (location.source, location.path.names().pop()) else {
         return Err(PageError::invalid("Only live files and directories can be deleted."));
     };
     let client = page.client().await?;

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Parts};
-use types::{Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, SiteId, SnapshotId};
+use types::{RelativePath, Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, SiteId, SnapshotId};
 use wire::v1::catalog_client::CatalogClient;
 use wire::{InvalidMessage, v1};
 
@@ -92,9 +92,10 @@ impl Listing {
 /// Looks up a path without following any symbolic link.
 pub async fn find(
     client: &Client,
-    names: &[Name],
+    path: &RelativePath,
     snapshot: Option<SnapshotId>,
 ) -> Result<Option<Attributes>, PageError> {
+    let names = &path.names();
     match client.lookup(Lin::ROOT, names, snapshot).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         steps => Ok(steps?.into_iter().nth(names.len())),
@@ -107,7 +108,7 @@ pub async fn existing(
     location: &Location,
     snapshot: Option<SnapshotId>,
 ) -> Result<Attributes, PageError> {
-    let found = find(client, &location.names, snapshot).await?;
+    let found = find(client, &location.path, snapshot).await?;
     let problem = if snapshot.is_some() { "is not in the snapshot" } else { "does not exist" };
     found.ok_or_else(|| PageError::not_found(format!("{} {problem}.", web::name::display(&location.path()))))
 }

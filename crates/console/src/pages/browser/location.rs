@@ -2,7 +2,7 @@
 
 use client::FilePath;
 use maud::{Markup, html};
-use types::{Epoch, Name, SiteId, SnapshotId};
+use types::{RelativePath, Epoch, Name, SiteId, SnapshotId};
 
 use crate::{Page, PageError, ui};
 
@@ -18,8 +18,7 @@ pub enum Source {
 #[derive(Clone, Debug)]
 pub struct Location {
     pub source: Source,
-    /// The components of the path.
-    pub names: Vec<Name>,
+    pub path: RelativePath,
 }
 
 impl Location {
@@ -35,15 +34,12 @@ impl Location {
     }
 
     pub fn parse(source: Source, path: &[u8]) -> Result<Self, PageError> {
-        let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-        let names: Result<_, _> = names.map(|name| Name::new(name.to_vec())).collect();
-        Ok(Self { source, names: names.map_err(PageError::invalid)? })
+        Ok(Self { source, path: RelativePath::parse(path).map_err(PageError::invalid)? })
     }
 
     /// Returns the absolute path.
     pub fn path(&self) -> Vec<u8> {
-        let names: Vec<_> = self.names.iter().map(Name::as_bytes).collect();
-        [vec![b'/'], names.join(&b'/')].concat()
+        self.path.absolute()
     }
 
     pub fn file_path(&self) -> Result<FilePath, PageError> {
@@ -67,28 +63,20 @@ impl Location {
 
     /// Returns the same path in another source.
     pub fn within(&self, source: Source) -> Self {
-        Self { source, names: self.names.clone() }
+        Self { source, path: self.path.clone() }
     }
 
     pub fn join(&self, name: &Name) -> Self {
-        let mut child = self.clone();
-        child.names.push(name.clone());
-        child
+        Self { source: self.source, path: self.path.join(name) }
     }
 
     /// Returns the containing directory. The root is its own parent.
     pub fn parent(&self) -> Self {
-        self.ancestor(self.names.len().saturating_sub(1))
+        Self { source: self.source, path: self.path.split().map(|(parent, _)| parent).unwrap_or_default() }
     }
 
     fn ancestor(&self, depth: usize) -> Self {
-        Self { source: self.source, names: self.names.iter().take(depth).cloned().collect() }
-    }
-
-    /// Returns whether the path is `other`, or above or below it.
-    pub fn overlaps(&self, other: &[u8]) -> bool {
-        let others = other.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-        self.names.iter().zip(others).all(|(name, other)| name.as_bytes() == other)
+        Self { source: self.source, path: self.path.names().iter().take(depth).collect() }
     }
 
     /// Renders a link to each directory on the path.
@@ -96,8 +84,8 @@ impl Location {
         html! {
             nav.crumbs aria-label="Path" {
                 a href=(self.ancestor(0).url(route)) { "All files" }
-                @for (index, name) in self.names.iter().enumerate() {
-                    " / " a href=(self.ancestor(index + 1).url(route)) { (ui::name(name.as_bytes())) }
+                @for (index, name) in self.path.components().enumerate() {
+                    " / " a href=(self.ancestor(index + 1).url(route)) { (ui::name(name)) }
                 }
             }
         }
@@ -151,10 +139,4 @@ mod tests {
         assert_eq!(unescape(r"a\b\xé\x4"), r"a\b\xé\x4".as_bytes());
     }
 
-    #[test]
-    fn path_overlaps_its_ancestors_and_descendants() {
-        let location = Location::parse(Source::Live, b"/a/b").unwrap();
-        let overlaps = ["/", "/a", "/a/b/c", "/a/bc", "/b"].map(|other| location.overlaps(other.as_bytes()));
-        assert_eq!(overlaps, [true, true, true, false, false]);
-    }
 }

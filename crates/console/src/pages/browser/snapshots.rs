@@ -47,7 +47,7 @@ pub async fn list(page: Page) -> PageResult {
 
 fn row(page: &Page, snapshot: &Snapshot) -> Markup {
     let is_live = snapshot.state == SnapshotState::Live;
-    let root = Location { source: Source::Snapshot(snapshot.id), names: Vec::new() };
+    let root = Location { source: Source::Snapshot(snapshot.id), path: types::RelativePath::root() };
     let name = web::name::display(snapshot.name.as_bytes());
     let question = format!("Delete snapshot {name}? Files that only it contains will be lost.");
     html! {

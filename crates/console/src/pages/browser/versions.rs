@@ -35,7 +35,7 @@ async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<
     snapshots.truncate(SNAPSHOTS_MAX);
     let mut lookups = Vec::new();
     for snapshot in &snapshots {
-        lookups.push(listing::find(client, &location.names, Some(snapshot.id)));
+        lookups.push(listing::find(client, &location.path, Some(snapshot.id)));
     }
     let found = try_join_all(lookups).await?;
     let rows = html! {

@@ -187,9 +187,9 @@ async fn write(
 }
 
 async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes)> {
-    let path = path.trim_end_matches('/');
-    let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
-    Ok((access.resolve(directory.as_bytes()).await?.node, Bytes::copy_from_slice(name.as_bytes())))
+    let mut components: Vec<_> = types::path_components(path.as_bytes()).collect();
+    let name = components.pop().unwrap_or_default();
+    Ok((access.resolve(&components.join(&b'/')).await?.node, Bytes::copy_from_slice(name)))
 }
 
 fn new_file(access: &Access, kind: FileKind, mode: u32) -> NewFile {

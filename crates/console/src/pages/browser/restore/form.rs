@@ -35,7 +35,7 @@ pub async fn show(page: Page) -> PageResult {
     let location = Location::of(&page)?;
     let destination = free_destination(&page.client().await?, &location).await?;
     let notice = html! {
-        @if destination.names != location.names {
+        @if destination.path != location.path {
             (ui::alert(Tone::Info, "The original path exists and will not be overwritten, so another one is suggested."))
         }
     };
@@ -82,7 +82,7 @@ async fn start(
     }
     let client = page.client().await?;
     let destination = Location::parse(Source::Live, &unescape(&fields.destination))?;
-    if listing::find(&client, &destination.names, None).await?.is_some() {
+    if listing::find(&client, &destination.path, None).await?.is_some() {
         let message = "The destination exists and will not be overwritten. Choose another path.";
         return Err(PageError::new(StatusCode::CONFLICT, message));
     }
@@ -102,14 +102,14 @@ async fn start(
 async fn free_destination(client: &Client, original: &Location) -> Result<Location, PageError> {
     let mut destination = original.within(Source::Live);
     for number in 1..=SUGGESTIONS_MAX {
-        if listing::find(client, &destination.names, None).await?.is_none() {
+        if listing::find(client, &destination.path, None).await?.is_none() {
             break;
         }
         let suffix = if number == 1 { ".restored".to_owned() } else { format!(".restored-{number}") };
-        let mut name = original.names.last().map_or(b"root".to_vec(), |name| name.as_bytes().to_vec());
+        let mut name = original.path.components().last().unwrap_or(b"root").to_vec();
         name.truncate(NAME_LENGTH_MAX - suffix.len());
         name.extend(suffix.as_bytes());
-        destination.names = original.parent().join(&Name::new(name).map_err(PageError::invalid)?).names;
+        destination.path = original.parent().join(&Name::new(name).map_err(PageError::invalid)?).path;
     }
     Ok(destination)
 }

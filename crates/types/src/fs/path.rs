@@ -1,32 +1,48 @@
-//! Paths relative to the restore target.
+//! Normalized paths, and the one place where a path is split at its slashes.
 
+use std::borrow::Borrow;
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
-use types::{Name, NameError};
 
-/// A path relative to the target directory. The target itself is the empty path.
+use crate::{Name, NameError};
+
+/// Splits a path at its slashes, ignoring leading, trailing and repeated ones. The components may be `.`, `..` or invalid.
+pub fn path_components(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    path.split(|&byte| byte == b'/').filter(|component| !component.is_empty())
+}
+
+/// Returns whether two paths without `.` or `..` are equal, or one is below the other.
+pub fn paths_overlap(first: &[u8], second: &[u8]) -> bool {
+    path_components(first).zip(path_components(second)).all(|(first, second)| first == second)
+}
+
+/// A path below a root, such as that of the file system, a share link or a restore. The root itself is the empty path.
 ///
-/// Components are valid [`Name`]s, never `.` or `..`, so a malicious repository cannot escape the target.
+/// Components are valid [`Name`]s, never `.` or `..`, so a path from a client or a repository cannot escape the root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RelativePath(Bytes);
 
 impl RelativePath {
-    /// Returns the target's root.
+    /// Returns the root.
     pub const fn root() -> Self {
         Self(Bytes::new())
     }
 
     /// Parses an absolute or relative path, ignoring leading, trailing and repeated slashes.
-    ///
-    /// # Errors
-    /// [`NameError`] if a component is not a valid name.
     pub fn parse(path: &[u8]) -> Result<Self, NameError> {
-        path.split(|&byte| byte == b'/').filter(|part| !part.is_empty()).try_fold(Self::root(), |path, part| {
-            let name = Name::new(Bytes::copy_from_slice(part))?;
-            Ok(path.join(&name))
-        })
+        path_components(path).map(|component| Name::new(Bytes::copy_from_slice(component))).collect()
+    }
+
+    /// Returns whether `path` is absolute, has only valid names, and has no superfluous slash.
+    pub fn is_normalized(path: &[u8]) -> bool {
+        Self::parse(path).is_ok_and(|parsed| parsed.absolute() == path)
+    }
+
+    /// Returns whether this is the root.
+    pub const fn is_root(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Appends a component.
@@ -68,7 +84,13 @@ impl RelativePath {
 
     /// Returns the components, from the root down.
     pub fn components(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.split(|&byte| byte == b'/').filter(|part| !part.is_empty())
+        path_components(&self.0)
+    }
+
+    /// Returns the components as names, from the root down.
+    pub fn names(&self) -> Vec<Name> {
+        // Only a path that was decoded from corrupt bytes could have an invalid one.
+        self.components().map_while(|component| Name::new(self.0.slice_ref(component)).ok()).collect()
     }
 
     /// Returns this path relative to `from`, or `None` unless `from` is a proper ancestor.
@@ -85,6 +107,19 @@ impl RelativePath {
     /// Returns the bytes of the path, without a leading slash.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl<N: Borrow<Name>> FromIterator<N> for RelativePath {
+    fn from_iter<I: IntoIterator<Item = N>>(names: I) -> Self {
+        let mut path = BytesMut::new();
+        for name in names {
+            if !path.is_empty() {
+                path.put_u8(b'/');
+            }
+            path.put_slice(name.borrow().as_bytes());
+        }
+        Self(path.freeze())
     }
 }
 
@@ -129,7 +164,28 @@ mod tests {
     }
 
     #[test]
-    fn rejects_paths_that_escape_target() {
+    fn names_rebuild_the_path() {
+        for text in ["/", "/a", "/a/b"] {
+            assert_eq!(RelativePath::from_iter(RelativePath::parse(text.as_bytes()).unwrap().names()).absolute(), text.as_bytes());
+        }
+    }
+
+    #[test]
+    fn normalized_path_has_one_spelling() {
+        assert!(["/", "/a", "/a/..b"].iter().all(|path| RelativePath::is_normalized(path.as_bytes())));
+        for path in ["", "a", "//", "/a/", "/a//b", "/./a", "/a/.."] {
+            assert!(!RelativePath::is_normalized(path.as_bytes()), "{path}");
+        }
+    }
+
+    #[test]
+    fn path_overlaps_its_ancestors_and_descendants() {
+        let overlaps = ["/", "/a", "/a/b/c", "/a/bc", "/b"].map(|other| paths_overlap(b"/a/b", other.as_bytes()));
+        assert_eq!(overlaps, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn rejects_paths_that_escape_the_root() {
         for outside in [&b"../x"[..], b"a/../../x", b"a/./b", b"a\0b"] {
             assert!(RelativePath::parse(outside).is_err(), "{outside:?}");
         }
