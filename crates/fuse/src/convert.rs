@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileType, INodeNo, LockOwner, Owner, RenameFlags, TimeOrNow};
 use rustix::fs::{FallocateFlags, XattrFlags};
 use rustix::io::Errno;
-use types::{
+use types::{Seek, 
     Attributes, Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode,
 };
 use vfs::{Creator, Fallocate, NewFile, Result};
@@ -176,3 +176,15 @@ pub fn lock_reply(lock: Lock) -> (u64, u64, i32) {
     let lock_type = if lock.mode == LockMode::Shared { F_RDLCK } else { F_WRLCK };
     (lock.range.start, lock.range.end.saturating_sub(1).min(LOCK_END_MAX), lock_type)
 }
+
+/// Converts the `whence` of `lseek(2)`. The kernel handles the other values itself.
+pub fn seek(whence: i32) -> Result<Seek> {
+    const SEEK_DATA: i32 = 3;
+    const SEEK_HOLE: i32 = 4;
+    match whence {
+        SEEK_DATA => Ok(Seek::Data),
+        SEEK_HOLE => Ok(Seek::Hole),
+        _ => Err(Errno::INVAL.into()),
+    }
+}
+

@@ -53,6 +53,11 @@ impl Filesystem {
         self.call(request, file.and_then(|file| file.handle.opener().cloned()))
     }
 
+    /// Acts for the opener of a file if the request has a handle.
+    pub(super) fn opener_or_caller(&self, request: &fuser::Request, handle: Option<fuser::FileHandle>) -> Call {
+        handle.map_or_else(|| self.caller(request), |handle| self.opener(request, handle))
+    }
+
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
         let state = Arc::clone(&self.0);
         Call { state, id: request.request_id(), requester, interrupted: Errno::INTR, signal: Shutdown::new() }
@@ -101,7 +106,7 @@ impl Call {
             let result = tokio::select! {
                 biased;
                 result = &mut operation => Some(result),
-                () = pin!(state.give_up(&signal)) => None,
+                () = pin!(give_up(&signal, || state.vfs.is_connected())) => None,
             };
             state.waiting.lock().remove(&id);
             let is_interrupted = result.is_none();
@@ -113,9 +118,8 @@ impl Call {
     }
 }
 
-impl State {
     /// Returns once the caller of a request has received a signal and the request is stuck.
-    async fn give_up(&self, signal: &Shutdown) {
+    async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
         let clock = Clock::real();
         signal.cancelled().await;
         let deadline = clock.now() + STUCK_AFTER;
@@ -123,11 +127,10 @@ impl State {
         let mut checks_without_contact = 0;
         while checks_without_contact < CHECKS_WITHOUT_CONTACT && clock.now() < deadline {
             clock.sleep(STUCK_CHECK_INTERVAL).await;
-            checks_without_contact = if self.vfs.is_connected() { 0 } else { checks_without_contact + 1 };
+            checks_without_contact = if is_connected() { 0 } else { checks_without_contact + 1 };
         }
         tracing::warn!("a signal has interrupted a system call that was waiting for the cluster");
     }
-}
 
 /// The thread that made a system call.
 #[derive(Clone, Copy)]
@@ -159,4 +162,41 @@ fn supplementary_groups(thread: u32) -> Vec<u32> {
     let status = std::fs::read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
     groups.split_whitespace().filter_map(|group| group.parse().ok()).take(Credentials::GROUPS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const CHECKS_UNTIL_STUCK: u32 = (STUCK_AFTER.as_millis() / STUCK_CHECK_INTERVAL.as_millis()) as u32;
+
+    /// Signals a request that has waited for an hour, and returns after how many checks it is given up.
+    async fn checks_after_signal(is_connected_at: impl Fn(u32) -> bool) -> u32 {
+        let signal = Shutdown::new();
+        let checks = Cell::new(0);
+        let send_signal = async {
+            Clock::real().sleep(Duration::from_hours(1)).await;
+            signal.cancel();
+        };
+        tokio::join!(give_up(&signal, || is_connected_at(checks.replace(checks.get() + 1))), send_signal);
+        checks.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn grace_period_starts_with_the_signal() {
+        assert_eq!(checks_after_signal(|_| true).await, CHECKS_UNTIL_STUCK);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn brief_losses_of_contact_do_not_end_the_grace_period() {
+        let is_connected_at = |check| (check + 1) % CHECKS_WITHOUT_CONTACT == 0;
+        assert_eq!(checks_after_signal(is_connected_at).await, CHECKS_UNTIL_STUCK);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lasting_loss_of_contact_ends_the_grace_period() {
+        assert_eq!(checks_after_signal(|_| false).await, CHECKS_WITHOUT_CONTACT);
+    }
 }

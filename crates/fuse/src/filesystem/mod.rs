@@ -2,11 +2,14 @@
 
 mod call;
 mod directory;
+mod init;
 mod inodes;
+mod locks;
 mod open;
+mod reply;
 mod requests;
 
-pub use requests::xattr;
+pub use reply::{xattr, xattr_names};
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -15,19 +18,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use fuser::{FileAttr, Generation, INodeNo, Notifier, RequestId};
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Lock, Name, RenameMode};
-use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, WriteMode};
+use types::{AttributeChanges, FileKind, Name, RenameMode};
+use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
 
 use self::call::Process;
 use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
 use crate::inode_numbers::InodeNumbers;
-use crate::{convert, lock_wait};
+use crate::convert;
 
 /// LINs are never reused, so inode numbers need no generation.
 const GENERATION: Generation = Generation(0);
@@ -288,36 +292,25 @@ impl State {
         Ok(())
     }
 
-    /// Waits briefly for a file's releases. The kernel sends them after `close` has returned, when the program already
-    /// expects its `flock` or OFD lock to be free.
-    async fn wait_for_releases(&self, INodeNo(ino): INodeNo) {
-        for _ in 0..5000 {
-            if self.releasing.lock().range((ino, 0)..=(ino, u64::MAX)).next().is_none() {
-                return;
-            }
-            Clock::real().sleep(Duration::from_millis(1)).await;
-        }
-    }
-
-    /// Acquires a lock, waiting until `signal` if that is given.
-    async fn lock(self: &Arc<Self>, ino: INodeNo, file: &OpenFile, lock: Lock, signal: Option<Shutdown>) -> Result<()> {
-        self.wait_for_releases(ino).await;
-        match signal {
-            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, &signal).await?,
-            None => self.vfs.try_lock(&file.handle, lock).await?,
-        }
-        match self.stat(ino).await {
-            Ok(stat) if stat.attributes.nlink > 0 => self.revalidate(ino, &stat).await,
-            _ => self.invalidate(ino, Stale::AttributesAndPages).await,
-        }
-        Ok(())
-    }
-
     /// Returns the attributes of an inode, also if it has been deleted while in use.
     async fn stat(&self, ino: INodeNo) -> Result<Stat> {
         match self.vfs.stat(self.node(ino)?).await {
             Err(error) if error.0 == Errno::STALE => self.inodes.deleted(ino).ok_or(error),
             result => result,
+        }
+    }
+
+    async fn stat_fs(&self, ino: INodeNo) -> Result<StatFs> {
+        match self.vfs.stat_fs(self.node(ino)?).await {
+            Err(error) if error.0 == Errno::STALE => self.vfs.stat_fs(self.node(INodeNo::ROOT)?).await,
+            result => result,
+        }
+    }
+
+    async fn get_xattr(&self, ino: INodeNo, name: &[u8]) -> Result<Bytes> {
+        match self.vfs.find_xattr(self.node(ino)?, name).await {
+            Err(error) if error.0 == Errno::STALE && self.inodes.deleted(ino).is_some() => Err(Errno::NODATA.into()),
+            value => Ok(value?.ok_or(Errno::NODATA)?),
         }
     }
 

@@ -3,107 +3,44 @@
 use std::ffi::OsStr;
 use std::io::{self, IoSlice};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags,
     Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, NAME_LENGTH_MAX, Removal, Seek};
+use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Removal};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
 
 use super::call::Process;
 use super::directory::{ENTRY_BYTES, ENTRY_PLUS_BYTES};
 use super::inodes::Location;
-use super::{Filesystem, Found, GENERATION, State};
+use super::locks::LockChange;
+use super::reply::{entry, serve, statfs, xattr, xattr_names};
+use super::{Filesystem, GENERATION};
 use crate::convert;
 
-const CAPABILITIES: InitFlags = InitFlags::FUSE_POSIX_LOCKS
-    .union(InitFlags::FUSE_FLOCK_LOCKS)
-    .union(InitFlags::FUSE_POSIX_ACL)
-    // The umask does not apply under a default ACL.
-    .union(InitFlags::FUSE_DONT_MASK)
-    .union(InitFlags::FUSE_DO_READDIRPLUS)
-    .union(InitFlags::FUSE_READDIRPLUS_AUTO)
-    .union(InitFlags::FUSE_PARALLEL_DIROPS)
-    .union(InitFlags::FUSE_CACHE_SYMLINKS)
-    .union(InitFlags::FUSE_EXPORT_SUPPORT)
-    .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
-    // Saves the kernel from asking for a file's capabilities before every write.
-    .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
-    // Makes reads of a file that stays open revalidate its attributes.
-    .union(InitFlags::FUSE_AUTO_INVAL_DATA);
-const WRITE_BYTES_MAX: u32 = 1 << 20;
-const BACKGROUND_REQUESTS_MAX: u16 = 64;
-const STATFS_BLOCK_BYTES: u32 = 4096;
-/// There is no inode table to exhaust, but `df -i` and some installers need a number.
-const FREE_INODES: u64 = 1 << 30;
-// Values of `whence` in `lseek(2)`.
-const SEEK_DATA: i32 = 3;
-const SEEK_HOLE: i32 = 4;
-
-/// Runs `$operation` for `$call`. It may use `?` and `.await`. Replies with its error, or by `$respond`.
-macro_rules! serve {
-    ($call:expr, $reply:ident, |$state:ident| $operation:expr, |$value:pat_param| $respond:expr) => {{
-        let call = $call;
-        let $state = call.state();
-        #[allow(unused_variables, reason = "only some responses need the state")]
-        call.run(async move { $operation }, move |$state, result: Result<_>| match result {
-            Ok($value) => $respond,
-            Err(error) => $reply.error(convert::errno(error)),
-        })
-    }};
-    ($call:expr, $reply:ident, |$state:ident| $operation:expr) => {
-        serve!($call, $reply, |$state| $operation, |()| $reply.ok())
-    };
-}
 
 impl Filesystem {
-    fn change_lock(&self, request: &Request, ino: INodeNo, fh: FileHandle, change: LockChange, reply: ReplyEmpty) {
-        let call = self.opener(request, fh);
-        let signal = call.signal();
-        serve!(call, reply, |fs| {
-            let file = fs.files.get(fh)?;
-            match change {
-                LockChange::Release(lock) => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
-                LockChange::Try(lock) => fs.lock(ino, &file, lock, None).await,
-                LockChange::Wait(lock) => fs.lock(ino, &file, lock, Some(signal)).await,
-            }
-        });
+    fn create_entry(&self, request: &Request, parent: INodeNo, name: &OsStr, new: Result<NewFile>, reply: ReplyEntry) {
+        let name = convert::name(name);
+        let call = self.caller(request).changing();
+        serve!(call, reply, |fs| fs.create(parent, name?, new?).await, |found| entry(fs, &found, reply));
     }
-}
 
-#[derive(Clone, Copy)]
-enum LockChange {
-    Release(Lock),
-    Try(Lock),
-    Wait(Lock),
-}
-
-impl LockChange {
-    const fn new(lock: Lock, lock_type: i32, wait: bool) -> Self {
-        match (lock_type, wait) {
-            (convert::F_UNLCK, _) => Self::Release(lock),
-            (_, false) => Self::Try(lock),
-            (_, true) => Self::Wait(lock),
-        }
+    fn remove_entry(&self, request: &Request, parent: INodeNo, name: &OsStr, expect: Removal, reply: ReplyEmpty) {
+        let name = convert::name(name);
+        serve!(self.caller(request).changing(), reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, expect).await);
     }
 }
 
 impl fuser::Filesystem for Filesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Each call fails only for a value that the kernel or the library does not support.
-        let _ = config.add_capabilities(CAPABILITIES & config.capabilities());
-        let _ = config.set_max_write(WRITE_BYTES_MAX);
-        let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
-        let is_coherent = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        self.0.has_coherent_direct_io.store(is_coherent, Ordering::Relaxed);
+        self.negotiate(config);
         Ok(())
     }
 
@@ -130,7 +67,7 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let call = fh.map_or_else(|| self.caller(request), |fh| self.opener(request, fh));
+        let call = self.opener_or_caller(request, fh);
         serve!(call, reply, |fs| fs.get_attributes(ino, fh).await, |attr| reply.attr(&CACHE_TTL, &attr));
     }
 
@@ -157,7 +94,7 @@ impl fuser::Filesystem for Filesystem {
         let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| convert::timestamp(time, now)));
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
         let caller = Process::of(request);
-        let call = fh.map_or_else(|| self.caller(request), |fh| self.opener(request, fh));
+        let call = self.opener_or_caller(request, fh);
         serve!(call.changing(), reply, |fs| fs.set_attributes(ino, changes, caller, clears_set_id).await, |attr| {
             reply.attr(&CACHE_TTL, &attr);
         });
@@ -178,10 +115,7 @@ impl fuser::Filesystem for Filesystem {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let name = convert::name(name);
-        let new = convert::new_special_file(owner, mode, umask, rdev);
-        let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.create(parent, name?, new?).await, |found| entry(fs, &found, reply));
+        self.create_entry(request, parent, name, convert::new_special_file(owner, mode, umask, rdev), reply);
     }
 
     fn mkdir(
@@ -194,10 +128,8 @@ impl fuser::Filesystem for Filesystem {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let name = convert::name(name);
         let new = convert::new_file(owner, FileKind::Directory, mode, umask);
-        let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.create(parent, name?, new).await, |found| entry(fs, &found, reply));
+        self.create_entry(request, parent, name, Ok(new), reply);
     }
 
     fn symlink(
@@ -209,23 +141,17 @@ impl fuser::Filesystem for Filesystem {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let name = convert::name(name);
         let target = convert::bytes(target.as_os_str());
         let new = NewFile { target, ..convert::new_file(owner, FileKind::Symlink, 0o777, 0) };
-        let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.create(parent, name?, new).await, |found| entry(fs, &found, reply));
+        self.create_entry(request, parent, name, Ok(new), reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = convert::name(name);
-        let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::NotDirectory).await);
+        self.remove_entry(request, parent, name, Removal::NotDirectory, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = convert::name(name);
-        let call = self.caller(request).changing();
-        serve!(call, reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::Directory).await);
+        self.remove_entry(request, parent, name, Removal::Directory, reply);
     }
 
     fn rename(
@@ -396,21 +322,7 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        serve!(
-            self.caller(request),
-            reply,
-            |fs| match fs.vfs.stat_fs(fs.node(ino)?).await {
-                Err(error) if error.0 == Errno::STALE => fs.vfs.stat_fs(fs.node(INodeNo::ROOT)?).await,
-                result => result,
-            },
-            |usage| {
-                let [total, free] =
-                    [usage.capacity_bytes, usage.available_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
-                let inodes = usage.inodes + FREE_INODES;
-                let name_max = NAME_LENGTH_MAX as u32;
-                reply.statfs(total, free, free, inodes, FREE_INODES, STATFS_BLOCK_BYTES, name_max, STATFS_BLOCK_BYTES);
-            }
-        );
+        serve!(self.caller(request), reply, |fs| fs.stat_fs(ino).await, |usage| statfs(reply, &usage));
     }
 
     fn setxattr(
@@ -433,22 +345,13 @@ impl fuser::Filesystem for Filesystem {
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = convert::xattr_name(name);
-        serve!(
-            self.caller(request),
-            reply,
-            |fs| match fs.vfs.find_xattr(fs.node(ino)?, &name?).await {
-                Err(error) if error.0 == Errno::STALE && fs.inodes.deleted(ino).is_some() => Err(Errno::NODATA.into()),
-                value => Ok(value?.ok_or(Errno::NODATA)?),
-            },
-            |value| xattr(reply, &value, size)
-        );
+        serve!(self.caller(request), reply, |fs| fs.get_xattr(ino, &name?).await, |value| xattr(reply, &value, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == Some(0);
         serve!(self.caller(request), reply, |fs| fs.vfs.list_xattrs(fs.node(ino)?).await, |xattrs| {
-            let visible = xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
-            xattr(reply, &visible.flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<_>>(), size);
+            xattr_names(reply, &xattrs, is_root, size);
         });
     }
 
@@ -469,20 +372,7 @@ impl fuser::Filesystem for Filesystem {
         _: u32,
         reply: ReplyLock,
     ) {
-        let lock = convert::lock(owner, start, end, lock_type);
-        serve!(
-            self.opener(request, fh),
-            reply,
-            |fs| {
-                fs.wait_for_releases(ino).await;
-                fs.vfs.conflicting_lock(&fs.files.get(fh)?.handle, lock).await
-            },
-            |conflict| {
-                let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
-                // The holder may be on another machine, so there is no process id to report.
-                reply.locked(start, end, lock_type, 0);
-            }
-        );
+        self.test_lock(request, ino, fh, convert::lock(owner, start, end, lock_type), reply);
     }
 
     fn setlk(
@@ -534,20 +424,12 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn lseek(&self, request: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        let what = match whence {
-            SEEK_DATA => Ok(Seek::Data),
-            SEEK_HOLE => Ok(Seek::Hole),
-            _ => Err(Errno::INVAL),
-        };
+        let what = convert::seek(whence);
         let offset = u64::try_from(offset).map_err(|_| Errno::NXIO);
-        serve!(
-            self.opener(request, fh),
-            reply,
-            |fs| fs.vfs.seek(&fs.files.get(fh)?.handle, offset?, what?).await,
-            |found| {
-                reply.offset(found.cast_signed());
-            }
-        );
+        let call = self.opener(request, fh);
+        serve!(call, reply, |fs| fs.vfs.seek(&fs.files.get(fh)?.handle, offset?, what?).await, |found| {
+            reply.offset(found.cast_signed());
+        });
     }
 
     fn copy_file_range(
@@ -578,18 +460,4 @@ impl fuser::Filesystem for Filesystem {
 
 fn oflags(flags: i32) -> OFlags {
     OFlags::from_bits_retain(flags.cast_unsigned())
-}
-
-fn entry(state: &Arc<State>, found: &Found, reply: ReplyEntry) {
-    state.hand_out(found);
-    reply.entry_with_ttls(&CACHE_TTL, &found.name_ttl, &found.attr, GENERATION);
-}
-
-/// Replies to `getxattr` or `listxattr`, for which a buffer size of zero asks for the length.
-pub fn xattr(reply: ReplyXattr, value: &[u8], buffer_size: u32) {
-    match buffer_size as usize {
-        0 => reply.size(value.len() as u32),
-        size if size < value.len() => reply.error(fuser::Errno::ERANGE),
-        _ => reply.data(value),
-    }
 }

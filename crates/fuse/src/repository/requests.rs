@@ -12,7 +12,7 @@ use runtime::OnError;
 
 use super::{Backups, Result, State, TTL};
 use crate::convert;
-use crate::filesystem::xattr;
+use crate::filesystem::{xattr, xattr_names};
 
 /// Spawns a task that evaluates `$operation`, which may use `?` and `.await`, and replies with its error or by `$respond`.
 macro_rules! serve {
@@ -113,9 +113,7 @@ impl fuser::Filesystem for Backups {
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == Some(0);
         serve!(self, reply, |fs| fs.inode(ino).await, |inode| {
-            let names =
-                inode.xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
-            xattr(reply, &names.flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<_>>(), size);
+            xattr_names(reply, &inode.xattrs, is_root, size);
         });
     }
 }

@@ -1,0 +1,86 @@
+//! `fcntl` locks and `flock`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyLock, Request};
+use runtime::{Clock, Shutdown};
+use types::Lock;
+use vfs::Result;
+
+use super::inodes::Stale;
+use super::reply::serve;
+use super::{Filesystem, OpenFile, State};
+use crate::{convert, lock_wait};
+
+#[derive(Clone, Copy)]
+pub(super) enum LockChange {
+    Release(Lock),
+    Try(Lock),
+    Wait(Lock),
+}
+
+impl LockChange {
+    pub(super) const fn new(lock: Lock, lock_type: i32, wait: bool) -> Self {
+        match (lock_type, wait) {
+            (convert::F_UNLCK, _) => Self::Release(lock),
+            (_, false) => Self::Try(lock),
+            (_, true) => Self::Wait(lock),
+        }
+    }
+}
+
+impl Filesystem {
+    pub(super) fn change_lock(&self, request: &Request, ino: INodeNo, fh: FileHandle, change: LockChange, reply: ReplyEmpty) {
+        let call = self.opener(request, fh);
+        let signal = call.signal();
+        serve!(call, reply, |fs| {
+            let file = fs.files.get(fh)?;
+            match change {
+                LockChange::Release(lock) => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
+                LockChange::Try(lock) => fs.lock(ino, &file, lock, None).await,
+                LockChange::Wait(lock) => fs.lock(ino, &file, lock, Some(signal)).await,
+            }
+        });
+    }
+
+    pub(super) fn test_lock(&self, request: &Request, ino: INodeNo, fh: FileHandle, lock: Lock, reply: ReplyLock) {
+        serve!(self.opener(request, fh), reply, |fs| fs.conflicting_lock(ino, fh, lock).await, |conflict| {
+            let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
+            // The holder may be on another machine, so there is no process id to report.
+            reply.locked(start, end, lock_type, 0);
+        });
+    }
+}
+
+impl State {
+    /// Waits briefly for a file's releases. The kernel sends them after `close` has returned, when the program already
+    /// expects its `flock` or OFD lock to be free.
+    async fn wait_for_releases(&self, INodeNo(ino): INodeNo) {
+        for _ in 0..5000 {
+            if self.releasing.lock().range((ino, 0)..=(ino, u64::MAX)).next().is_none() {
+                return;
+            }
+            Clock::real().sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Acquires a lock, waiting until `signal` if that is given.
+    async fn lock(self: &Arc<Self>, ino: INodeNo, file: &OpenFile, lock: Lock, signal: Option<Shutdown>) -> Result<()> {
+        self.wait_for_releases(ino).await;
+        match signal {
+            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, &signal).await?,
+            None => self.vfs.try_lock(&file.handle, lock).await?,
+        }
+        match self.stat(ino).await {
+            Ok(stat) if stat.attributes.nlink > 0 => self.revalidate(ino, &stat).await,
+            _ => self.invalidate(ino, Stale::AttributesAndPages).await,
+        }
+        Ok(())
+    }
+
+    async fn conflicting_lock(&self, ino: INodeNo, fh: FileHandle, lock: Lock) -> Result<Option<Lock>> {
+        self.wait_for_releases(ino).await;
+        self.vfs.conflicting_lock(&self.files.get(fh)?.handle, lock).await
+    }
+}
