@@ -10,9 +10,10 @@ use std::time::Duration;
 use quick_cache::sync::Cache;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Attributes, Lin};
+use types::{Attributes, Lin, Name};
 
 use crate::Node;
+use crate::lease::tree::Entry;
 
 /// How long cached metadata may hide another client's changes.
 pub const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -21,6 +22,7 @@ pub const CACHE_TTL: Duration = Duration::from_secs(1);
 const BUCKETS: usize = 4093;
 /// About 16 MiB.
 const ENTRIES_MAX: usize = 65_536;
+const RECENT_LOOKUPS_MAX: usize = 1024;
 
 /// The moment before a request was sent.
 #[derive(Clone, Copy, Debug)]
@@ -78,15 +80,16 @@ impl Invalidations {
     }
 }
 
-/// The attributes of inodes that no lease covers.
+/// The attributes of inodes that no lease covers, and the latest lookups in such directories.
 pub struct AttributeCache {
     entries: Cache<Node, (Stamp, Attributes)>,
+    recent_lookups: Cache<(Lin, Name), (Stamp, Entry)>,
     invalidations: Invalidations,
 }
 
 impl AttributeCache {
     pub fn new(clock: &Clock) -> Self {
-        Self { entries: Cache::new(ENTRIES_MAX), invalidations: Invalidations::new(clock) }
+        Self { entries: Cache::new(ENTRIES_MAX), recent_lookups: Cache::new(RECENT_LOOKUPS_MAX), invalidations: Invalidations::new(clock) }
     }
 
     pub fn stamp(&self) -> Stamp {
@@ -124,6 +127,19 @@ impl AttributeCache {
         }
     }
 
+    pub fn insert_lookup(&self, parent: Lin, name: &Name, sent: Stamp, entry: Entry) {
+        self.recent_lookups.insert((parent, name.clone()), (sent, entry));
+    }
+
+    /// Tells a removal or rename which inode it affects. Never used to answer a lookup.
+    pub fn recent_lookup(&self, parent: Lin, name: &Name) -> Entry {
+        match self.recent_lookups.get(&(parent, name.clone())) {
+            // Any change of the directory by this client invalidates its attributes.
+            Some((sent, entry)) if self.is_fresh(parent, sent) => entry,
+            _ => Entry::Unknown,
+        }
+    }
+
     /// Replaces an entry that was read by [`Self::get_stamped`] before a local change, without extending its lifetime.
     /// Only invalidates it if another change has intervened.
     pub fn replace(&self, node: Node, read: Stamp, value: Attributes) {
@@ -136,8 +152,10 @@ impl AttributeCache {
 
 #[cfg(test)]
 mod tests {
+    use types::{FileKind, Revision};
+
     use super::*;
-    use crate::lease::tests::attributes;
+    use crate::lease::tests::{attributes, name};
 
     const NODE: Node = Node::head(Lin(7));
 
@@ -145,7 +163,7 @@ mod tests {
     async fn entries_expire() {
         let clock = Clock::real();
         let cache = AttributeCache::new(&clock);
-        cache.insert(NODE, cache.stamp(), attributes(NODE.lin, types::FileKind::File));
+        cache.insert(NODE, cache.stamp(), attributes(NODE.lin, FileKind::File));
         assert!(cache.get(NODE).is_some());
         clock.sleep(CACHE_TTL).await;
         assert_eq!(cache.get(NODE), None);
@@ -154,12 +172,59 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn response_overtaken_by_invalidation_is_ignored() {
         let cache = AttributeCache::new(&Clock::real());
-        let file = attributes(NODE.lin, types::FileKind::File);
+        let file = attributes(NODE.lin, FileKind::File);
         let before_request = cache.stamp();
         cache.invalidate(NODE.lin);
         cache.insert(NODE, before_request, file.clone());
         assert_eq!(cache.get(NODE), None);
         cache.insert(NODE, cache.stamp(), file.clone());
         assert_eq!(cache.get(NODE), Some(file));
+    }
+
+    fn at_revision(revision: u64) -> Attributes {
+        Attributes { revision: Revision(revision), ..attributes(NODE.lin, FileKind::File) }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn response_overtaken_by_a_newer_one_is_ignored() {
+        let cache = AttributeCache::new(&Clock::real());
+        let sent = cache.stamp();
+        cache.insert(NODE, sent, at_revision(2));
+        cache.insert(NODE, sent, at_revision(1));
+        assert_eq!(cache.get(NODE), Some(at_revision(2)));
+        cache.insert(NODE, sent, at_revision(3));
+        assert_eq!(cache.get(NODE), Some(at_revision(3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replacement_keeps_the_lifetime_and_yields_to_other_changes() {
+        let clock = Clock::real();
+        let cache = AttributeCache::new(&clock);
+        let read = cache.stamp();
+        clock.sleep(CACHE_TTL / 2).await;
+        cache.replace(NODE, read, at_revision(2));
+        assert_eq!(cache.get(NODE), Some(at_revision(2)));
+        clock.sleep(CACHE_TTL / 2).await;
+        assert_eq!(cache.get(NODE), None);
+
+        let read = cache.stamp();
+        cache.invalidate(NODE.lin);
+        cache.replace(NODE, read, at_revision(3));
+        assert_eq!(cache.get(NODE), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lookup_is_forgotten_when_its_directory_changes_or_it_expires() {
+        let clock = Clock::real();
+        let cache = AttributeCache::new(&clock);
+        let file = name("file");
+        cache.insert_lookup(NODE.lin, &file, cache.stamp(), Entry::Absent);
+        assert_eq!(cache.recent_lookup(NODE.lin, &file), Entry::Absent);
+        cache.invalidate(NODE.lin);
+        assert_eq!(cache.recent_lookup(NODE.lin, &file), Entry::Unknown);
+
+        cache.insert_lookup(NODE.lin, &file, cache.stamp(), Entry::Absent);
+        clock.sleep(CACHE_TTL).await;
+        assert_eq!(cache.recent_lookup(NODE.lin, &file), Entry::Unknown);
     }
 }

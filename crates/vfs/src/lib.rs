@@ -32,14 +32,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use client::{Client, StatFs};
+use client::Client;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Tasks};
-use types::{FileKind, LeaseMode, Lin, Name, Timestamp};
+use types::{FileKind, LeaseMode, Lin, Timestamp};
 
 pub use attributes::{Stat, Version};
 pub use cache::CACHE_TTL;
+pub use client::StatFs;
 pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
@@ -49,15 +49,12 @@ pub use wire::Requester;
 
 use crate::access::AccessTracker;
 use crate::attributes::{DetailsCache, details_cache};
-use crate::cache::{AttributeCache, Stamp};
+use crate::cache::AttributeCache;
 use crate::file::{BlockCache, ExtentCache, Fragments, OpenFile};
 use crate::headroom::Allowances;
 use crate::lease::Local;
-use crate::lease::tree::Entry;
 use crate::log::Signals;
 use crate::session::Sessions;
-
-const RECENT_LOOKUPS_MAX: usize = 1024;
 
 /// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
 ///
@@ -73,8 +70,6 @@ pub struct Vfs {
     headroom: Allowances,
     attributes: AttributeCache,
     details: DetailsCache,
-    /// Tells a removal or rename which inode it affects. Never used to answer a lookup.
-    recent_lookups: Cache<(Lin, Name), (Stamp, Entry)>,
     extents: ExtentCache,
     blocks: BlockCache,
     fragments: Fragments,
@@ -109,7 +104,6 @@ impl Vfs {
             headroom: Allowances::default(),
             attributes: AttributeCache::new(&clock),
             details: details_cache(),
-            recent_lookups: Cache::new(RECENT_LOOKUPS_MAX),
             extents: ExtentCache::new(&clock),
             blocks: BlockCache::new(),
             fragments: Fragments::default(),

@@ -152,7 +152,7 @@ impl Vfs {
         if local.has_room() {
             local.tree.learn_entry(parent, name, entry, sent);
         }
-        self.recent_lookups.insert((parent, name.clone()), (sent, entry));
+        self.attributes.insert_lookup(parent, name, sent, entry);
     }
 
     /// Turns attributes from a request sent at `sent` into a [`Stat`], refetching them if they may be stale.
@@ -423,12 +423,7 @@ impl Vfs {
     /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.
     async fn load_entry(&self, parent: Lin, name: &Name) -> Result<Option<Lin>> {
         let is_leased = self.leases().is_some_and(|local| local.tree.directory(parent).is_some());
-        // Any change of the directory by this client invalidates its attributes.
-        let recent = || {
-            let (sent, entry) = self.recent_lookups.get(&(parent, name.clone()))?;
-            self.attributes.is_fresh(parent, sent).then_some(entry)
-        };
-        let known = if is_leased { self.cached_entry(parent, name) } else { recent().unwrap_or(Entry::Unknown) };
+        let known = if is_leased { self.cached_entry(parent, name) } else { self.attributes.recent_lookup(parent, name) };
         match known {
             Entry::Present { lin, .. } => Ok(Some(lin)),
             Entry::Absent => Ok(None),

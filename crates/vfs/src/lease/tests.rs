@@ -1,23 +1,20 @@
-//! The leased tree and the log's queue, without a cluster.
+//! The leased tree and the bookkeeping of leases, without a cluster.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::{FileUpdate, Piece};
 use runtime::Clock;
 use types::{
-    AttributeChanges, Attributes, Change, Content, Create, FileKind, LeaseMode, Lin, Name, NewInode, Outcome, Removal,
+    Attributes, Change, Lock, LockKind, LockMode, LockRange, Create, FileKind, LeaseMode, Lin, Name, NewInode, Outcome, Removal,
     Rename, RenameMode, Revision, SessionId, Timestamp,
 };
 
 use super::tree::{Entry, LeasedTree, Listed};
-use super::{Local, Request};
+use super::{Local, REFUSAL_TTL, Request};
 use crate::cache::Invalidations;
-use crate::log::queue::{Body, Queue, Record};
 
-const DIRECTORY: Lin = Lin(10);
-const FILE: Lin = Lin(11);
-const NOW: Timestamp = Timestamp { seconds: 1000, nanoseconds: 0 };
+pub const DIRECTORY: Lin = Lin(10);
+pub const FILE: Lin = Lin(11);
+pub const NOW: Timestamp = Timestamp { seconds: 1000, nanoseconds: 0 };
 
 pub fn attributes(lin: Lin, kind: FileKind) -> Attributes {
     Attributes {
@@ -37,11 +34,11 @@ pub fn attributes(lin: Lin, kind: FileKind) -> Attributes {
     }
 }
 
-fn name(text: &'static str) -> Name {
+pub fn name(text: &'static str) -> Name {
     Name::new(text).unwrap()
 }
 
-fn create(lin: Lin, parent: Lin, text: &'static str, kind: FileKind) -> Change {
+pub fn create(lin: Lin, parent: Lin, text: &'static str, kind: FileKind) -> Change {
     Change::Create(Create { lin: Some(lin), ..Create::new(parent, name(text), NewInode::new(kind, 0o644)) })
 }
 
@@ -147,27 +144,87 @@ fn grant_that_a_recall_has_overtaken_is_ignored() {
     assert_eq!(local.tree.directory_count(), 0);
 }
 
-#[test]
-fn only_the_newest_record_absorbs_a_change() {
-    let now = Clock::real().now();
-    let record = |body| Record { sequence: 0, body, time: NOW, requester: None, affected: vec![FILE] };
-    let piece = Piece { offset: 0, bytes: Bytes::from_static(b"data") };
-    let write = FileUpdate { lin: FILE, created_in: None, ranges: vec![piece], mtime: NOW, attributes: None };
-    let chmod = Change::SetAttributes {
-        lin: FILE,
-        changes: AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() },
-    };
-    let mut queue = Queue::default();
-    queue.push(record(Body::Change(create(FILE, DIRECTORY, "f", FileKind::File))), now);
-    queue.push(record(Body::Write(write)), now);
-    queue.push(record(Body::Change(chmod.clone())), now);
-    queue.push(record(Body::Change(create(Lin(12), DIRECTORY, "g", FileKind::File))), now);
-    queue.push(record(Body::Change(chmod)), now);
+fn lock() -> Change {
+    let lock = Lock { kind: LockKind::Whole, owner: 1, mode: LockMode::Exclusive, range: LockRange::ALL };
+    Change::Lock { lin: FILE, lock }
+}
 
-    let batch = queue.take_batch();
-    assert_eq!(batch.len(), 3);
-    let Body::Change(Change::Create(Create { inode, .. })) = &batch[0].body else { panic!("{batch:?}") };
-    assert_eq!((inode.mode, inode.size, &inode.content), (0o600, 4, &Content::Inline(Bytes::from_static(b"data"))));
-    batch.iter().for_each(|record| queue.complete(record));
-    assert!(queue.is_clean() && !queue.is_urgent());
+/// Returns a tree with a file that the client has created, and can therefore lock without asking.
+fn with_new_file(stamps: &Invalidations) -> LeasedTree {
+    let mut tree = leased(LeaseMode::Exclusive, Listed::Everything, stamps);
+    tree.apply(&create(FILE, DIRECTORY, "f", FileKind::File), NOW).unwrap();
+    assert_eq!(tree.apply(&lock(), NOW), Some(vec![FILE]));
+    tree
+}
+
+/// A synchronous change, such as a third link, can take a file out of the lease's protection for a while.
+#[test]
+fn file_may_have_foreign_locks_after_a_synchronous_change() {
+    let stamps = stamps();
+    let mut tree = with_new_file(&stamps);
+    tree.forget_attributes(FILE);
+    assert!(tree.learn_attributes(&attributes(FILE, FileKind::File), stamps.stamp()));
+    assert_eq!(tree.apply(&lock(), NOW), None);
+    tree.learn_no_foreign_locks(FILE, stamps.stamp());
+    assert_eq!(tree.apply(&lock(), NOW), Some(vec![FILE]));
+}
+
+#[test]
+fn file_may_have_foreign_locks_after_a_shared_lease() {
+    let stamps = stamps();
+    let mut tree = with_new_file(&stamps);
+    tree.downgrade(DIRECTORY);
+    tree.learn_no_foreign_locks(FILE, stamps.stamp());
+    tree.grant(DIRECTORY, LeaseMode::Exclusive, stamps.advance());
+    assert_eq!(tree.apply(&lock(), NOW), None);
+}
+
+#[test]
+fn file_moves_locally_only_between_directories_with_the_same_quotas() {
+    let mut tree = with_new_file(&stamps());
+    let inner = Lin(20);
+    tree.apply(&create(inner, DIRECTORY, "d", FileKind::Directory), NOW).unwrap();
+    let rename = |from_parent, to_parent| {
+        let mode = RenameMode::Replace;
+        Change::Rename(Rename { from_parent, from_name: name("f"), to_parent, to_name: name("f"), mode })
+    };
+    assert_eq!(tree.apply(&rename(DIRECTORY, inner), NOW), Some(vec![FILE, DIRECTORY, inner]));
+    assert_eq!(tree.covered(FILE).unwrap().directory, inner);
+    tree.reset_origins();
+    assert_eq!(tree.apply(&rename(inner, DIRECTORY), NOW), None);
+}
+
+#[test]
+fn released_lease_leaves_nothing_cached() {
+    let mut tree = with_new_file(&stamps());
+    tree.release(DIRECTORY).unwrap();
+    assert_eq!(tree.entry(DIRECTORY, &name("f")), Entry::Unknown);
+    assert!(tree.covered(FILE).is_none() && tree.covered(DIRECTORY).is_none());
+    assert_eq!(tree.entry_count(), 0);
+}
+
+#[test]
+fn refused_lease_is_requested_again_later_or_in_a_weaker_mode() {
+    let refused = stamps().advance();
+    let now = refused.time();
+    let mut local = Local::new(SessionId(1), None, now);
+    let mode = LeaseMode::Exclusive;
+    local.requests.insert(DIRECTORY, Request { sequence: 1, mode, deadline: now });
+    let acquire = Change::AcquireLeases { directories: vec![DIRECTORY], mode };
+    local.learn_outcome(1, &acquire, &Outcome::Leases(Vec::new()), refused);
+    assert!(!local.should_request(DIRECTORY, mode, now));
+    assert!(local.should_request(DIRECTORY, LeaseMode::Shared, now));
+    assert!(local.should_request(DIRECTORY, mode, now + REFUSAL_TTL));
+}
+
+#[test]
+fn reserved_lins_are_used_in_order_and_lost_with_the_leases() {
+    let now = stamps().advance();
+    let mut local = Local::new(SessionId(1), None, now.time());
+    for first in [100, 200] {
+        local.learn_outcome(1, &Change::ReserveLins { count: 2 }, &Outcome::Lin(Lin(first)), now);
+    }
+    assert_eq!([(); 3].map(|()| local.next_lin()), [100, 101, 200].map(|lin| Some(Lin(lin))));
+    local.forget_leases();
+    assert_eq!(local.next_lin(), None);
 }

@@ -10,6 +10,8 @@
 
 pub mod queue;
 mod sender;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 

@@ -2,6 +2,7 @@
 
 mod appending;
 mod kinds;
+mod headroom;
 mod leases;
 mod overwriting;
 mod quotas;
