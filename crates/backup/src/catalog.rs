@@ -125,7 +125,7 @@ fn describe(info: &BackupInfo) -> v1::RetainedBackup {
 
 /// Returns `None` if the backup lacks the path.
 async fn page(backup: &Backup, request: &v1::BrowseRequest) -> Result<Option<v1::BrowseResponse>, RepoError> {
-    let names: Vec<&[u8]> = request.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+    let names: Vec<&[u8]> = types::path_components(&request.path).collect();
     let Some(found) = backup.lookup(names).await? else { return Ok(None) };
     let limit = request.limit.min(PAGE_MAX) as usize;
     let mut listed = Vec::new();

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileType, INodeNo, LockOwner, Owner, RenameFlags, TimeOrNow};
 use rustix::fs::{FallocateFlags, XattrFlags};
 use rustix::io::Errno;
-use types::{Seek, 
-    Attributes, Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode,
+use types::{
+    Attributes, Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Seek, Timestamp,
+    XattrMode,
 };
 use vfs::{Creator, Fallocate, NewFile, Result};
 
@@ -187,4 +188,3 @@ pub fn seek(whence: i32) -> Result<Seek> {
         _ => Err(Errno::INVAL.into()),
     }
 }
-

@@ -7,7 +7,7 @@ use nfs3_types::mount::{self, MNTPATHLEN, dirpath, export_node, fhandle3, mountr
 use nfs3_types::nfs3::nfsstat3;
 use nfs3_types::rpc::auth_flavor;
 use nfs3_types::xdr_codec::{List, Opaque};
-use types::{path_components, Credentials, Export, FileKind};
+use types::{Credentials, Export, FileKind, path_components};
 
 use crate::Server;
 use crate::convert::{Result, Status};

@@ -65,11 +65,11 @@ fn percent(text: &str) -> Result<u8, String> {
 }
 
 fn root_path(text: &str) -> Result<String, String> {
-    if FilePath::new(text.to_owned()).map_err(|error| error.to_string())?.has_parent_component() {
+    let path = FilePath::new(text.to_owned()).map_err(|error| error.to_string())?;
+    if path.has_parent_component() {
         return Err(format!("{text} contains \"..\": specify the resolved path"));
     }
-    let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-    Ok(format!("/{}", names.join("/")))
+    Ok(String::from_utf8_lossy(path.absolute().as_bytes()).into_owned())
 }
 
 #[cfg(test)]

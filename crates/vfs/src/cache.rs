@@ -89,7 +89,11 @@ pub struct AttributeCache {
 
 impl AttributeCache {
     pub fn new(clock: &Clock) -> Self {
-        Self { entries: Cache::new(ENTRIES_MAX), recent_lookups: Cache::new(RECENT_LOOKUPS_MAX), invalidations: Invalidations::new(clock) }
+        Self {
+            entries: Cache::new(ENTRIES_MAX),
+            recent_lookups: Cache::new(RECENT_LOOKUPS_MAX),
+            invalidations: Invalidations::new(clock),
+        }
     }
 
     pub fn stamp(&self) -> Stamp {

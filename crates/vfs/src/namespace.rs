@@ -423,7 +423,8 @@ impl Vfs {
     /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.
     async fn load_entry(&self, parent: Lin, name: &Name) -> Result<Option<Lin>> {
         let is_leased = self.leases().is_some_and(|local| local.tree.directory(parent).is_some());
-        let known = if is_leased { self.cached_entry(parent, name) } else { self.attributes.recent_lookup(parent, name) };
+        let known =
+            if is_leased { self.cached_entry(parent, name) } else { self.attributes.recent_lookup(parent, name) };
         match known {
             Entry::Present { lin, .. } => Ok(Some(lin)),
             Entry::Absent => Ok(None),

@@ -20,14 +20,14 @@ pub(crate) fn resolve_roots(view: &View, paths: &[String]) -> Result<Vec<Root>, 
 fn resolve(view: &View, path: &str) -> Result<Root, PlanError> {
     let mut at = Root { path: String::new(), lin: Lin::ROOT, kind: FileKind::Directory };
     let missing = |reason| PlanError::MissingRoot { path: path.to_owned(), reason };
-    for component in path.split('/').filter(|component| !component.is_empty()) {
+    for component in types::path_components(path.as_bytes()) {
         match at.kind {
             FileKind::Directory => {}
             FileKind::Symlink => return Err(missing(format!("{} is a symbolic link", at.path))),
             _ => return Err(missing(format!("{} is not a directory", at.path))),
         }
-        let name = Name::new(component.to_owned()).map_err(|error| missing(error.to_string()))?;
-        let next = format!("{}/{component}", at.path);
+        let name = Name::new(component.to_vec()).map_err(|error| missing(error.to_string()))?;
+        let next = format!("{}/{name}", at.path);
         let entry = optional(view.lookup(at.lin, &name))?.ok_or_else(|| missing(format!("{next} does not exist")))?;
         at = Root { path: next, lin: entry.lin, kind: entry.kind };
     }

@@ -118,19 +118,19 @@ impl Call {
     }
 }
 
-    /// Returns once the caller of a request has received a signal and the request is stuck.
-    async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
-        let clock = Clock::real();
-        signal.cancelled().await;
-        let deadline = clock.now() + STUCK_AFTER;
-        // Contact also lapses briefly when this process resumes from a pause.
-        let mut checks_without_contact = 0;
-        while checks_without_contact < CHECKS_WITHOUT_CONTACT && clock.now() < deadline {
-            clock.sleep(STUCK_CHECK_INTERVAL).await;
-            checks_without_contact = if is_connected() { 0 } else { checks_without_contact + 1 };
-        }
-        tracing::warn!("a signal has interrupted a system call that was waiting for the cluster");
+/// Returns once the caller of a request has received a signal and the request is stuck.
+async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
+    let clock = Clock::real();
+    signal.cancelled().await;
+    let deadline = clock.now() + STUCK_AFTER;
+    // Contact also lapses briefly when this process resumes from a pause.
+    let mut checks_without_contact = 0;
+    while checks_without_contact < CHECKS_WITHOUT_CONTACT && clock.now() < deadline {
+        clock.sleep(STUCK_CHECK_INTERVAL).await;
+        checks_without_contact = if is_connected() { 0 } else { checks_without_contact + 1 };
     }
+    tracing::warn!("a signal has interrupted a system call that was waiting for the cluster");
+}
 
 /// The thread that made a system call.
 #[derive(Clone, Copy)]

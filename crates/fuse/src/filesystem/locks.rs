@@ -31,7 +31,14 @@ impl LockChange {
 }
 
 impl Filesystem {
-    pub(super) fn change_lock(&self, request: &Request, ino: INodeNo, fh: FileHandle, change: LockChange, reply: ReplyEmpty) {
+    pub(super) fn change_lock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        change: LockChange,
+        reply: ReplyEmpty,
+    ) {
         let call = self.opener(request, fh);
         let signal = call.signal();
         serve!(call, reply, |fs| {

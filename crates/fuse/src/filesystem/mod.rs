@@ -30,8 +30,8 @@ use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs,
 use self::call::Process;
 use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
-use crate::inode_numbers::InodeNumbers;
 use crate::convert;
+use crate::inode_numbers::InodeNumbers;
 
 /// LINs are never reused, so inode numbers need no generation.
 const GENERATION: Generation = Generation(0);

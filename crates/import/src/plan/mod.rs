@@ -101,7 +101,7 @@ impl Plan {
 
 /// Splits a path into its non-empty components.
 pub fn components(path: &[u8]) -> Vec<&[u8]> {
-    path.split(|byte| *byte == b'/').filter(|component| !component.is_empty() && *component != b".").collect()
+    types::path_components(path).filter(|component| *component != b".").collect()
 }
 
 /// Groups items into units. Calls block.

@@ -21,12 +21,19 @@ use std::sync::Arc;
 use runtime::{FileError, blocking};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use types::RelativePath;
 
 /// A record that a [`Sorter`] can sort.
 pub trait Sortable: Ord + Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns the approximate memory footprint in bytes, including heap allocations.
     fn memory_size(&self) -> usize {
         size_of::<Self>()
+    }
+}
+
+impl Sortable for RelativePath {
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.as_bytes().len()
     }
 }
 

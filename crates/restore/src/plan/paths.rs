@@ -42,12 +42,6 @@ impl Sortable for Item {
     }
 }
 
-impl Sortable for RelativePath {
-    fn memory_size(&self) -> usize {
-        size_of::<Self>() + self.as_bytes().len()
-    }
-}
-
 /// The selected paths. A directory may occur more than once.
 #[derive(Debug)]
 pub struct Paths {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{RelativePath, 
-    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, Stored, Subject,
-    Timestamp,
+use types::{
+    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Stored,
+    Subject, Timestamp,
 };
 use web::name::display;
 use wire::v1;
@@ -132,7 +132,9 @@ fn parse_path(path: &[u8]) -> Result<Vec<Name>, ClusterError> {
     if path.is_empty() || path.len() > PATH_LENGTH_MAX {
         return Err(invalid(format!("the path to share must be 1 to {PATH_LENGTH_MAX} bytes long")));
     }
-    RelativePath::parse(path).map(|path| path.names()).map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
+    RelativePath::parse(path)
+        .map(|path| path.names())
+        .map_err(|error| invalid(format!("cannot share {}: {error}", display(path))))
 }
 
 fn lifetime(seconds: u64) -> Result<Duration, ClusterError> {
@@ -159,7 +161,11 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes, C
         }
         error => error.to_string(),
     };
-    Err(wire::Failure { message: format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute())), ..error.into() }.into())
+    Err(wire::Failure {
+        message: format!("{}: {reason}", display(&RelativePath::from_iter(path).absolute())),
+        ..error.into()
+    }
+    .into())
 }
 
 /// Enforces a creator's limit, and returns the deletes of its oldest ended links.

@@ -1,7 +1,7 @@
 //! The pages that visitors see. They have no scripts, and load nothing but the stylesheet.
 
 use maud::{Markup, html};
-use types::{RelativePath, Attributes, FileKind, Name, Timestamp};
+use types::{Attributes, FileKind, Name, RelativePath, Timestamp};
 use web::format::{bytes, time};
 use web::name::{display, encode};
 

@@ -2,7 +2,7 @@
 
 use axum::http::Uri;
 use namespace::{Accessor, Failure, File, View};
-use types::{RelativePath, Attributes, FileKind, Name, OperationError, Timestamp};
+use types::{Attributes, FileKind, Name, OperationError, RelativePath, Timestamp};
 
 use crate::link::{Link, unless_rejected};
 use crate::reader::{Listing, Reader};

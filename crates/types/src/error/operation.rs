@@ -9,9 +9,9 @@ use thiserror::Error;
 
 use super::detail::or_none;
 use crate::{
-    Account, BlockId, CloneFault, CommitPart, ConditionFault, ExtentFault, Fence, FileKind, HeldLock, JobId,
-    JobStep, LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource,
-    SessionId, UseKind,
+    Account, BlockId, CloneFault, CommitPart, ConditionFault, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep,
+    LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId,
+    UseKind,
 };
 
 /// The reason why the state machine rejected an operation.

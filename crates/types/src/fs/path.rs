@@ -166,7 +166,10 @@ mod tests {
     #[test]
     fn names_rebuild_the_path() {
         for text in ["/", "/a", "/a/b"] {
-            assert_eq!(RelativePath::from_iter(RelativePath::parse(text.as_bytes()).unwrap().names()).absolute(), text.as_bytes());
+            assert_eq!(
+                RelativePath::from_iter(RelativePath::parse(text.as_bytes()).unwrap().names()).absolute(),
+                text.as_bytes()
+            );
         }
     }
 

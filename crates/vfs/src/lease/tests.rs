@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use runtime::Clock;
 use types::{
-    Attributes, Change, Lock, LockKind, LockMode, LockRange, Create, FileKind, LeaseMode, Lin, Name, NewInode, Outcome, Removal,
-    Rename, RenameMode, Revision, SessionId, Timestamp,
+    Attributes, Change, Create, FileKind, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, Name, NewInode, Outcome,
+    Removal, Rename, RenameMode, Revision, SessionId, Timestamp,
 };
 
 use super::tree::{Entry, LeasedTree, Listed};

@@ -27,7 +27,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let session = invocation.open_session().await?;
     let link = path(&arguments.link)?;
     let destination = Destination::find(session.client(), &link).await?;
-    let last = arguments.target.as_bytes().rsplit(|&byte| byte == b'/').find(|part| !part.is_empty());
+    let last = types::path_components(arguments.target.as_bytes()).next_back();
     // Any non-directory type works here: neither kind of link can be a directory.
     let location = destination.locate(last, FileKind::Symlink)?;
     let change = match arguments.symbolic {

@@ -103,11 +103,7 @@ fn request(lin: Lin, snapshot: Option<SnapshotId>) -> v1::MoveFilesRequest {
 
 /// Returns the sites of the policies that back up something at, above or below `path`.
 async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliError> {
-    let names = |path: &[u8]| -> Vec<Vec<u8>> {
-        path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect()
-    };
-    let own = names(path.as_bytes());
-    let overlaps = |root: &String| names(root.as_bytes()).iter().zip(&own).all(|(theirs, ours)| theirs == ours);
+    let overlaps = |root: &String| types::paths_overlap(root.as_bytes(), path.as_bytes());
     let policies = client.policies().await?.into_iter().map(|policy| policy.spec);
     let sites: Vec<_> =
         policies.filter(|spec| spec.definition.paths.iter().any(overlaps)).flat_map(|spec| spec.sites()).collect();

@@ -123,7 +123,7 @@ impl Lister<'_> {
 
 /// Resolves a path as it was in the cluster, without following symbolic links.
 pub async fn lookup(backup: &Backup, path: &[u8]) -> Result<Lin, CliError> {
-    let components = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect();
+    let components = types::path_components(path).collect();
     let missing = || CliError::NotFound { what: "backed-up path", name: path.escape_ascii().to_string() };
     Ok(backup.lookup(components).await?.ok_or_else(missing)?.lin)
 }

@@ -42,7 +42,7 @@ pub async fn restore(
     let (repository, backup) = source.open(&invocation.output).await?;
     let path = path.unwrap_or(OsStr::new("/")).as_bytes();
     // The nodes check this for a backup, but would have to replay a journal first.
-    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".").collect();
+    let names = types::path_components(path).filter(|name| *name != b".").collect();
     if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
         return Err(CliError::NotFound { what: "path", name: printable(path) });
     }

@@ -64,7 +64,8 @@ impl Filter {
     fn accepts(&self, backup: &v1::RetainedBackup) -> bool {
         self.before.is_none_or(|before| backup.backup < before)
             && self.policy.as_ref().is_none_or(|policy| policy.as_slice() == backup.policy.as_bytes())
-            && (self.location.path.is_root() || backup.paths.iter().any(|path| types::paths_overlap(self.location.path.as_bytes(), path)))
+            && (self.location.path.is_root()
+                || backup.paths.iter().any(|path| types::paths_overlap(self.location.path.as_bytes(), path)))
     }
 
     fn url(&self, site: &Site) -> String {

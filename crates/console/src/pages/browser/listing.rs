@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Parts};
-use types::{RelativePath, Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, SiteId, SnapshotId};
+use types::{Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, RelativePath, SiteId, SnapshotId};
 use wire::v1::catalog_client::CatalogClient;
 use wire::{InvalidMessage, v1};
 

@@ -2,7 +2,7 @@
 
 use client::FilePath;
 use maud::{Markup, html};
-use types::{RelativePath, Epoch, Name, SiteId, SnapshotId};
+use types::{Epoch, Name, RelativePath, SiteId, SnapshotId};
 
 use crate::{Page, PageError, ui};
 
@@ -138,5 +138,4 @@ mod tests {
         assert_eq!(escape("/é\n".as_bytes()), r"/é\x0a");
         assert_eq!(unescape(r"a\b\xé\x4"), r"a\b\xé\x4".as_bytes());
     }
-
 }

@@ -161,8 +161,7 @@ fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> 
 }
 
 fn check_path(path: &str) -> Result<(), Failure> {
-    let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(char::is_control);
-    let is_normal = path == "/" || path.strip_prefix('/').is_some_and(|names| names.split('/').all(is_name));
+    let is_normal = types::RelativePath::is_normalized(path.as_bytes()) && !path.contains(char::is_control);
     if is_normal && path.len() <= PATH_LENGTH_MAX {
         return Ok(());
     }

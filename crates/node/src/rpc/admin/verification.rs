@@ -175,9 +175,8 @@ pub(super) fn spawn_until_closed<T: Send + 'static>(
 }
 
 fn components(path: &[u8]) -> Result<Vec<Name>, Failure> {
-    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(|name| Name::new(name.to_vec()));
     let invalid = |error| Failure::new(ErrorKind::InvalidRequest, "invalid_path", format!("invalid path: {error}"));
-    names.collect::<Result<_, _>>().map_err(invalid)
+    types::RelativePath::parse(path).map(|path| path.names()).map_err(invalid)
 }
 
 fn failed(kind: ErrorKind, error: &impl ToString) -> Failure {

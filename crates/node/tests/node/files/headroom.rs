@@ -22,7 +22,8 @@ async fn changes_are_still_logged_after_another_client_removes_the_origin() {
     daemons.form().await;
     let clock = Clock::real();
     let mode = Some(LeaseMode::Exclusive);
-    let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), mode, clock.clone(), testkit::tasks()).await.unwrap();
+    let vfs =
+        Vfs::new(daemons.client(0).await, "test".to_owned(), mode, clock.clone(), testkit::tasks()).await.unwrap();
     let create = async |parent: Node, text: &str, kind| {
         vfs.create(parent, name(text), NewFile::new(kind, 0o755, Creator { uid: 0, gid: 0 })).await.unwrap()
     };

@@ -1,8 +1,8 @@
 //! Files, and the state that belongs to sessions.
 
 mod appending;
-mod kinds;
 mod headroom;
+mod kinds;
 mod leases;
 mod overwriting;
 mod quotas;
