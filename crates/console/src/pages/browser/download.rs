@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, Method};
 use bytes::Bytes;
 use client::{ClientError, FileReader, Parts};
 use futures::stream;
-use types::{Attributes, Name};
+use types::Attributes;
 
 use super::listing;
 use super::location::{Location, Source};
