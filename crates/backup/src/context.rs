@@ -14,7 +14,7 @@ use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId, Timestamp};
 
 use crate::rpc::{PeerError, Work};
-use crate::{BackupMetrics, Options};
+use crate::BackupMetrics;
 
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {
@@ -111,14 +111,6 @@ impl BackupContext {
 
     /// Returns the wall clock time, which schedules use (docs/protocols.md#cluster-time).
     pub(crate) fn now(&self) -> Timestamp {
-        let now = self.clock.wall();
-        Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
-    }
-
-    /// Waits until the local state is newer than log `index`, but at most for the poll interval.
-    pub(crate) async fn state_changed(&self, index: u64, options: &Options) {
-        // A busy file system changes the state thousands of times a second.
-        self.clock.sleep(options.poll_min).await;
-        let _elapsed = self.clock.timeout(options.poll, self.state.applied_after(index)).await;
+        control::wall_time(&self.clock)
     }
 }

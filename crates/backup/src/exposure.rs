@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use control::{StateError, Task};
 use namespace::{Failure, View};
-use runtime::Shutdown;
+use runtime::Clock;
 use types::{FileKind, Lin, Policy, Timestamp};
 use wire::v1;
 
@@ -151,18 +152,23 @@ impl Changes {
     }
 }
 
-/// Exports the exposures as metrics until `shutdown`.
-pub(crate) async fn export(context: BackupContext, shutdown: Shutdown) {
-    let mut pause = EXPORT_INTERVAL;
-    let mut exported = Vec::new();
-    while shutdown.unless_cancelled(context.clock.sleep(pause)).await.is_some() {
-        let state = context.state.clone();
-        let started = context.clock.now();
-        let now = context.now();
-        if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?, now).ok()).await {
-            context.metrics.set_exposures(&exported, &current);
-            exported = current;
+/// Exports the exposures as metrics.
+pub(crate) struct Exporter {
+    pub context: BackupContext,
+    pub exported: Vec<v1::Exposure>,
+}
+
+impl Task for Exporter {
+    type Error = StateError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
+        let started = clock.now();
+        let now = control::wall_time(clock);
+        let view = self.context.state.view()?;
+        if let Ok(current) = runtime::blocking(move || exposures(&view, now)).await {
+            self.context.metrics.set_exposures(&self.exported, &current);
+            self.exported = current;
         }
-        pause = EXPORT_INTERVAL.max((context.clock.now() - started) * EXPORT_PAUSE_FACTOR);
+        Ok(EXPORT_INTERVAL.max((clock.now() - started) * EXPORT_PAUSE_FACTOR))
     }
 }

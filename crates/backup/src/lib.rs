@@ -30,6 +30,7 @@ mod retention;
 mod rpc;
 mod run;
 mod runner;
+pub mod scheduler;
 pub mod sites;
 pub mod verify;
 

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
-use control::StateError;
 use control::job::{self, RunnerOptions};
-use runtime::{OnError, Shutdown, Tasks};
+use control::{StateError, Supervisor, Task, TaskRunner};
+use namespace::View;
+use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
@@ -35,28 +37,18 @@ pub struct Runner {
     sequence: Arc<AtomicU64>,
     index: IndexCache,
     maintainer: Maintainer,
-    starts: u64,
-    coordinators: BTreeMap<JobId, Running>,
-    workers: BTreeMap<JobId, Running>,
+}
+
+/// Keeps a coordinator and a worker running for each job that needs one here.
+struct BackupTask {
+    runner: Runner,
+    /// The log index of the state that was read last.
+    seen: u64,
+    worker_starts: u64,
+    coordinators: Supervisor<(JobId, Fence)>,
+    workers: Supervisor<JobId>,
     /// When this node first saw each job's coordinator offline.
     offline: BTreeMap<(JobId, NodeId), Instant>,
-}
-
-/// A started coordinator or worker.
-struct Running {
-    fence: Fence,
-    stop: Shutdown,
-    exited: Arc<AtomicBool>,
-    since: Instant,
-}
-
-/// Sets a flag when a task exits or is cancelled.
-struct ExitGuard(Arc<AtomicBool>);
-
-impl Drop for ExitGuard {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
 }
 
 impl Runner {
@@ -71,10 +63,6 @@ impl Runner {
             options,
             dispatchers,
             sequence,
-            starts: 0,
-            coordinators: BTreeMap::new(),
-            workers: BTreeMap::new(),
-            offline: BTreeMap::new(),
         }
     }
 
@@ -107,156 +95,133 @@ impl Runner {
             .register::<Verify>(self.verifier())
     }
 
-    /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
-    /// restart or on another node.
-    pub async fn run(mut self, tasks: Tasks) {
-        tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
-        let context = self.context.clone();
-        let sequence = Arc::clone(&self.sequence);
-        tasks.spawn("journals", OnError::Exit, continuous::supervise(context, self.options, sequence, tasks.clone()));
-        tasks.spawn("exposure", OnError::Exit, exposure::export(self.context.clone(), tasks.shutdown()));
-        let shutdown = tasks.shutdown();
-        let mut seen = 0;
-        while !shutdown.is_cancelled() {
-            let state = Arc::clone(&self.context.state);
-            let read = runtime::blocking(move || {
-                let view = state.view()?;
-                Ok::<_, StateError>((view.applied_index(), runnable_jobs(&view)?))
-            });
-            match read.await {
-                Ok((index, jobs)) => {
-                    seen = index;
-                    self.reconcile(&jobs, &tasks).await;
-                }
-                Err(error) => warn!(error = %error, "cannot list open backup jobs"),
-            }
-            let pause = self.context.state_changed(seen, &self.options);
-            if shutdown.unless_cancelled(pause).await.is_none() {
-                break;
-            }
-        }
-        self.coordinators.values().chain(self.workers.values()).for_each(|running| running.stop.cancel());
+    /// Runs in `tasks` until they are shut down. Open jobs resume after a restart or on another node.
+    pub fn spawn(self, tasks: Tasks) {
+        let tasks = TaskRunner { tasks, clock: self.context.clock.clone() };
+        let pause = self.options.restart_pause;
+        self.maintainer().spawn(&tasks);
+        let journals = continuous::WriterTask {
+            context: self.context.clone(),
+            options: self.options,
+            sequence: Arc::clone(&self.sequence),
+            writers: tasks.supervisor(pause),
+        };
+        tasks.spawn("journals", journals);
+        tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), exported: Vec::new() });
+        let backups = BackupTask {
+            runner: self,
+            seen: 0,
+            worker_starts: 0,
+            coordinators: tasks.supervisor(pause),
+            workers: tasks.supervisor(pause),
+            offline: BTreeMap::new(),
+        };
+        tasks.spawn("backups", backups);
     }
 
-    async fn reconcile(&mut self, jobs: &[Job], tasks: &Tasks) {
-        self.count_finished(jobs).await;
-        let find_job = |id: &JobId| jobs.iter().find(|job| job.id == *id);
-        let node = self.context.node;
-        let started_before = self.context.clock.now().checked_sub(self.options.restart_pause);
-        stop_unless(&mut self.coordinators, started_before, |id, running| {
-            find_job(id).is_some_and(|job| job.coordinator == node && job.fence == running.fence)
-        });
-        stop_unless(&mut self.workers, started_before, |id, _| {
-            find_job(id).is_some_and(|job| job.phase == JobPhase::Packing)
-        });
-        for job in jobs {
-            if job.coordinator == node && !self.coordinators.contains_key(&job.id) {
-                self.start_coordinator(job, tasks);
-            }
-            if job.phase == JobPhase::Packing && !self.workers.contains_key(&job.id) {
-                self.start_worker(job, tasks);
+    fn coordinate(&self, job: Job) -> impl Future<Output = Result<(), CoordinatorError>> + use<> {
+        let context = self.context.clone();
+        let options = self.options;
+        let dispatchers = self.dispatchers.clone();
+        let sequence = Arc::clone(&self.sequence);
+        info!(job = %job.id, fence = %job.fence, phase = job.phase_name(), "coordinating backup job");
+        async move {
+            match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
+                Ok(coordinator) => coordinator.run(job.clone()).await,
+                Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
+                Err(error) => handle_start_failure(&context, &job, error).await,
             }
         }
-        if self.context.state.is_leader() {
-            self.replace_offline_coordinators(jobs).await;
+    }
+
+    fn pack(&self, job: Job, start: u64) -> impl Future<Output = Result<(), WorkerError>> + use<> {
+        let id = WorkerId { node: self.context.node, incarnation: self.context.incarnation, start };
+        let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
+        let failed = client.clone();
+        let context = self.context.clone();
+        let options = self.options;
+        let sequence = Arc::clone(&self.sequence);
+        let index = self.index.clone();
+        async move {
+            let job_id = job.id;
+            let result = match create_worker(id, context, options, client, job, sequence, index).await {
+                Ok(worker) => worker.run().await,
+                Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
+                    debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
+                    failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
+                    Ok(())
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = &result {
+                failed.report_failure(error.to_string(), error.is_rejection()).await;
+            }
+            result
+        }
+    }
+}
+
+impl Task for BackupTask {
+    type Error = StateError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
+        let runner = &self.runner;
+        let Runner { context, options, .. } = runner;
+        let _elapsed = clock.timeout(options.poll, context.state.applied_after(self.seen)).await;
+        let read = |view: View| Ok::<_, StateError>((view.applied_index(), runnable_jobs(&view)?));
+        let (index, jobs) = context.state.read_local(read).await?;
+        self.seen = index;
+        self.count_finished(&jobs).await;
+
+        let own = jobs.iter().filter(|job| job.coordinator == context.node).map(|job| ((job.id, job.fence), job));
+        self.coordinators
+            .reconcile(own.collect(), |(id, _), job| (format!("coordinator-{id}"), runner.coordinate(job.clone())));
+        let packing = jobs.iter().filter(|job| job.phase == JobPhase::Packing).map(|job| (job.id, job));
+        self.workers.reconcile(packing.collect(), |id, job| {
+            self.worker_starts += 1;
+            (format!("worker-{id}"), runner.pack(job.clone(), self.worker_starts))
+        });
+        if context.state.is_leader() {
+            self.replace_offline_coordinators(&jobs).await;
         } else {
             self.offline.clear();
         }
+        // A busy file system changes the state thousands of times a second.
+        Ok(self.runner.options.poll_min)
     }
+}
 
+impl BackupTask {
     /// Updates metrics for this node's finished jobs.
     async fn count_finished(&self, open: &[Job]) {
-        let is_over = |id: &&JobId| !open.iter().any(|job| job.id == **id);
-        for id in self.coordinators.keys().filter(is_over).copied() {
-            let state = Arc::clone(&self.context.state);
-            match runtime::blocking(move || Ok::<_, CoordinatorError>(state.view()?.job(id)?)).await {
-                Ok(job) if job.coordinator == self.context.node => self.context.metrics.count_job(&job.phase),
+        let context = &self.runner.context;
+        for &(id, _) in self.coordinators.keys() {
+            if open.iter().any(|job| job.id == id) {
+                continue;
+            }
+            match context.state.read_local(move |view| view.job(id)).await {
+                Ok(job) if job.coordinator == context.node => context.metrics.count_job(&job.phase),
                 Ok(_) => {}
                 Err(error) => debug!(job = %id, error = %error, "cannot read a finished job for metrics"),
             }
         }
     }
 
-    fn start_coordinator(&mut self, job: &Job, tasks: &Tasks) {
-        let (running, exited) = self.running(job, tasks);
-        let context = self.context.clone();
-        let options = self.options;
-        let dispatchers = self.dispatchers.clone();
-        let job = job.clone();
-        let sequence = Arc::clone(&self.sequence);
-        let stop = running.stop.clone();
-        self.coordinators.insert(job.id, running);
-        info!(job = %job.id, fence = %job.fence, phase = phase(&job), "coordinating backup job");
-        tasks.spawn(&format!("coordinator-{}", job.id), OnError::Log, async move {
-            let _exited = exited;
-            let coordinate = async {
-                match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
-                    Ok(coordinator) => coordinator.run(job.clone()).await,
-                    Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
-                    Err(error) => handle_start_failure(&context, &job, error).await,
-                }
-            };
-            stop.unless_cancelled(Box::pin(coordinate)).await.unwrap_or(Ok(()))
-        });
-    }
-
-    fn start_worker(&mut self, job: &Job, tasks: &Tasks) {
-        self.starts += 1;
-        let id = WorkerId { node: self.context.node, incarnation: self.context.incarnation, start: self.starts };
-        let (running, exited) = self.running(job, tasks);
-        let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
-        let failed = client.clone();
-        let context = self.context.clone();
-        let options = self.options;
-        let sequence = Arc::clone(&self.sequence);
-        let job = job.clone();
-        let index = self.index.clone();
-        let stop = running.stop.clone();
-        self.workers.insert(job.id, running);
-        tasks.spawn(&format!("worker-{}", job.id), OnError::Log, async move {
-            let _exited = exited;
-            let work = async {
-                let job_id = job.id;
-                let result = match create_worker(id, context, options, client, job, sequence, index).await {
-                    Ok(worker) => worker.run().await,
-                    Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
-                        debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
-                        failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
-                        Ok(())
-                    }
-                    Err(error) => Err(error),
-                };
-                if let Err(error) = &result {
-                    failed.report_failure(error.to_string(), error.is_rejection()).await;
-                }
-                result
-            };
-            stop.unless_cancelled(Box::pin(work)).await.unwrap_or(Ok(()))
-        });
-    }
-
-    fn running(&self, job: &Job, tasks: &Tasks) -> (Running, ExitGuard) {
-        let exited = Arc::new(AtomicBool::new(false));
-        let stop = tasks.shutdown().child();
-        let since = self.context.clock.now();
-        (Running { fence: job.fence, stop, exited: Arc::clone(&exited), since }, ExitGuard(exited))
-    }
-
     /// Reassigns jobs whose coordinator has been offline for the grace period, preferably to this node. Retries after
     /// the same period if no node has the keys.
     async fn replace_offline_coordinators(&mut self, jobs: &[Job]) {
-        let now = self.context.clock.now();
-        let is_offline =
-            |job: &Job| job.coordinator != self.context.node && !self.context.peers.is_alive(job.coordinator);
+        let Runner { context, options, .. } = &self.runner;
+        let now = context.clock.now();
+        let is_offline = |job: &Job| job.coordinator != context.node && !context.peers.is_alive(job.coordinator);
         let offline: Vec<&Job> = jobs.iter().filter(|job| is_offline(job)).collect();
         self.offline.retain(|key, _| offline.iter().any(|job| (job.id, job.coordinator) == *key));
         for job in offline {
             let since = self.offline.entry((job.id, job.coordinator)).or_insert(now);
-            if now.duration_since(*since) < self.options.coordinator_grace {
+            if now.duration_since(*since) < options.coordinator_grace {
                 continue;
             }
             *since = now;
-            if let Err(error) = replace_coordinator(&self.context, job).await {
+            if let Err(error) = replace_coordinator(context, job).await {
                 warn!(job = %job.id, error = %error, "cannot reassign the job");
             }
         }
@@ -274,23 +239,6 @@ async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<(), C
         }
     }
     Ok(())
-}
-
-/// Cancels tasks that are no longer needed, and removes exited ones so that they are restarted. Tasks started after
-/// `started_before` are kept, to avoid a restart loop.
-fn stop_unless(
-    running: &mut BTreeMap<JobId, Running>,
-    started_before: Option<Instant>,
-    is_needed: impl Fn(&JobId, &Running) -> bool,
-) {
-    running.retain(|id, running| {
-        let needed = is_needed(id, running);
-        if !needed {
-            running.stop.cancel();
-        }
-        let in_backoff = started_before.is_none_or(|before| running.since > before);
-        needed && (in_backoff || !running.exited.load(Ordering::Acquire))
-    });
 }
 
 async fn create_worker(
@@ -345,13 +293,4 @@ async fn handle_start_failure(
     let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.to_string() };
     context.state.propose(fail).await?;
     Err(error)
-}
-
-const fn phase(job: &Job) -> &'static str {
-    match job.phase {
-        JobPhase::Packing => "packing",
-        JobPhase::Coalescing => "coalescing",
-        JobPhase::Committing(_) => "committing",
-        JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled => "over",
-    }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster::{ClusterError, Task};
+use cluster::ClusterError;
+use control::Task;
 use namespace::View;
 use runtime::{Clock, blocking};
 use tokio::time::Instant;
@@ -47,13 +48,15 @@ impl MeterTask {
 }
 
 impl Task for MeterTask {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let read = |view: View| -> Result<_, ClusterError> {
             let Some(settings) = Settings::if_enabled(&view)? else { return Ok(None) };
             Ok(Some((Duration::from_secs(settings.interval_seconds), lent_nodes(&view)?)))
         };
         let state = &self.billing.state;
-        let wanted = if state.consensus.is_leader() { state.read_local(read).await? } else { None };
+        let wanted = if state.is_leader() { state.read_local(read).await? } else { None };
         let Some((interval, nodes)) = wanted else {
             self.last_scan = None;
             return Ok(POLL_INTERVAL);

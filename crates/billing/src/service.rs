@@ -1,9 +1,12 @@
 //! The requests of the `Billing` service. Any node serves them. Queries advance the records only in memory.
 
+use std::sync::Arc;
+
+use cluster::ClusterError;
 use cluster::net::Survey;
-use cluster::{ClusterError, ReplicatedState};
+use control::{By, State};
 use namespace::View;
-use types::{Action, OperationError, Principal, RecordUpdate};
+use types::{Action, Principal, RecordUpdate};
 use wire::v1;
 
 use crate::books::Books;
@@ -12,14 +15,12 @@ use crate::sample::{Usage, UsageScan, lent_nodes, with_sizes};
 
 /// The steps of a usage scan that a request waits for. A larger scan is left to the meter.
 const SCAN_STEPS_MAX: usize = 64;
-/// How often a change of the settings is tried while the meter stores samples.
-const ATTEMPTS_MAX: u32 = 8;
 
 /// A node's handle to the billing records.
 #[derive(Clone)]
 pub struct Billing {
     /// The replicated state.
-    pub state: ReplicatedState,
+    pub state: Arc<dyn State>,
     /// Provides the sizes of the volumes.
     pub survey: Survey,
 }
@@ -31,46 +32,25 @@ impl Billing {
         principal: Principal,
         request: v1::ConfigureBillingRequest,
     ) -> Result<v1::PriceList, ClusterError> {
-        let mut attempt = 1;
-        loop {
-            match Box::pin(self.try_configure(principal.clone(), request.clone(), attempt)).await {
-                Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) if attempt < ATTEMPTS_MAX => {
-                    attempt += 1;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    async fn try_configure(
-        &self,
-        principal: Principal,
-        request: v1::ConfigureBillingRequest,
-        attempt: u32,
-    ) -> Result<v1::PriceList, ClusterError> {
         let statuses = self.survey.nodes().await?;
         let usage = self.state.read(quick_usage).await?;
         self.update_time().await?;
-        let change = move |view: View| -> Result<_, ClusterError> {
-            let mut books = Books::read(&view)?;
+        let change = move |view: &View| -> Result<_, ClusterError> {
+            let mut books = Books::read(view)?;
             let reasons = books.configure(&request)?;
             let resource = match request.enabled {
                 Some(false) => "billing was disabled".to_owned(),
                 _ if books.settings.enabled && !reasons.is_empty() => reasons.join("; "),
                 _ => "billing settings".to_owned(),
             };
-            // The state machine would answer the same request ID and resource with the first attempt's rejection.
-            let resource = if attempt > 1 { format!("{resource} (attempt {attempt})") } else { resource };
-            take_sample(&mut books, &view, usage, &statuses)?;
+            take_sample(&mut books, view, usage, &statuses)?;
             books.review_prices(reasons);
             Ok((
                 books.update().audited(Action::ConfigureBilling, resource),
                 price_list(&books.settings, &books.pricing),
             ))
         };
-        let (update, prices) = self.state.read(change).await?;
-        self.state.propose_for(principal, update.into()).await?;
-        Ok(prices)
+        self.state.transact(By::principal(principal), change, Ok).await
     }
 
     /// Returns the invoices of a month.
@@ -88,7 +68,7 @@ impl Billing {
             let invoices = Statement::read(&books, &view, &request.month)?.invoices(&request.owner)?;
             Ok(invoices)
         };
-        self.state.read(read).await
+        Ok(self.state.read(read).await?)
     }
 
     /// Returns the payouts of a month.
@@ -103,7 +83,7 @@ impl Billing {
             let payouts = Statement::read(&books, &view, &request.month)?.payouts(&request.lender)?;
             Ok(payouts)
         };
-        self.state.read(read).await
+        Ok(self.state.read(read).await?)
     }
 
     /// Returns the prices in force, and their notices.
@@ -123,23 +103,20 @@ impl Billing {
     pub(crate) async fn store_sample(&self, usage: Option<Usage>) -> Result<bool, ClusterError> {
         let statuses = self.survey.nodes().await?;
         self.update_time().await?;
-        let change = move |view: View| -> Result<_, ClusterError> {
-            let mut books = Books::read(&view)?;
-            take_sample(&mut books, &view, usage, &statuses)?;
+        let change = move |view: &View| -> Result<_, ClusterError> {
+            let mut books = Books::read(view)?;
+            take_sample(&mut books, view, usage, &statuses)?;
             books.review_prices(Vec::new());
             let is_complete = books.meter.nodes.iter().flat_map(|node| node.volumes.values()).all(|size| size.lent > 0);
-            Ok((books.settings.enabled.then(|| books.update()), is_complete))
+            Ok((if books.settings.enabled { books.update() } else { RecordUpdate::default() }, is_complete))
         };
-        let (update, is_complete) = self.state.read(change).await?;
-        if let Some(update) = update {
-            self.state.propose(update.into()).await?;
-        }
-        Ok(is_complete)
+        self.state.transact(By::NODE, change, Ok).await
     }
 
     /// Cluster time is that of the last log entry. Without a new one, a change would take effect up to a minute ago.
     async fn update_time(&self) -> Result<(), ClusterError> {
-        self.state.propose(RecordUpdate::default().into()).await.map(drop)
+        self.state.propose(RecordUpdate::default()).await?;
+        Ok(())
     }
 }
 

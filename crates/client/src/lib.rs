@@ -23,6 +23,7 @@ mod session;
 mod sheet;
 
 pub use admin::quotas::NamedQuota;
+pub use admin::system_status::{Alert, SystemStatus};
 pub use admin::verification::LostBlocks;
 pub use connection::background::Pending;
 pub use connection::{Client, Options};

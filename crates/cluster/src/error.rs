@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use auth::KeystoreError;
 use blockstore::volumes::VolumeError;
 use consensus::ConsensusError;
+use control::StateError;
 use runtime::FileError;
 use thiserror::Error;
 use types::{ErrorKind, NodeId, OperationError, Outcome, VolumeId};
@@ -133,5 +134,39 @@ impl From<wire::InvalidMessage> for ClusterError {
 impl From<tonic::Status> for ClusterError {
     fn from(status: tonic::Status) -> Self {
         Self::Rpc(status.into())
+    }
+}
+
+impl From<ClusterError> for StateError {
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Operation(error) => Self::Rejected(error),
+            ClusterError::State(error) => Self::Read(error),
+            ClusterError::Consensus(ConsensusError::TooLarge { .. }) => Self::TooLarge { source: Box::new(error) },
+            ClusterError::Consensus(_) => Self::Unavailable { source: Box::new(error) },
+            other => Self::Query(other.into()),
+        }
+    }
+}
+
+impl From<StateError> for ClusterError {
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::Rejected(error) => Self::Operation(error),
+            StateError::Read(error) => Self::State(error),
+            other => Self::Rpc(other.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_operation_is_not_retryable() {
+        let kind = |error: ConsensusError| StateError::from(ClusterError::from(error)).kind();
+        assert_eq!(kind(ConsensusError::TooLarge { bytes: 9 << 20, requests: 1 }), ErrorKind::InvalidRequest);
+        assert_eq!(kind(ConsensusError::OutcomeUnknown), ErrorKind::Unavailable);
     }
 }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use auth::Identity;
+use control::Task;
 use namespace::{Repair, View};
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
@@ -16,7 +17,7 @@ use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
 use crate::repair::Activity;
 use crate::status::{Scope, cluster_status, count};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation.
 const REPAIR_GRACE_SECONDS: i64 = 10;
@@ -198,6 +199,8 @@ impl HealthMonitor {
 }
 
 impl Task for HealthMonitor {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
         self.activity.set_peers_serve_clients(status.nodes.iter().any(|node| node.serves_clients));

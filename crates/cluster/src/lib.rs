@@ -13,15 +13,13 @@
 //! | [`rules`] | the placement rules of directories, and moving data to obey them |
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
-//! | [`scheduler`] | scheduled backups and snapshots |
 //! | [`health`] | healthy, degraded or unavailable, and the progress of recovery |
 //! | [`status`] | the report behind `holdfast cluster status` |
 //!
-//! Background work is written as [`Task`]s. Each holds only the handles that it needs, such as [`ReplicatedState`] or
-//! [`net::Peers`]; the `node` crate constructs and starts them.
+//! Background work is written as [`control::Task`]s. Each holds only the handles that it needs, such as [`net::Peers`] or
+//! [`ReplicatedState`], the implementation of [`control::State`] on Raft. The `node` crate constructs and starts them.
 
 pub mod balance;
-mod control_state;
 pub mod data;
 mod error;
 #[cfg(feature = "fuzzing")]
@@ -32,15 +30,13 @@ pub mod leases;
 pub mod maintenance;
 pub mod membership;
 pub mod net;
+mod pacing;
 pub mod repair;
 pub mod rules;
-pub mod scheduler;
 pub mod secrets;
 mod state;
 pub mod status;
-mod task;
 pub mod time;
 
 pub use error::ClusterError;
 pub use state::ReplicatedState;
-pub use task::{Task, TaskRunner};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use auth::{Authority, Keystore, SecretText};
 use consensus::{Status, Vote};
+use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use futures::future::{BoxFuture, join_all};
 use namespace::View;
@@ -18,7 +19,7 @@ use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
 use crate::net::{Peers, Traffic, node_id};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The first retry delay: a peer that does not yet know this node as a voter soon will.
@@ -217,6 +218,8 @@ impl KeySync {
 }
 
 impl Task for KeySync {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         self.delay = match self.keyring.fetch_missing().await {
             Ok(true) => INTERVAL,

@@ -1,14 +1,18 @@
 //! Reads from and proposals to the replicated state.
 
+use control::{State, StateError};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use namespace::{LeaseCounts, View};
 use runtime::{Clock, blocking};
 use tokio::sync::watch;
-use types::{Author, NodeId, Operation, Outcome, Principal, Request};
+use types::{Author, NodeId, Operation, OperationError, Outcome, Principal, Request};
 use wire::RequestId;
 
 use crate::ClusterError;
 
-/// One node's handle to the replicated state. Read closures run on a blocking thread, except that of `peek`.
+/// One node's [`State`] on Raft. This crate and the file services also use the group itself, and the leases; everything
+/// else takes the trait. Read closures run on a blocking thread, except that of `peek`.
 #[derive(Clone)]
 pub struct ReplicatedState {
     /// This node's ID.
@@ -104,5 +108,36 @@ impl ReplicatedState {
     {
         let view = self.consensus.local_view()?;
         blocking(move || read(view)).await.map_err(Into::into)
+    }
+}
+
+impl State for ReplicatedState {
+    fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        let principal = principal.unwrap_or(Principal::Node(self.node));
+        self.propose_for(principal, operation).map(|result| Ok(result?)).boxed()
+    }
+
+    fn submit_all(
+        &self,
+        operations: Vec<Operation>,
+    ) -> BoxFuture<'_, Result<Vec<Result<Outcome, OperationError>>, StateError>> {
+        let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation });
+        self.propose_all(requests.collect()).map(|result| Ok(result?)).boxed()
+    }
+
+    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
+        self.consensus.read().map(|view| Ok(view.map_err(ClusterError::from)?)).boxed()
+    }
+
+    fn view(&self) -> Result<View, StateError> {
+        Ok(self.consensus.local_view().map_err(ClusterError::from)?)
+    }
+
+    fn applied_after(&self, index: u64) -> BoxFuture<'_, ()> {
+        self.consensus.wait_applied(index + 1).map(drop).boxed()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.consensus.is_leader()
     }
 }

@@ -1,11 +1,22 @@
-//! The mechanisms that background work shares: access to the replicated [`State`], and long-running [`job`]s.
+//! The mechanisms that background work shares: access to the replicated [`State`], [`Task`]s, and long-running [`job`]s.
 //!
-//! Nothing here depends on Raft or the network, so code that builds on it can be tested without a cluster.
+//! Nothing here depends on Raft or the network, so code that builds on it can be tested without a cluster. The feature
+//! `test-fixtures` provides a `LocalCluster` for that.
 
-#[cfg(test)]
-mod fixture;
 pub mod job;
+#[cfg(any(test, feature = "test-fixtures"))]
+mod local;
 pub mod secrets;
 mod state;
+mod task;
 
+#[cfg(any(test, feature = "test-fixtures"))]
+pub use local::LocalCluster;
 pub use state::{By, State, StateError};
+pub use task::{Supervisor, Task, TaskRunner};
+
+/// Returns the wall clock time.
+pub fn wall_time(clock: &runtime::Clock) -> types::Timestamp {
+    let now = clock.wall();
+    types::Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
+}

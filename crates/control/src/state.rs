@@ -12,10 +12,27 @@ use wire::{Failure, RequestId};
 /// very many nodes write at once can use them up.
 const ATTEMPTS_MAX: u32 = 64;
 
+type Outcomes = Vec<Result<Outcome, OperationError>>;
+
 /// Access to the replicated state.
 pub trait State: Send + Sync + 'static {
     /// Proposes an operation on behalf of `principal`, or else of this node.
     fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, StateError>>;
+
+    /// Proposes operations in order, on this node's own behalf, and returns the result of each. They must be safe to
+    /// repeat, since some may have been applied when this fails.
+    fn submit_all(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Outcomes, StateError>> {
+        Box::pin(async move {
+            let mut outcomes = Vec::new();
+            for operation in operations {
+                outcomes.push(match self.submit(None, operation).await {
+                    Err(StateError::Rejected(error)) => Err(error),
+                    result => Ok(result?),
+                });
+            }
+            Ok(outcomes)
+        })
+    }
 
     /// Returns a linearizable view. Decisions must be based on it, since this node may lag behind the leader.
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>>;
@@ -43,6 +60,11 @@ impl By {
     /// This node's own bookkeeping, which is not audited.
     pub const NODE: Self = Self { principal: None, event: None };
 
+    /// An action whose plan supplies the audit event, because that depends on the records.
+    pub const fn principal(principal: Principal) -> Self {
+        Self { principal: Some(principal), event: None }
+    }
+
     /// An audited action on `resource`, which is given by its user-visible name.
     pub fn user(principal: Principal, action: Action, resource: impl Into<String>) -> Self {
         Self { principal: Some(principal), event: Some(AuditEvent { action, resource: resource.into() }) }
@@ -53,6 +75,29 @@ impl dyn State {
     /// Proposes an operation on this node's own behalf.
     pub fn propose(&self, operation: impl Into<Operation>) -> BoxFuture<'_, Result<Outcome, StateError>> {
         self.submit(None, operation.into())
+    }
+
+    /// Runs `read` on a linearizable view, on a blocking thread.
+    pub async fn read<T, E>(&self, read: impl FnOnce(View) -> Result<T, E> + Send + 'static) -> Result<T, StateError>
+    where
+        T: Send + 'static,
+        E: Into<StateError> + Send + 'static,
+    {
+        let view = self.latest().await?;
+        runtime::blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Runs `read` on the locally applied state, which may be stale, on a blocking thread.
+    pub async fn read_local<T, E>(
+        &self,
+        read: impl FnOnce(View) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, StateError>
+    where
+        T: Send + 'static,
+        E: Into<StateError> + Send + 'static,
+    {
+        let view = self.view()?;
+        runtime::blocking(move || read(view)).await.map_err(Into::into)
     }
 
     /// Changes one record, which starts as its default, and returns the result of `change`.
@@ -89,26 +134,28 @@ impl dyn State {
     ///
     /// # Errors
     /// [`StateError::Contended`] if the conditions keep failing.
-    pub async fn transact<S, T, E>(
+    pub async fn transact<S, T, R, E>(
         &self,
         by: By,
-        read: impl Fn(&View) -> Result<S, StoreError> + Clone + Send + Sync + 'static,
+        read: impl FnOnce(&View) -> Result<S, R> + Clone + Send + Sync + 'static,
         plan: impl Fn(S) -> Result<(RecordUpdate, T), E> + Send + Sync,
     ) -> Result<T, E>
     where
         S: Send + 'static,
         T: Send,
+        R: Into<StateError> + Send + 'static,
         E: From<StateError> + Send,
     {
         for attempt in 0..ATTEMPTS_MAX {
-            let view = self.latest().await?;
             let read = read.clone();
-            let (update, result) = plan(runtime::blocking(move || read(&view)).await.map_err(StateError::from)?)?;
+            let (update, result) = plan(self.read(move |view| read(&view)).await?)?;
             if update.writes.is_empty() {
                 return Ok(result);
             }
-            let proposal = self.submit(by.principal.clone(), RecordUpdate { audit: by.event.clone(), ..update }.into());
-            let outcome = match RequestId::current().filter(|_| attempt > 0 && by.event.is_some()) {
+            let audit = by.event.clone().or(update.audit);
+            let is_audited = audit.is_some();
+            let proposal = self.submit(by.principal.clone(), RecordUpdate { audit, writes: update.writes }.into());
+            let outcome = match RequestId::current().filter(|_| attempt > 0 && is_audited) {
                 Some(request) => request.retry(attempt).scope(proposal).await,
                 None => proposal.await,
             };
@@ -135,7 +182,7 @@ pub enum StateError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Other writers came first in every attempt of an update.
-    #[error("a record was modified concurrently {ATTEMPTS_MAX} times in a row: try again")]
+    #[error("a record was modified concurrently in every attempt: try again")]
     Contended,
     /// The operation exceeds the maximum size of a Raft entry, so retrying cannot help.
     #[error(
@@ -149,6 +196,9 @@ pub enum StateError {
     /// The state cannot be read.
     #[error("cannot read the cluster state: {0}")]
     Read(#[from] StoreError),
+    /// The function that was given a view has failed, for a reason of its own.
+    #[error(transparent)]
+    Query(#[from] Failure),
 }
 
 impl StateError {
@@ -159,6 +209,7 @@ impl StateError {
             Self::Unavailable { .. } | Self::Contended => ErrorKind::Unavailable,
             Self::TooLarge { .. } => ErrorKind::InvalidRequest,
             Self::Read(error) => error.kind(),
+            Self::Query(failure) => failure.kind,
         }
     }
 }
@@ -176,6 +227,7 @@ impl From<StateError> for Failure {
     fn from(error: StateError) -> Self {
         let code = match error {
             StateError::Rejected(error) => return error.into(),
+            StateError::Query(failure) => return failure,
             StateError::Unavailable { .. } | StateError::TooLarge { .. } => "consensus",
             StateError::Contended => "contended",
             StateError::Read(_) => "state_store",
@@ -191,7 +243,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::fixture::Cluster;
+    use crate::LocalCluster;
 
     #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
     struct Counter(u32);
@@ -201,7 +253,7 @@ mod tests {
     }
 
     /// Adds one to a counter, while another writer sets it to 100 during each of the first `conflicts` attempts.
-    async fn increment(cluster: &Cluster, by: By, conflicts: u32) -> (Result<u32, StateError>, u32) {
+    async fn increment(cluster: &LocalCluster, by: By, conflicts: u32) -> (Result<u32, StateError>, u32) {
         let attempts = AtomicU32::new(0);
         let change = |counter: &mut Counter| {
             if attempts.fetch_add(1, Ordering::Relaxed) < conflicts {
@@ -216,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn audited_update_is_repeated_after_a_conflict() {
-        let cluster = Cluster::new();
+        let cluster = LocalCluster::default();
         let by = By::user(Principal::User(0), Action::ScheduleVerification, "cloud");
         let (result, attempts) = RequestId::new(0, 1).scope(increment(&cluster, by, 2)).await;
         assert_eq!((result.unwrap(), attempts), (101, 3));
@@ -225,14 +277,14 @@ mod tests {
 
     #[tokio::test]
     async fn update_gives_up_after_a_bounded_number_of_conflicts() {
-        let (result, attempts) = increment(&Cluster::new(), By::NODE, u32::MAX).await;
+        let (result, attempts) = increment(&LocalCluster::default(), By::NODE, u32::MAX).await;
         assert!(matches!(result, Err(StateError::Contended)), "{result:?}");
         assert_eq!(attempts, ATTEMPTS_MAX);
     }
 
     #[tokio::test]
     async fn update_that_changes_nothing_is_not_proposed() {
-        let cluster = Cluster::new();
+        let cluster = LocalCluster::default();
         cluster.state(1).update("c", By::NODE, |_: &mut Counter| ()).await.unwrap();
         assert_eq!(cluster.view().applied_index(), 0);
     }

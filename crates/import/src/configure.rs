@@ -6,6 +6,7 @@ use tiering::AccessesReset;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
 use backup::sites::ReadKey;
+use control::StateError;
 use control::secrets::SharedSecret;
 use repo::{Listed, Repository};
 use site::Credentials;
@@ -48,14 +49,14 @@ pub async fn attach_early(context: &RecoveryContext, job: &mut Job, grant: &Gran
     let site = configurer.attach_site(old_site, grant).await?;
     // The record comes first, because nodes delete a key that has none.
     let update = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
-    context.state.propose(update.audited(Action::GrantReadKey, site.name.clone()).into()).await?;
+    context.state.propose(update.audited(Action::GrantReadKey, site.name.clone())).await?;
     (job.site.id, job.site.name) = (site.id, site.name);
     send_read_key(context, job, grant).await
 }
 
 async fn send_read_key(context: &RecoveryContext, job: &Job, grant: &Grant) -> Result<(), RecoveryError> {
     let key = grant.private.expose().to_vec();
-    context.keyring.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
+    context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
     Ok(())
 }
 
@@ -96,7 +97,7 @@ struct Configurer<'a> {
 impl Configurer<'_> {
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
     async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, RecoveryError> {
-        let RecoveryContext { state, keyring, seed, .. } = self.context;
+        let RecoveryContext { state, host, seed, .. } = self.context;
         let id = self.repository.id();
         let keys = self.repository.keys();
         if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
@@ -114,10 +115,10 @@ impl Configurer<'_> {
                 *site.settings = tuned;
             }
         }
-        keyring.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
+        host.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
         if grant.credentials != Credentials::default() {
             let version = *site.credentials.insert(seed.u64());
-            keyring.distribute(SharedSecret::Credentials(version), grant.credentials.encode()).await?;
+            host.distribute(SharedSecret::Credentials(version), grant.credentials.encode()).await?;
         }
         match state.propose(import(self.job, ImportStep::AttachSite(Box::new(site)))).await? {
             Outcome::Site(site) => Ok(site),
@@ -191,7 +192,7 @@ impl Configurer<'_> {
         }
         let now = self.context.view().await?.state_time();
         let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
-        self.context.state.propose(reset.into()).await?;
+        self.context.state.propose(reset).await?;
         for SavedRecord { kind, name, value } in &saved.records {
             if kind == Export::KIND
                 && let Ok(export) = serde_json::from_value(value.clone())
@@ -236,7 +237,7 @@ impl Configurer<'_> {
             let found = self.context.state.read(move |view| optional(view.snapshot(snapshot))).await?;
             if found.is_some_and(|found| found.pins == 0) {
                 match self.context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
-                    Ok(_) | Err(ClusterError::Operation(_)) => {}
+                    Ok(_) | Err(StateError::Rejected(_)) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -250,10 +251,10 @@ impl Configurer<'_> {
     }
 
     /// Turns a rejection into a warning, so that one setting cannot fail the recovery.
-    fn check(&mut self, what: String, result: Result<Outcome, ClusterError>) -> Result<(), RecoveryError> {
+    fn check(&mut self, what: String, result: Result<Outcome, StateError>) -> Result<(), RecoveryError> {
         match result {
-            Err(ClusterError::Operation(error)) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(ClusterError::Operation(error)) => self.job.warn(format!("{what} was not restored: {error}")),
+            Err(StateError::Rejected(error)) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(StateError::Rejected(error)) => self.job.warn(format!("{what} was not restored: {error}")),
             result => drop(result?),
         }
         Ok(())

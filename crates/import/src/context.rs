@@ -1,22 +1,41 @@
 //! The parts of a node that restore jobs use, and access to job records.
 
+use std::sync::Arc;
+
 use auth::Keystore;
-use cluster::data::BlockWriter;
-use cluster::maintenance::MetadataSpace;
-use cluster::net::Peers;
-use cluster::secrets::Keyring;
-use cluster::{ClusterError, ReplicatedState};
-use control::{By, State};
+use cluster::ClusterError;
+use cluster::data::Put;
+use control::secrets::SharedSecret;
+use control::{By, State, StateError};
+use futures::future::BoxFuture;
 use namespace::{Failure, View};
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Condition, ErrorKind, Import, ImportLock, ImportStep, Operation, OperationError, Outcome, RecordUpdate,
-    Stored, Timestamp,
+    ClusterId, Condition, ErrorKind, Import, ImportLock, ImportStep, NodeId, Operation, OperationError, Outcome,
+    RecordUpdate, ReplicaSet, Stored, Timestamp,
 };
 use wire::JobName;
 
 use crate::RecoveryError;
 use crate::job::Job;
+
+/// The services of a node that involve other nodes or its disks.
+pub trait Host: Send + Sync + 'static {
+    /// Stores blocks on a quorum of their group, and returns the replicas that have acknowledged.
+    fn replicate(&self, put: Put) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>>;
+
+    /// Fails if the disk of the replicated state is too full for it to grow.
+    fn check_growth(&self) -> Result<(), ClusterError>;
+
+    /// Returns whether another node has responded recently.
+    fn is_online(&self, node: NodeId) -> bool;
+
+    /// Stores a secret on this node and all reachable ones.
+    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), ClusterError>>;
+
+    /// Fetches a secret into the keystore, if any online node has it.
+    fn request(&self, name: SharedSecret) -> BoxFuture<'_, ()>;
+}
 
 /// Everything that restore jobs need from their node.
 #[derive(Clone)]
@@ -24,19 +43,15 @@ pub struct RecoveryContext {
     /// This cluster.
     pub cluster: ClusterId,
     /// The replicated state.
-    pub state: ReplicatedState,
-    /// Tells when the state's disk is full.
-    pub metadata_space: MetadataSpace,
-    /// The other nodes.
-    pub peers: Peers,
-    /// Block writes.
-    pub writer: BlockWriter,
+    pub state: Arc<dyn State>,
+    /// This node.
+    pub node: NodeId,
+    /// Its services.
+    pub host: Arc<dyn Host>,
     /// Recalls of tiered blocks.
     pub tiering: tiering::Tiering,
     /// This node's secrets.
     pub keystore: Keystore,
-    /// Secrets shared with the other nodes.
-    pub keyring: Keyring,
     /// The time source.
     pub clock: Clock,
     /// The randomness source.
@@ -48,7 +63,7 @@ pub struct RecoveryContext {
 impl RecoveryContext {
     /// Returns a linearizable view.
     pub(crate) async fn view(&self) -> Result<View, RecoveryError> {
-        Ok(self.state.consensus.read().await.map_err(ClusterError::from)?)
+        Ok(self.state.latest().await?)
     }
 
     pub(crate) async fn job(&self, id: u64) -> Result<Job, RecoveryError> {
@@ -72,7 +87,7 @@ impl RecoveryContext {
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
     ) -> Result<(Job, T), RecoveryError> {
-        let read = move |view: &View| Ok((view.record::<Job>(&id.to_string())?, view.state_time()));
+        let read = move |view: &View| Ok::<_, StateError>((view.record::<Job>(&id.to_string())?, view.state_time()));
         let plan = |(stored, now): (Option<Stored<Job>>, Timestamp)| {
             let stored = stored.ok_or_else(|| missing(id))?;
             let mut job = stored.value.clone();
@@ -90,8 +105,7 @@ impl RecoveryContext {
             }
             Ok((update.put(&stored.name, &job, Condition::Unchanged(stored.modified)), (job, result)))
         };
-        let state: &dyn State = &self.state;
-        state.transact(by, read, plan).await
+        self.state.transact(by, read, plan).await
     }
 
     /// Reserves LINs, and returns the number just before the first.
@@ -99,7 +113,7 @@ impl RecoveryContext {
         match self.state.propose(import(job, ImportStep::ReserveLins { count })).await {
             Ok(Outcome::Lin(before)) => Ok(before.0),
             Ok(other) => Err(ClusterError::unexpected("ReserveLins", &other).into()),
-            Err(ClusterError::Operation(error @ OperationError::OutOfRange { .. })) => {
+            Err(StateError::Rejected(error @ OperationError::OutOfRange { .. })) => {
                 Err(RecoveryError::rejected(ErrorKind::Corrupt, error.to_string()))
             }
             Err(error) => Err(error.into()),

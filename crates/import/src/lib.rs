@@ -27,7 +27,7 @@ mod recall;
 mod requests;
 mod runner;
 
-pub use context::RecoveryContext;
+pub use context::{Host, RecoveryContext};
 pub use error::RecoveryError;
 pub use job::{get_job, list_jobs};
-pub use runner::Supervisor;
+pub use runner::ImportTask;

@@ -127,7 +127,7 @@ pub fn writer(context: &RecoveryContext, site: &types::Site) -> Writer {
         generation: site.generation,
         epoch: site.state.epoch,
         fence: site.state.fence,
-        node: context.state.node,
+        node: context.node,
         // No process has this incarnation, and each attempt draws its own sequence number.
         incarnation: Incarnation(0),
         sequence: context.seed.u64() / 2,

@@ -47,7 +47,7 @@ pub async fn rest(context: &RecoveryContext, site: &Site) -> Result<(), Recovery
     context.tiering.recall_remaining(&progress, &mut None).await?;
     if state.read(|view| view.tiered_usage()).await?.is_empty() {
         let revoke = RecordUpdate::default().delete::<ReadKey>(&site.repository.to_string(), Condition::Any);
-        state.propose(revoke.audited(Action::RevokeReadKey, site.name.clone()).into()).await?;
+        state.propose(revoke.audited(Action::RevokeReadKey, site.name.clone())).await?;
     }
     Ok(())
 }

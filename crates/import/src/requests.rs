@@ -68,7 +68,7 @@ impl RecoveryContext {
         };
         // Only now, so that a node may delete any grant whose job is not running.
         if job.is_importing() {
-            self.keyring.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
+            self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
         self.describe(job).await
     }
@@ -158,7 +158,7 @@ impl RecoveryContext {
         for old in expired.chain(jobs.iter().filter(|old| is_recovery && old.is_incomplete())) {
             update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
         }
-        self.state.propose_for(principal, update.into()).await?;
+        self.state.submit(Some(principal), update.into()).await?;
         Ok(job)
     }
 

@@ -1,17 +1,21 @@
 //! Runs this node's share of every job, and deletes grants that are no longer needed.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::ClusterError;
 use control::secrets::SharedSecret;
-use cluster::{ClusterError, Task};
+use control::{Supervisor, Task, TaskRunner};
+use futures::FutureExt as _;
 use futures::future::try_join_all;
 use namespace::{StoreError, View};
 use repo::{Backup, Listed, Repository};
-use runtime::{Clock, OnError, Shutdown, Tasks, blocking};
+use runtime::{Clock, blocking};
 use types::{ErrorKind, ImportLock};
+use wire::JobName;
 
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Stage, Worker};
@@ -29,28 +33,17 @@ const THAW_DELAY: Duration = Duration::from_secs(1);
 const GRANT_ATTEMPTS: u32 = 100;
 
 /// The background task that starts and stops a runner for each job.
-pub struct Supervisor {
+pub struct ImportTask {
     context: RecoveryContext,
-    tasks: Tasks,
     scratch: PathBuf,
-    runners: BTreeMap<u64, Shutdown>,
+    runners: Supervisor<u64>,
     is_scratch_empty: bool,
 }
 
-impl Supervisor {
-    /// Creates the task. Runners are spawned in `tasks`, and keep their plans in the directory `scratch`.
-    pub const fn new(context: RecoveryContext, tasks: Tasks, scratch: PathBuf) -> Self {
-        Self { context, tasks, scratch, runners: BTreeMap::new(), is_scratch_empty: false }
-    }
-
-    fn spawn(&self, id: u64) -> Shutdown {
-        let stop = self.tasks.shutdown().child();
-        let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None };
-        let stopped = stop.clone();
-        self.tasks.spawn("restore job", OnError::Exit, async move {
-            stopped.unless_cancelled(Box::pin(runner.run())).await;
-        });
-        stop
+impl ImportTask {
+    /// Creates the task. Runners are spawned by `tasks`, and keep their plans in the directory `scratch`.
+    pub fn new(context: RecoveryContext, tasks: &TaskRunner, scratch: PathBuf) -> Self {
+        Self { context, scratch, runners: tasks.supervisor(RETRY_DELAY), is_scratch_empty: false }
     }
 
     async fn delete_grants(&self, running: &BTreeMap<u64, bool>) -> Result<(), ClusterError> {
@@ -68,7 +61,9 @@ impl Supervisor {
     }
 }
 
-impl Task for Supervisor {
+impl Task for ImportTask {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         if !self.is_scratch_empty {
             let files = self.context.files.clone();
@@ -77,12 +72,10 @@ impl Task for Supervisor {
             self.is_scratch_empty = true;
         }
         let running = self.context.state.read_local(running_jobs).await?;
-        self.runners.extract_if(.., |id, _| !running.contains_key(id)).for_each(|(_, stop)| stop.cancel());
-        for &id in running.keys() {
-            if !self.runners.contains_key(&id) {
-                self.runners.insert(id, self.spawn(id));
-            }
-        }
+        self.runners.reconcile(running.clone(), |&id, _| {
+            let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None };
+            (JobName::restore(id).to_string(), runner.run().map(Ok::<_, Infallible>))
+        });
         self.delete_grants(&running).await?;
         Ok(if running.values().any(|is_importing| *is_importing) { POLL_BUSY } else { POLL_IDLE })
     }
@@ -128,7 +121,7 @@ impl Runner {
     /// Fails the job, or offers this node's units to the others.
     async fn report(&self, seen: &Job, error: &RecoveryError) {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
-        let node = self.context.state.node;
+        let node = self.context.node;
         let is_permanent = error.is_permanent();
         let reason = error.to_string();
         let is_damage = error.is_damage();
@@ -212,7 +205,7 @@ impl Runner {
                 return Ok(grant);
             }
             match attempt % 10 {
-                9 => self.context.keyring.request(SharedSecret::Grant(id)).await,
+                9 => self.context.host.request(SharedSecret::Grant(id)).await,
                 _ => self.context.clock.sleep(POLL_BUSY).await,
             }
         }
@@ -284,7 +277,7 @@ impl Runner {
 
     /// Waits for a unit. Returns `None` once the job has left the stage, or no unit is left in it.
     async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, RecoveryError> {
-        let is_online = |node| node == worker.node || self.context.peers.is_online(node);
+        let is_online = |node| node == worker.node || self.context.host.is_online(node);
         let mut delay = POLL_BUSY;
         loop {
             let claim = |job: &mut Job| (!job.queue.is_done()).then(|| job.queue.claim(worker, is_online));
@@ -306,7 +299,7 @@ impl Runner {
     }
 
     const fn worker(&self, index: u8) -> Worker {
-        Worker { node: self.context.state.node, index }
+        Worker { node: self.context.node, index }
     }
 }
 

@@ -15,10 +15,10 @@ use cluster::data::BlockReader;
 use cluster::net::Traffic;
 use control::secrets::SharedSecret;
 use cluster::{ClusterError, ReplicatedState};
+use control::TaskRunner;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use repo::ObjectOptions;
-use runtime::OnError;
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, Failure, peer, v1};
@@ -104,9 +104,10 @@ impl BackupLauncher {
         self.maintainer.get_or_init(|| runner.maintainer());
         self.service.start(runner.work());
         let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
-        self.tasks.spawn("verification", OnError::Exit, verifier.run(platform.metrics, self.tasks.shutdown()));
+        verifier
+            .spawn(&TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() }, &platform.metrics);
         runner.job_runner().spawn(&self.tasks);
-        self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
+        runner.spawn(self.tasks.child("backup"));
     }
 }
 

@@ -21,6 +21,7 @@ mod config;
 mod daemon;
 mod diagnosis;
 mod error;
+mod imports;
 mod lifecycle;
 mod metrics;
 mod rpc;

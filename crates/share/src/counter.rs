@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{ClusterError, ReplicatedState};
+use control::{By, State};
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
@@ -112,19 +113,18 @@ impl Flusher {
                 }
                 Err(error) => tracing::debug!(%error, "cannot store access figures; retrying"),
             }
-            // The jitter separates nodes that update the same record.
-            self.clock.sleep(delay + Duration::from_millis(self.seed.below(100))).await;
+            self.clock.sleep(delay).await;
             delay = (delay * 2).min(10 * FLUSH_INTERVAL);
         }
     }
 
     async fn write(&self, batch: Arc<Batch>) -> Result<u64, ClusterError> {
         let node = self.state.node;
-        let update = self.state.read(move |view| batch.update(&view, node)).await?;
-        let bytes = update.writes.iter().flat_map(|write| &write.value).map(|value| value.len() as u64).sum();
-        if !update.writes.is_empty() {
-            self.state.propose(update.into()).await?;
-        }
-        Ok(bytes)
+        let read = move |view: &View| batch.update(view, node);
+        let with_size = |update: RecordUpdate| {
+            let bytes = update.writes.iter().flat_map(|write| &write.value).map(|value| value.len() as u64).sum();
+            Ok((update, bytes))
+        };
+        <dyn State>::transact(&self.state, By::NODE, read, with_size).await
     }
 }

@@ -122,7 +122,7 @@ pub const fn unconfined() -> Subject {
 
 /// Returns the time. A node whose clock is slow must not serve links that the cluster has seen expire.
 pub fn current_time(view: &View, clock: &Clock) -> Timestamp {
-    cluster::scheduler::wall_time(clock).max(view.state_time())
+    control::wall_time(clock).max(view.state_time())
 }
 
 /// Turns a rejection, such as a missing inode or a lack of permission, into `None`.

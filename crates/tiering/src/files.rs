@@ -24,7 +24,7 @@ impl Tiering {
             return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
         }
         let mut scan = Scan::new(vec![root], snapshot);
-        while let Some(batch) = scan.next(&self.state).await? {
+        while let Some(batch) = scan.next(&*self.state).await? {
             self.tier_batch(&sites, batch, progress).await?;
         }
         Ok(())

@@ -25,21 +25,36 @@ pub use task::TieringTask;
 
 use std::sync::Arc;
 
-use cluster::ReplicatedState;
+use cluster::ClusterError;
 use cluster::data::BlockMover;
+use control::State;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
+use types::{BlockId, PgId};
 use wire::v1;
 
 /// The totals of a run, which its caller may watch.
 pub type Progress = watch::Sender<v1::MoveProgress>;
 
+/// Gives tiered blocks replicas again.
+pub trait Mover: Send + Sync + 'static {
+    /// See [`BlockMover::recall`].
+    fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>>;
+}
+
+impl Mover for BlockMover {
+    fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>> {
+        Box::pin(Self::recall(self, pg, blocks))
+    }
+}
+
 /// Tiers and recalls files. Dropping a future is safe at any point.
 #[derive(Clone)]
 pub struct Tiering {
     /// The replicated state.
-    pub state: ReplicatedState,
+    pub state: Arc<dyn State>,
     /// Access to the sites.
     pub cloud: Arc<CloudTier>,
     /// Stores recalled blocks.
-    pub mover: BlockMover,
+    pub mover: Arc<dyn Mover>,
 }

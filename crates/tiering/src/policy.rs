@@ -75,7 +75,7 @@ impl Tiering {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
         let mut scan = scope.scan();
         let progress = Progress::new(v1::MoveProgress::default());
-        while let Some(batch) = scan.next(&self.state).await? {
+        while let Some(batch) = scan.next(&*self.state).await? {
             let cold = move |view: View| {
                 let uses = last_uses(&view, &batch)?;
                 let now = view.state_time();
@@ -96,7 +96,7 @@ impl Tiering {
         let Some(scope) = self.scope(spec).await?.filter(|_| bytes > 0) else { return Ok(0) };
         let mut scan = scope.scan();
         let mut coldest = BTreeSet::new();
-        while let Some(batch) = scan.next(&self.state).await? {
+        while let Some(batch) = scan.next(&*self.state).await? {
             for (lin, used) in self.state.read_local(move |view| last_uses(&view, &batch)).await? {
                 coldest.insert((used, lin));
                 if coldest.len() > CANDIDATES_MAX {
@@ -106,7 +106,7 @@ impl Tiering {
         }
         let mut scan = Scan::new(coldest.into_iter().map(|(_, lin)| lin).collect(), None);
         let progress = Progress::new(v1::MoveProgress::default());
-        while let Some(mut batch) = scan.next(&self.state).await? {
+        while let Some(mut batch) = scan.next(&*self.state).await? {
             batch.retain(|found| !found.is_tiered());
             while !batch.is_empty() {
                 let left = bytes.saturating_sub(progress.borrow().moved_bytes);
@@ -127,7 +127,7 @@ impl Tiering {
             records.retain(|policy| policy.spec.name == spec.name);
             Scope::of(&view, &spec, &records)
         };
-        self.state.read(read).await
+        Ok(self.state.read(read).await?)
     }
 }
 

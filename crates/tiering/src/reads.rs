@@ -5,14 +5,15 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster::ClusterError;
 use cluster::data::CloudSource;
-use cluster::{ClusterError, ReplicatedState};
+use control::State;
 use futures::future::{BoxFuture, join_all};
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use tokio::sync::Semaphore;
-use types::{BlockRange, Change, CloudCopy, FileExtent, Lin, Operation, Request, SnapshotId};
+use types::{BlockRange, Change, CloudCopy, FileExtent, Lin, Operation, SnapshotId};
 use wire::Failure;
 
 use crate::{CloudTier, Tiering};
@@ -50,7 +51,7 @@ impl CloudSource for CloudReader {
 
 /// Observes the fetches that this node serves.
 pub struct Reads {
-    state: ReplicatedState,
+    state: Arc<dyn State>,
     cloud: Arc<CloudTier>,
     tasks: Tasks,
     window_max: u64,
@@ -90,7 +91,7 @@ impl Stream {
 
 impl Reads {
     /// Creates an observer whose read-ahead runs in `tasks`. `cache_bytes` is the size of the cache of `cloud`.
-    pub fn new(state: ReplicatedState, cloud: Arc<CloudTier>, tasks: Tasks, cache_bytes: u64) -> Self {
+    pub fn new(state: Arc<dyn State>, cloud: Arc<CloudTier>, tasks: Tasks, cache_bytes: u64) -> Self {
         Self {
             state,
             cloud,
@@ -173,10 +174,9 @@ fn tiered_in(
 impl Tiering {
     /// Records that files were read. Those that have been deleted are rejected individually.
     pub(crate) async fn mark_read(&self, files: BTreeSet<Lin>) -> Result<(), ClusterError> {
-        let request = |lin| Request { key: None, author: None, operation: Operation::Change(Change::MarkRead { lin }) };
-        let requests: Vec<_> = files.into_iter().map(request).collect();
-        for requests in requests.chunks(PROPOSAL_LENGTH) {
-            self.state.consensus.propose(requests.to_vec()).await?;
+        let operations: Vec<_> = files.into_iter().map(|lin| Operation::Change(Change::MarkRead { lin })).collect();
+        for operations in operations.chunks(PROPOSAL_LENGTH) {
+            self.state.submit_all(operations.to_vec()).await?;
         }
         Ok(())
     }

@@ -58,7 +58,7 @@ impl Tiering {
         let mut damage = None;
         if !self.state.read(|view| view.tiered_usage()).await?.is_empty() {
             let mut scan = Scan::new(vec![root], snapshot);
-            while let Some(mut items) = scan.next(&self.state).await? {
+            while let Some(mut items) = scan.next(&*self.state).await? {
                 items.retain(LocatedExtent::is_tiered);
                 self.mark_read(items.iter().map(|found| found.lin).collect()).await?;
                 let items = items.iter().map(RecallItem::of).collect();
@@ -80,7 +80,7 @@ impl Tiering {
         let mut scan = Scan::new(files, None);
         let progress = Progress::new(wire::v1::MoveProgress::default());
         let mut lost = BTreeMap::new();
-        while let Some(mut items) = scan.next(&self.state).await? {
+        while let Some(mut items) = scan.next(&*self.state).await? {
             items.retain(LocatedExtent::is_tiered);
             let wanted = items.iter().map(RecallItem::of).collect();
             let mut damage = None;

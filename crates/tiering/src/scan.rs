@@ -4,7 +4,8 @@
 
 use std::collections::VecDeque;
 
-use cluster::{ClusterError, ReplicatedState};
+use cluster::ClusterError;
+use control::State;
 use namespace::{Failure, View};
 use types::{BlockLocation, ErrorKind, Extent, FileExtent, FileKind, Lin, Name, SetDefinition, SnapshotId, Timestamp};
 
@@ -67,7 +68,7 @@ impl Scan {
     }
 
     /// Returns the next batch, which may be empty, or `None` at the end. An error ends the scan.
-    pub async fn next(&mut self, state: &ReplicatedState) -> Result<Option<Vec<LocatedExtent>>, ClusterError> {
+    pub async fn next(&mut self, state: &dyn State) -> Result<Option<Vec<LocatedExtent>>, ClusterError> {
         if self.is_finished() {
             return Ok(None);
         }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::ClusterError;
 use cluster::net::Survey;
 use backup::sites::ReadKey;
-use cluster::{ClusterError, Task};
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
@@ -75,11 +76,13 @@ impl TieringTask {
 }
 
 impl Task for TieringTask {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let policies = self.tiering.state.read_local(|view| tiering_policies(&view)).await?;
         self.record_accesses(&policies).await?;
         self.update_metrics().await?;
-        if !self.tiering.state.consensus.is_leader() {
+        if !self.tiering.state.is_leader() {
             self.passes.clear();
             self.unneeded.clear();
             return Ok(INTERVAL);
@@ -113,7 +116,7 @@ impl TieringTask {
         loop {
             clock.sleep(INTERVAL).await;
             let current = state.read_local(|view| tiering_policies(&view)).await;
-            if !state.consensus.is_leader() || current.is_ok_and(|current| current != policies) {
+            if !state.is_leader() || current.is_ok_and(|current| current != policies) {
                 return;
             }
             if let Err(error) = self.record_accesses(policies).await.and(self.update_metrics().await) {
@@ -174,7 +177,7 @@ impl TieringTask {
         let state = &self.tiering.state;
         let (roots, deleted) = state.read_local(|view| Pins::load(&view)?.existing(&view)).await?;
         if !deleted.writes.is_empty() {
-            state.propose(deleted.into()).await?;
+            state.propose(deleted).await?;
         }
         let progress = Progress::new(v1::MoveProgress::default());
         let mut result = Ok(());
@@ -223,7 +226,7 @@ impl TieringTask {
         }
         let state = &self.tiering.state;
         if state.read_local(|view| Problems::load(&view)).await? != problems {
-            state.propose(RecordUpdate::default().put(Problems::NAME, &problems, Condition::Any).into()).await?;
+            state.propose(RecordUpdate::default().put(Problems::NAME, &problems, Condition::Any)).await?;
         }
         Ok(())
     }
@@ -235,7 +238,7 @@ impl TieringTask {
         for (key, site) in keys {
             if now - *self.unneeded.entry(key.name.clone()).or_insert(now) >= self.key_grace {
                 let update = RecordUpdate::default().delete::<ReadKey>(&key.name, Condition::Unchanged(key.modified));
-                self.tiering.state.propose(update.audited(Action::RevokeReadKey, site).into()).await?;
+                self.tiering.state.propose(update.audited(Action::RevokeReadKey, site)).await?;
             }
         }
         Ok(())

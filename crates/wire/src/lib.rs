@@ -20,7 +20,6 @@ mod reading_session;
 mod request_id;
 mod requester;
 mod status;
-mod system_status;
 mod transport;
 pub mod v1;
 
@@ -35,7 +34,6 @@ pub use pool::ChannelPool;
 pub use reading_session::{read_as, reading_session};
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
 pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
-pub use system_status::{Alert, SystemStatus};
 pub use transport::{Handler, Transport};
 
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.

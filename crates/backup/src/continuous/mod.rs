@@ -20,42 +20,38 @@ pub(crate) use record::{Journal, Point};
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
-use control::StateError;
+use control::{StateError, Supervisor, Task};
+use futures::FutureExt as _;
 use namespace::{StoreError, View};
-use runtime::{OnError, Shutdown, Tasks};
+use runtime::Clock;
 use types::{Change, Condition, Operation, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
 
 use self::writer::Writer;
 use crate::{BackupContext, Options};
 
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
-pub(crate) async fn supervise(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, tasks: Tasks) {
-    let shutdown = tasks.shutdown();
-    let mut writers = BTreeMap::<PolicyId, Shutdown>::new();
-    while shutdown.unless_cancelled(context.clock.sleep(options.poll)).await.is_some() {
-        let wanted = match shutdown.unless_cancelled(Box::pin(wanted_writers(&context))).await {
-            Some(Ok(wanted)) => wanted,
-            Some(Err(error)) => {
-                tracing::debug!(%error, "cannot supervise the journals");
-                continue;
-            }
-            None => return,
-        };
-        writers.extract_if(.., |id, _| !wanted.contains(id)).for_each(|(_, stop)| stop.cancel());
-        for id in wanted {
-            writers.entry(id).or_insert_with(|| {
-                let writer = Writer::new(context.clone(), options, Arc::clone(&sequence), id);
-                let stop = shutdown.child();
-                let stopped = stop.clone();
-                tasks.spawn(&format!("journal-{id}"), OnError::Exit, async move {
-                    stopped.unless_cancelled(Box::pin(writer.run())).await;
-                });
-                stop
-            });
-        }
+pub(crate) struct WriterTask {
+    pub context: BackupContext,
+    pub options: Options,
+    pub sequence: Arc<AtomicU64>,
+    pub writers: Supervisor<PolicyId>,
+}
+
+impl Task for WriterTask {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let wanted = wanted_writers(&self.context).await?.into_iter().map(|id| (id, ())).collect();
+        self.writers.reconcile(wanted, |&id, ()| {
+            let writer = Writer::new(self.context.clone(), self.options, Arc::clone(&self.sequence), id);
+            (format!("journal-{id}"), writer.run().map(Ok::<_, Infallible>))
+        });
+        Ok(self.options.poll)
     }
 }
 

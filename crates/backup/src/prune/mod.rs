@@ -5,7 +5,7 @@
 
 mod job;
 mod local;
-mod supervisor;
+mod task;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

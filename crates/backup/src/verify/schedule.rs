@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use control::StateError;
+use control::{StateError, Task, TaskRunner};
+use namespace::View;
 use runtime::metrics::{Family, Gauge, Labels};
-use runtime::{Metrics, Shutdown};
+use runtime::{Clock, Metrics};
+use types::Site;
 use wire::Failure;
 
 use super::{Verifier, Verify};
@@ -33,22 +35,53 @@ const GAUGES: [(&str, &str, Value); 9] = [
     ("drills_failed", "Restore drills that have failed", |of| of.drills_failed.try_into().ok()),
 ];
 
-impl Verifier {
-    /// Runs until `shutdown`.
-    pub async fn run(self, metrics: Metrics, shutdown: Shutdown) {
-        let verify = async {
-            loop {
-                self.context.clock.sleep(INTERVAL).await;
-                if let Err(error) = Box::pin(self.start_due()).await {
-                    tracing::info!(%error, "cannot start the scheduled verifications");
+struct VerificationTask {
+    verifier: Verifier,
+    gauges: [(Family<Labels, Gauge>, Value); 9],
+    /// The sites that have been exported, so that the series of a removed one go too.
+    names: BTreeSet<String>,
+}
+
+impl Task for VerificationTask {
+    type Error = Failure;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, Failure> {
+        let with_record = |view: &View, site| Verification::of(view, &site).map(|record| (site, record));
+        let read = move |view: View| -> Result<Vec<_>, StateError> {
+            view.sites()?.into_iter().map(|site| Ok(with_record(&view, site)?)).collect()
+        };
+        let records = self.verifier.context.state.read_local(read).await?;
+        self.export(&records);
+        self.verifier.start_due(records).await?;
+        Ok(INTERVAL)
+    }
+}
+
+impl VerificationTask {
+    fn export(&mut self, records: &[(Site, Verification)]) {
+        self.names.extend(records.iter().map(|(site, _)| site.name.clone()));
+        for name in &self.names {
+            let record = records.iter().find(|(site, _)| site.name == *name).map(|(_, record)| record);
+            let labels = vec![("site", name.clone())];
+            for (family, value) in &self.gauges {
+                match record.and_then(value) {
+                    Some(value) => _ = family.get_or_create(&labels).set(value),
+                    None => _ = family.remove(&labels),
                 }
             }
-        };
-        shutdown.unless_cancelled(Box::pin(futures::future::join(verify, self.export(&metrics)))).await;
+        }
+    }
+}
+
+impl Verifier {
+    /// Starts the background task.
+    pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
+        let gauges = GAUGES.map(|(name, help, value)| (metrics.gauges(&format!("repository_{name}"), help), value));
+        runner.spawn("verification", VerificationTask { verifier: self, gauges, names: BTreeSet::new() });
     }
 
-    async fn start_due(&self) -> Result<(), Failure> {
-        for (site, record) in self.records().await? {
+    async fn start_due(&self, records: Vec<(Site, Verification)>) -> Result<(), Failure> {
+        for (site, record) in records {
             let now = self.context.now();
             if !self.context.state.is_leader() || site.state.head.is_none() || site.is_read_only() {
                 continue;
@@ -61,33 +94,5 @@ impl Verifier {
             }
         }
         Ok(())
-    }
-
-    async fn export(&self, metrics: &Metrics) {
-        let gauges: [(Family<Labels, Gauge>, Value); 9] =
-            GAUGES.map(|(name, help, value)| (metrics.gauges(&format!("repository_{name}"), help), value));
-        let mut names = BTreeSet::new();
-        loop {
-            if let Ok(records) = self.records().await {
-                names.extend(records.iter().map(|(site, _)| site.name.clone()));
-                for name in &names {
-                    let record = records.iter().find(|(site, _)| site.name == *name).map(|(_, record)| record);
-                    let labels = vec![("site", name.clone())];
-                    for (family, value) in &gauges {
-                        match record.and_then(value) {
-                            Some(value) => _ = family.get_or_create(&labels).set(value),
-                            None => _ = family.remove(&labels),
-                        }
-                    }
-                }
-            }
-            self.context.clock.sleep(INTERVAL).await;
-        }
-    }
-
-    async fn records(&self) -> Result<Vec<(types::Site, Verification)>, StateError> {
-        let view = self.context.state.view()?;
-        let with_record = |view: &namespace::View, site| Verification::of(view, &site).map(|record| (site, record));
-        runtime::blocking(move || view.sites()?.into_iter().map(|site| Ok(with_record(&view, site)?)).collect()).await
     }
 }

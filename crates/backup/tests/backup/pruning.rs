@@ -131,14 +131,13 @@ async fn failed_automatic_prune_raises_an_alert() {
         }
     }
     cluster.update_policy(&policy, |spec| spec.retention.last = 1);
-    let alert = loop {
+    let failed = loop {
         let jobs = control::job::list(&cluster.view(), cluster.view().state_time()).unwrap();
-        let mut alerts = wire::SystemStatus { jobs, ..Default::default() }.alerts().into_iter();
-        match alerts.find(|alert| alert.subject.starts_with("job prune-")) {
-            Some(alert) => break alert,
+        match jobs.into_iter().find(|job| job.kind == "prune" && !job.problems.is_empty()) {
+            Some(job) => break job,
             None => runtime::Clock::real().sleep(Duration::from_millis(20)).await,
         }
     };
-    assert!(alert.reasons[0].contains("is not the one that this cluster wrote last"), "{alert:?}");
+    assert!(failed.problems[0].contains("is not the one that this cluster wrote last"), "{failed:?}");
     cluster.stop().await;
 }

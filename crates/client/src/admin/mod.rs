@@ -12,6 +12,7 @@ mod repositories;
 mod restores;
 pub(crate) mod schedules;
 mod shares;
+pub(crate) mod system_status;
 mod tiering;
 pub(crate) mod verification;
 

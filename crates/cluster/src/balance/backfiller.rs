@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use control::Task;
 use runtime::Clock;
 use types::{Operation, ReplicaOperation};
 
 use crate::repair::MISSING_MAX;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Small, because each step delays the client operations that follow it in the log.
@@ -21,6 +22,8 @@ pub struct Backfiller {
 }
 
 impl Task for Backfiller {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use control::Task;
 use placement::Topology;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use types::{Condition, Operation, PoolOperation, RecordUpdate, Request};
 
 use super::observe::{Balanced, observe, read_topology};
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Limits the rate of surveys while plans follow each other.
@@ -52,6 +53,8 @@ impl Balancer {
 }
 
 impl Task for Balancer {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);

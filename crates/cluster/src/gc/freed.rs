@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{Removal, Volumes};
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use types::{BlockId, Change, FreedReplica, Operation};
 
 use crate::time::QUARANTINE_TICKS;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Added to the delay between passes for each page that will be scanned again; about ten times the cost of the scan.
@@ -44,6 +45,8 @@ impl FreedCollector {
 }
 
 impl Task for FreedCollector {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
         let after = self.after;

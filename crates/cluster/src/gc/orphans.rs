@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use control::Task;
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::Clock;
@@ -29,7 +30,7 @@ use types::{BlockId, PgId, Replica, ReplicaState, VolumeId};
 
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const PAGE: usize = 1000;
 /// Limits a pass to 10,000 blocks per second.
@@ -78,6 +79,8 @@ pub struct OrphanCollector {
 }
 
 impl Task for OrphanCollector {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if self.has_move_ended().await? {
             self.retry_delay = RETRY_DELAY_MIN;

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use control::Task;
 use namespace::{OutstandingRecall, View};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{LEASE_VALIDITY, LeaseOperation, LogPosition, Operation, Revision, SessionId};
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// How long a holder has to answer a recall, or to show progress in draining its log.
 const TIMEOUT: Duration = LEASE_VALIDITY.saturating_mul(2);
@@ -77,6 +78,8 @@ impl Revoker {
 }
 
 impl Task for Revoker {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         // Taken first, so that a failed step resets them.
         let previous = self.timers.take();

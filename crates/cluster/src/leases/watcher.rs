@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use control::Task;
 use runtime::metrics::{Counter, Gauge};
 use runtime::{Clock, Metrics};
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Keeps the task from spinning once consensus has stopped.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -37,6 +38,8 @@ impl RecallWatcher {
 }
 
 impl Task for RecallWatcher {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         loop {
             let view = self.state.consensus.local_view()?;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use control::Task;
 use runtime::Clock;
 use types::VolumeId;
 
-use crate::task::transfer_time;
-use crate::{ClusterError, Task};
+use crate::ClusterError;
+use crate::pacing::transfer_time;
 
 /// Approximate bytes copied per step.
 const STEP_BYTES: u64 = 4 << 20;
@@ -30,6 +31,8 @@ pub struct Compactor {
 }
 
 impl Task for Compactor {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let mut point = None;
         let mut removed = 0;

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use types::{Change, JobOperation, LeaseOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Small, because each step delays the client operations that follow it in the log.
@@ -23,6 +24,8 @@ pub struct Housekeeper {
 }
 
 impl Task for Housekeeper {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);

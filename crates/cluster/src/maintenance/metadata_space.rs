@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use control::Task;
 use runtime::blocking;
 use runtime::metrics::Gauge;
 use runtime::{Clock, Files, Metrics};
 use types::Change;
 
-use crate::{ClusterError, Task};
+use crate::ClusterError;
 
 /// Far less than the reserve can be written in this time.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -97,6 +98,8 @@ fn grows(request: &types::Request) -> bool {
 }
 
 impl Task for MetadataSpace {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let files = self.files.clone();
         let path = self.path.clone();

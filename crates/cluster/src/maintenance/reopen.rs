@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use control::Task;
 use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
 
-use crate::{ClusterError, Task};
+use crate::ClusterError;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before the first retry.
@@ -39,6 +40,8 @@ impl Reopener {
 }
 
 impl Task for Reopener {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let volume = self.volume;
         self.volumes.probe(volume).await;

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use blockstore::volumes::Volumes;
 use blockstore::{ScrubProgress, ScrubReport};
+use control::Task;
 use runtime::Clock;
 use types::VolumeId;
 
-use crate::task::transfer_time;
-use crate::{ClusterError, Task};
+use crate::ClusterError;
+use crate::pacing::transfer_time;
 
 const STEP_BLOCKS: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -55,6 +56,8 @@ impl Scrubber {
 }
 
 impl Task for Scrubber {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         Ok(step(&self.volumes, self.volume, &mut self.pass, self.pace, clock).await?.min(WAIT_MAX))
     }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use control::{By, State};
 use namespace::View;
 use types::{
-    Action, ErrorKind, Node, NodeId, OperationError, PlacementGroup, Pool, Principal, RecordUpdate, Replica,
-    ReplicaState, VolumeId,
+    Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
 };
 use wire::{Failure, v1};
 
@@ -19,8 +19,6 @@ use crate::{ClusterError, ReplicatedState};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
-/// Attempts to update records that the failure detector and other administrators also write.
-const ATTEMPTS: usize = 8;
 
 /// Changes one node on behalf of an administrator.
 pub struct NodeAdmin<'a> {
@@ -107,7 +105,7 @@ impl NodeAdmin<'_> {
         &self,
         action: Action,
         resource: &str,
-        change: impl Fn(&mut NodeState),
+        change: impl Fn(&mut NodeState) + Send + Sync,
     ) -> Result<(), ClusterError> {
         self.commit(action, resource, |states| {
             let mut state = states.of(self.node).clone();
@@ -122,22 +120,10 @@ impl NodeAdmin<'_> {
         &self,
         action: Action,
         resource: &str,
-        prepare: impl Fn(&NodeStates) -> Result<RecordUpdate, ClusterError>,
+        prepare: impl Fn(&NodeStates) -> Result<RecordUpdate, ClusterError> + Send + Sync,
     ) -> Result<(), ClusterError> {
-        // Audited separately, since a rejected attempt would otherwise be replayed as the result of the next.
-        let mut attempt = 0;
-        loop {
-            let states = self.state.read(|view| NodeStates::read(&view)).await?;
-            let update = prepare(&states)?;
-            attempt += 1;
-            match self.state.propose(update.into()).await {
-                Ok(_) => break,
-                Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) if attempt < ATTEMPTS => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let event = types::AuditEvent { action, resource: resource.to_owned() };
-        self.state.propose_for(self.principal.clone(), types::Operation::Audit(event)).await.map(drop)
+        let by = By::user(self.principal.clone(), action, resource);
+        <dyn State>::transact(self.state, by, NodeStates::read, |states| Ok((prepare(&states)?, ()))).await
     }
 }
 

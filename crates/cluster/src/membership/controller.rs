@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use wire::v1;
 use super::plan::{Observation, PLACEMENT_GROUPS, Pool, RaftMember, Step, next_step};
 use super::{Disposition, NodeState, NodeStates};
 use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Short, because an administrator who adds a node is waiting.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -37,6 +38,8 @@ pub struct MembershipController {
 }
 
 impl Task for MembershipController {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         self.peers.registry.refresh(&self.state).await?;
         if !self.state.consensus.is_leader() {

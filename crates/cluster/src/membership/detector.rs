@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use types::{Action, Node, NodeId, PlacementGroup, Timestamp};
 
 use super::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 use crate::net::Peers;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than a round of heartbeats, so that a leader that was paused, or a node that has just joined, is up to date.
@@ -72,6 +73,8 @@ impl FailureDetector {
 }
 
 impl Task for FailureDetector {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let raft = self.state.consensus.status();
         let mut reports = self.peers.liveness.reports();
@@ -92,7 +95,7 @@ impl Task for FailureDetector {
         };
         let (nodes, groups, states, timeout) = self.state.read_local(read).await?;
         let now = clock.now();
-        let wall = crate::scheduler::wall_time(clock);
+        let wall = control::wall_time(clock);
         self.observe(&nodes, &groups, &reports, now);
         let is_mass_failure = self.is_mass_failure(&states);
         for node in &nodes {

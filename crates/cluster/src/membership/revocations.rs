@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use auth::Revocations;
+use control::Task;
 use runtime::Clock;
 use types::User;
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Bounds how long a node accepts a certificate after it has applied the revocation.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -36,6 +37,8 @@ impl RevocationSync {
 }
 
 impl Task for RevocationSync {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         self.refresh().await.map(|()| INTERVAL)
     }

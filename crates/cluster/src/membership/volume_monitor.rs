@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
 use types::VolumeId;
 
 use super::{Mode, NodeState, NodeStates, down_timeout};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -30,6 +31,8 @@ impl VolumeMonitor {
 }
 
 impl Task for VolumeMonitor {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
         let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, NodeStates::read(&view)?, down_timeout(&view)?));

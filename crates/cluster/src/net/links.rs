@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::Task;
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{Condition, NodeId, RecordUpdate, RoundTrips};
 
 use super::Peers;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// The heartbeats remembered for each link.
 const WINDOW: usize = 32;
@@ -144,6 +145,8 @@ pub struct DistancePublisher {
 }
 
 impl Task for DistancePublisher {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let node = self.state.node;
         let published = self.state.read_local(move |view| view.record::<RoundTrips>(&node.to_string())).await?;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::Task;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -18,7 +19,7 @@ use types::{Node, NodeId};
 use wire::peer;
 
 use super::{Peers, Traffic};
-use crate::{ClusterError, Task};
+use crate::ClusterError;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node is offline after this long without a heartbeat, counted from startup if there has been none.
@@ -98,6 +99,8 @@ impl Heartbeat {
 }
 
 impl Task for Heartbeat {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         for peer in self.peers.others() {
             if self.awaited.insert(peer.id) {

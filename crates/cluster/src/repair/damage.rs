@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{BadBlocks, Volumes};
+use control::Task;
 use runtime::Clock;
 use types::{BlockId, VolumeId};
 
 use super::losses::{LossReporter, Report};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Between passes. A pass over a healthy volume costs one index lookup.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -38,6 +39,8 @@ impl DamageReporter {
 }
 
 impl Task for DamageReporter {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let Self { state, volumes, losses, volume, after } = self;
         report_page(volumes, *volume, after, PAGE, |blocks| report_counted(state, losses, *volume, blocks)).await

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use control::Task;
 use namespace::View;
 use runtime::Clock;
 use types::{BlockId, VolumeId};
 
 use super::losses::{LossReporter, Report};
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// How often to check whether a pass is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,6 +70,8 @@ impl Reconciler {
 }
 
 impl Task for Reconciler {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let pass = match self.pass {
             None => self.start_pass_if_due(clock.wall().seconds).await?,

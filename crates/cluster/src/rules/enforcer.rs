@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use control::Task;
 use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
 use runtime::Clock;
@@ -18,8 +19,8 @@ use types::{
 use wire::Failure;
 
 use crate::data::BlockMover;
-use crate::task::transfer_time;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::pacing::transfer_time;
+use crate::{ClusterError, ReplicatedState};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round in which some check failed.
@@ -148,6 +149,8 @@ impl RuleEnforcer {
 }
 
 impl Task for RuleEnforcer {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if !self.is_leader() {
             return Ok(IDLE_INTERVAL);

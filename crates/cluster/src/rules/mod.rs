@@ -23,6 +23,8 @@ use crate::{ClusterError, ReplicatedState};
 
 /// Bounds the size of `placement list`.
 const RULES_MAX: usize = 4096;
+/// How often a new rule is pointed at another pool, because the previous one was deleted meanwhile.
+const POOL_ATTEMPTS_MAX: u32 = 8;
 
 /// Sets or replaces a directory's rule, and requests a check of its tree.
 ///
@@ -50,7 +52,7 @@ pub async fn set(
     };
     state.propose_for(principal, put(pool).audited(Action::SetPlacement, resource).into()).await?;
     // An unused pool can be deleted until a rule names it.
-    loop {
+    for _ in 0..POOL_ATTEMPTS_MAX {
         let current = ensure_pool(state, survey, constraint.clone()).await?.id;
         if current == pool {
             return Ok(());
@@ -58,6 +60,7 @@ pub async fn set(
         pool = current;
         state.propose(put(pool).into()).await?;
     }
+    Err(control::StateError::Contended.into())
 }
 
 /// Removes a directory's own rule, and requests a check of its tree.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use control::Task;
 use namespace::{TIME_SLACK, TimeJump};
 use runtime::{Clock, FileError, Files, blocking};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use types::Timestamp;
 use wire::v1;
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// The version of the file format.
 const FORMAT: u32 = 1;
@@ -93,6 +94,8 @@ pub struct ClockMonitor {
 }
 
 impl Task for ClockMonitor {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let (time, jump) =
             self.state.read_local(|view| Ok::<_, ClusterError>((view.state_time(), view.time_jump()))).await?;

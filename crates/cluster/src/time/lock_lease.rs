@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
+use control::Task;
 use namespace::SessionState;
 use runtime::Clock;
 use types::{LOCK_LEASE, LogPosition, Operation, SessionId};
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 const POLLS_PER_LEASE: u32 = 10;
 const PAGE: usize = 1000;
@@ -35,6 +36,8 @@ impl LockLeaseMonitor {
 }
 
 impl Task for LockLeaseMonitor {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         // Taken first, so that a failed step resets all counts.
         let previous = mem::take(&mut self.idle);

@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
+use control::Task;
 use runtime::Clock;
 use runtime::metrics::Gauge;
 use tokio::time::Instant;
 use types::{Operation, SessionId};
 
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// How long an unneeded replica is kept before deletion: ten minutes with the default lease. This lets readers finish,
 /// and lets an administrator notice an unusual number of orphans.
@@ -49,6 +50,8 @@ impl Ticker {
 }
 
 impl Task for Ticker {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let state = &self.state;
         let is_leader = state.consensus.is_leader();

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use control::Task;
 use namespace::{TimeJump, View};
 use runtime::Clock;
 use tokio::time::Instant;
@@ -18,7 +19,7 @@ use wire::v1;
 
 use super::clock_report;
 use crate::net::Survey;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Well below the slack that state time allows, yet cheap for an idle cluster.
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
@@ -50,6 +51,8 @@ impl Timekeeper {
 }
 
 impl Task for Timekeeper {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if !self.state.consensus.is_leader() {
             self.stopwatch = Stopwatch::default();

@@ -2,15 +2,16 @@
 
 use axum::Router;
 use axum::routing::get;
+use client::{Alert, SystemStatus};
 use maud::{Markup, html};
 use web::format;
+use wire::v1;
 use wire::v1::cluster_client::ClusterClient;
 use wire::v1::jobs_client::JobsClient;
 use wire::v1::pools_client::PoolsClient;
 use wire::v1::schedules_client::SchedulesClient;
 use wire::v1::tiering_client::TieringClient;
 use wire::v1::verification_client::VerificationClient;
-use wire::{Alert, SystemStatus, v1};
 
 use super::nodes;
 use crate::ui::{self, Tone};

@@ -32,7 +32,7 @@ pub use self::progress::Progress;
 use self::record::{Job, Open, Report, Stage};
 pub use self::record::{get, list};
 pub use self::runner::{Runner, RunnerOptions};
-use crate::{By, State, StateError};
+use crate::{By, State};
 
 /// Open jobs of one kind. Further requests are rejected.
 const OPEN_MAX: usize = 64;
@@ -121,8 +121,7 @@ impl Jobs {
 
     /// Returns the wall clock time. State time would not do for rates, because it stands still between log entries.
     pub fn now(&self) -> Timestamp {
-        let now = self.clock.wall();
-        Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
+        crate::wall_time(&self.clock)
     }
 
     fn new_job<K: JobKind>(&self, kind: &K) -> Job {
@@ -200,11 +199,5 @@ impl Jobs {
                 Ok((update, Some(job)))
             })
             .await
-    }
-
-    /// Returns the open jobs as this node knows them, oldest first within each kind.
-    async fn open(&self) -> Result<Vec<Job>, StateError> {
-        let view = self.state.view()?;
-        Ok(runtime::blocking(move || Job::open(&view)).await?)
     }
 }

@@ -1,12 +1,11 @@
 //! Runs the jobs that are assigned to this node. On the leader, it also takes over those of offline nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
-use runtime::{OnError, Tasks};
+use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{ErrorKind, NodeId};
@@ -15,7 +14,7 @@ use wire::{Failure, JobDetails as _, JobName};
 use super::progress::Phase;
 use super::record::{Job, Report, Stage};
 use super::{JobError, JobKind, Jobs, Progress};
-use crate::By;
+use crate::{By, StateError, Supervisor, Task, TaskRunner};
 
 /// A job that keeps being interrupted fails after this many attempts. It may be what makes its nodes crash.
 pub(super) const ATTEMPTS_MAX: u32 = 10;
@@ -30,7 +29,7 @@ pub struct RunnerOptions {
     pub poll: Duration,
     /// Shortest interval between two saves of a job's progress, each of which is a Raft entry.
     pub progress: Duration,
-    /// Delay before an interrupted job runs again, and before a failed write is repeated.
+    /// Shortest time between two attempts of a job, and the delay before a failed write is repeated.
     pub restart_pause: Duration,
     /// Time for which a node may be offline before the leader takes over its jobs.
     pub offline_grace: Duration,
@@ -42,14 +41,39 @@ pub struct Runner {
     options: RunnerOptions,
     is_online: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     handlers: BTreeMap<&'static str, Handler>,
-    /// The jobs for which this process has a task.
-    running: Mutex<BTreeSet<JobName>>,
+}
+
+/// Keeps an attempt running for each job that is next on this node. One that is cancelled or taken over is dropped.
+struct Dispatcher {
+    runner: Arc<Runner>,
+    attempts: Supervisor<JobName>,
+    /// Since when each node that has a job has been offline.
+    offline: BTreeMap<NodeId, Instant>,
+}
+
+impl Task for Dispatcher {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let runner = &self.runner;
+        let open = runner.jobs.state.read_local(|view| Job::open(&view)).await?;
+        let is_next = |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| job.follows(earlier));
+        let next = open.iter().filter(is_next).map(|job| (job.name(), Arc::clone(runner))).collect();
+        self.attempts.reconcile(next, |name, runner| (name.to_string(), runner.attempt(name.clone())));
+        runner.take_over(&open, &mut self.offline).await;
+        Ok(runner.options.poll)
+    }
+
+    fn on_error(&self, error: &StateError) -> Duration {
+        debug!(%error, "cannot list the open jobs");
+        self.runner.options.poll
+    }
 }
 
 impl Runner {
     /// Creates a runner that knows no kind of job yet.
     pub fn new(jobs: Jobs, options: RunnerOptions, is_online: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new(), running: Mutex::default() }
+        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new() }
     }
 
     /// Adds a kind of job.
@@ -69,43 +93,9 @@ impl Runner {
 
     /// Runs in `tasks` until they are shut down. The jobs stay open then.
     pub fn spawn(self, tasks: &Tasks) {
-        let supervise = Box::pin(Arc::new(self).supervise(tasks.clone()));
-        let shutdown = tasks.shutdown();
-        tasks.spawn("job runner", OnError::Exit, async move {
-            shutdown.unless_cancelled(supervise).await;
-        });
-    }
-
-    async fn supervise(self: Arc<Self>, tasks: Tasks) {
-        let mut offline = BTreeMap::new();
-        loop {
-            match self.jobs.open().await {
-                Ok(open) => {
-                    let is_next = |job: &&Job| !open.iter().any(|earlier| job.follows(earlier));
-                    for job in open.iter().filter(|job| job.node == self.jobs.node).filter(is_next) {
-                        self.launch(job.name(), &tasks);
-                    }
-                    self.take_over(&open, &mut offline).await;
-                }
-                Err(error) => debug!(%error, "cannot list the open jobs"),
-            }
-            self.jobs.clock.sleep(self.options.poll).await;
-        }
-    }
-
-    fn launch(self: &Arc<Self>, name: JobName, tasks: &Tasks) {
-        if !self.running.lock().insert(name.clone()) {
-            return;
-        }
-        let runner = Arc::clone(self);
-        let shutdown = tasks.shutdown();
-        tasks.spawn(&name.to_string(), OnError::Log, async move {
-            if let Some(Err(reason)) = shutdown.unless_cancelled(Box::pin(runner.attempt(&name))).await {
-                warn!(job = %name, %reason, "the job was interrupted");
-                shutdown.unless_cancelled(runner.jobs.clock.sleep(runner.options.restart_pause)).await;
-            }
-            runner.running.lock().remove(&name);
-        });
+        let tasks = TaskRunner { tasks: tasks.clone(), clock: self.jobs.clock.clone() };
+        let attempts = tasks.supervisor(self.options.restart_pause);
+        tasks.spawn("job runner", Dispatcher { runner: Arc::new(self), attempts, offline: BTreeMap::new() });
     }
 
     /// Assigns to the leader the jobs whose node has been offline for the grace period. `offline` remembers since when.
@@ -134,7 +124,7 @@ impl Runner {
     }
 
     /// Claims a job and runs it. Returns why, if it has to run again.
-    async fn attempt(&self, name: &JobName) -> Result<(), String> {
+    async fn attempt(self: Arc<Self>, name: JobName) -> Result<(), String> {
         let now = self.jobs.now();
         let claim = |job: &mut Job| {
             if job.is_held_by(self.jobs.node, job.attempts) {
@@ -142,13 +132,12 @@ impl Runner {
                 job.stage = Stage::running(Phase::default(), now);
             }
         };
-        let claimed = self.jobs.modify(name, By::NODE, None, claim).await.map_err(|error| error.to_string())?;
+        let claimed = self.jobs.modify(&name, By::NODE, None, claim).await.map_err(|error| error.to_string())?;
         let Some(job) = claimed else { return Ok(()) };
         info!(job = %name, subject = %job.subject, attempt = job.attempts, "running job");
         let progress = Progress::default();
         let result = tokio::select! {
             result = self.run(&job, progress.clone()) => result,
-            () = self.superseded(&job) => return Ok(()),
             () = self.save_progress(&job, &progress) => return Ok(()),
         };
         match result {
@@ -160,7 +149,7 @@ impl Runner {
                 warn!(job = %name, error = %failure, "the job failed");
                 self.finish(&job, Stage::failed(failure), None).await;
             }
-            Err(JobError::Interrupted(reason)) => return Err(reason),
+            Err(JobError::Interrupted(reason)) => return Err(format!("the job was interrupted: {reason}")),
         }
         Ok(())
     }
@@ -172,22 +161,6 @@ impl Runner {
         }
         let handler = self.handlers.get(job.kind.as_str()).ok_or_else(unsupported)?;
         handler(job.parameters.clone(), progress).await
-    }
-
-    /// Returns once this node has learnt that the job was cancelled or taken over.
-    async fn superseded(&self, claimed: &Job) {
-        loop {
-            self.jobs.clock.sleep(self.options.poll).await;
-            let Ok(view) = self.jobs.state.view() else { continue };
-            let name = claimed.name().to_string();
-            let Ok(stored) = runtime::blocking(move || view.record::<Job>(&name)).await else { continue };
-            // The local state may not include the claim yet.
-            let is_current =
-                |job: &Job| job.attempts < claimed.attempts || job.is_held_by(claimed.node, claimed.attempts);
-            if !stored.is_some_and(|stored| is_current(&stored.value)) {
-                return;
-            }
-        }
     }
 
     /// Saves each change of the progress. Never returns.

@@ -7,7 +7,7 @@ use wire::v1::JobState;
 
 use super::runner::ATTEMPTS_MAX;
 use super::*;
-use crate::fixture::Cluster;
+use crate::LocalCluster;
 
 const ADMIN: Principal = Principal::User(0);
 const TICK: Duration = Duration::from_millis(2);
@@ -60,7 +60,7 @@ impl Attempt {
 }
 
 struct Fixture {
-    cluster: Cluster,
+    cluster: LocalCluster,
     tasks: Tasks,
     sender: mpsc::Sender<Attempt>,
     attempts: mpsc::Receiver<Attempt>,
@@ -69,7 +69,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let (sender, attempts) = mpsc::channel(8);
-        Self { cluster: Cluster::new(), tasks: Tasks::new("test"), sender, attempts }
+        Self { cluster: LocalCluster::default(), tasks: Tasks::new("test"), sender, attempts }
     }
 
     fn jobs(&self, node: u64) -> Jobs {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use placement::PlacementKey;
 use types::{
     BlockId, CloudCopy, Content, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode, Operation, OperationError,
-    Outcome, PlacementGroup, Request, SessionId,
+    Outcome, PlacementGroup, SessionId,
 };
 use wire::Failure;
 
@@ -143,7 +143,7 @@ impl<'a> Session<'a> {
             let pg = group.id;
             extents.push((*index, Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg }));
         }
-        let acknowledged = self.context.writer.replicate(Put { group: group.clone(), blocks: stored }).await?;
+        let acknowledged = self.context.host.replicate(Put { group: group.clone(), blocks: stored }).await?;
         let accepted = |(index, extent)| (index, NewExtent { extent, pg_version: group.version, acknowledged });
         Ok(extents.into_iter().map(accepted).collect())
     }
@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
     /// Applies the steps of several inodes, in order. Returns for each inode the first rejection that retrying cannot
     /// overcome.
     pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, RecoveryError> {
-        self.context.metadata_space.check_growth()?;
+        self.context.host.check_growth()?;
         let mut rejections = vec![None; inodes.len()];
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -181,8 +181,7 @@ impl<'a> Session<'a> {
             batch.into_iter().map(|(index, import)| (index, Operation::Import(Box::new(import)))).unzip();
         // Renews the lease. It comes last, so that its failure explains those of the steps.
         operations.push(Operation::RaiseBlockMark { session: self.id, mark: 0 });
-        let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
-        let mut results = self.context.state.propose_all(requests).await?;
+        let mut results = self.context.state.submit_all(operations).await?;
         results.pop().transpose()?;
         for (index, result) in indices.into_iter().zip(results) {
             match (result, rejections.get_mut(index)) {

@@ -23,6 +23,7 @@ use wire::{Failure, code};
 use super::Platform;
 use crate::NodeError;
 use crate::config::Config;
+use crate::imports::ImportHost;
 
 /// The components of a running member, for RPC handlers and the lifecycle. Background tasks never receive it; they
 /// get clones of the individual handles.
@@ -89,23 +90,24 @@ impl Member {
         self.identity.node
     }
 
+    /// Returns the state as the crates above `cluster` take it.
+    pub fn shared_state(&self) -> Arc<dyn control::State> {
+        Arc::new(self.state.clone())
+    }
+
     /// Returns the handle that starts and cancels jobs.
     pub fn jobs(&self) -> control::job::Jobs {
-        control::job::Jobs {
-            node: self.node(),
-            state: Arc::new(self.state.clone()),
-            clock: self.platform.clock.clone(),
-        }
+        control::job::Jobs { node: self.node(), state: self.shared_state(), clock: self.platform.clock.clone() }
     }
 
     /// Returns a handle to the billing records.
     pub fn billing(&self) -> billing::Billing {
-        billing::Billing { state: self.state.clone(), survey: self.survey.clone() }
+        billing::Billing { state: self.shared_state(), survey: self.survey.clone() }
     }
 
     /// Returns a handle for tiering and recalling files.
     pub fn tiering(&self) -> tiering::Tiering {
-        tiering::Tiering { state: self.state.clone(), cloud: Arc::clone(&self.cloud), mover: self.mover() }
+        tiering::Tiering { state: self.shared_state(), cloud: Arc::clone(&self.cloud), mover: Arc::new(self.mover()) }
     }
 
     /// Returns a handle for managing share links.
@@ -136,13 +138,16 @@ impl Member {
     pub fn recovery(&self) -> import::RecoveryContext {
         import::RecoveryContext {
             cluster: self.identity.cluster,
-            state: self.state.clone(),
-            metadata_space: self.metadata_space.clone(),
-            peers: self.peers.clone(),
-            writer: self.writer.clone(),
+            state: self.shared_state(),
+            node: self.node(),
+            host: Arc::new(ImportHost {
+                writer: self.writer.clone(),
+                metadata_space: self.metadata_space.clone(),
+                peers: self.peers.clone(),
+                keyring: self.keyring.clone(),
+            }),
             tiering: self.tiering(),
             keystore: self.keystore.clone(),
-            keyring: self.keyring.clone(),
             clock: self.platform.clock.clone(),
             seed: self.platform.seed.clone(),
             files: self.platform.files.clone(),

@@ -28,6 +28,6 @@ impl Platform {
 
     /// Returns the wall clock time.
     pub fn wall(&self) -> Timestamp {
-        cluster::scheduler::wall_time(&self.clock)
+        control::wall_time(&self.clock)
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cluster::TaskRunner;
+use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
@@ -13,9 +13,9 @@ use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
 use cluster::rules::RuleEnforcer;
-use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
+use control::TaskRunner;
 use runtime::OnError;
 use types::VolumeId;
 
@@ -35,7 +35,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
-    let restores = import::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
+    let restores = import::ImportTask::new(member.recovery(), &runner, scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
     let reads = Arc::clone(&member.reads);
@@ -45,7 +45,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
         tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics),
     );
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
-    spawn_backups(member, scratch_dir, work);
+    spawn_backups(&runner, member, scratch_dir, work);
 }
 
 fn spawn_control(runner: &TaskRunner, member: &Member) {
@@ -131,7 +131,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
-fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
+fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
     let Member { state, config, platform, background, .. } = member;
     let host = BackupHost {
         state: state.clone(),
@@ -157,9 +157,9 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
     let scheduler = Scheduler {
         node: state.node,
         cluster: member.identity.cluster,
-        consensus: state.consensus.clone(),
+        state: member.shared_state(),
         clock: platform.clock.clone(),
         max_concurrent_jobs: config.backup.max_concurrent_jobs,
     };
-    scheduler.spawn(background, &platform.metrics);
+    scheduler.spawn(runner, &platform.metrics);
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{AuthorityCertificate, Credentials, NodeKey, cluster_name};
-use cluster::{ClusterError, Task};
+use cluster::ClusterError;
+use control::Task;
 use runtime::{Clock, blocking};
 use types::Node;
 use wire::{ClientTls, Endpoint, Failure, peer};
@@ -25,6 +26,8 @@ pub struct CertificateRenewer {
 }
 
 impl Task for CertificateRenewer {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let lifetime = Duration::from_secs(self.member.config.network.certificate_seconds.into());
         if let Err(error) = self.renew_if_due(lifetime).await {

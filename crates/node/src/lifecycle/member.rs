@@ -77,7 +77,12 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
         reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
-        reads: Arc::new(tiering::Reads::new(state.clone(), Arc::clone(&cloud), background.clone(), cache_bytes)),
+        reads: Arc::new(tiering::Reads::new(
+            Arc::new(state.clone()),
+            Arc::clone(&cloud),
+            background.clone(),
+            cache_bytes,
+        )),
         cloud,
         secrets,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),

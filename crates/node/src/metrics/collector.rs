@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use blockstore::volumes::{Volumes, VolumesStatus};
 use cluster::net::Peers;
-use cluster::{ClusterError, ReplicatedState, Task};
+use cluster::{ClusterError, ReplicatedState};
+use control::Task;
 use runtime::metrics::Gauge;
 use runtime::{Clock, Metrics};
 use types::NodeId;
@@ -85,6 +86,8 @@ impl Collector {
 }
 
 impl Task for Collector {
+    type Error = ClusterError;
+
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let Self { state, peers, volumes, gauges } = &*self;
         let raft = state.consensus.status();

@@ -6,6 +6,7 @@ mod slots;
 use auth::Caller;
 use cluster::net::Survey;
 use cluster::{ClusterError, ReplicatedState};
+use control::{By, State};
 use namespace::View;
 use runtime::{Clock, Seed};
 use types::{Condition, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
@@ -18,8 +19,8 @@ use crate::token;
 /// Manages links and their sponsor slots, on any node.
 ///
 /// # Errors
-/// Every method fails without a quorum, for an invalid request, and if the link is changed concurrently. The links of other
-/// users are reported to a client as missing.
+/// Every method fails without a quorum, and for an invalid request. The links of other users are reported to a client as
+/// missing.
 pub struct Shares {
     /// The replicated state.
     pub state: ReplicatedState,
@@ -83,17 +84,20 @@ impl Shares {
         &self,
         actor: Actor,
         link: String,
-        change: impl FnOnce(&View, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError> + Send + 'static,
+        change: impl FnOnce(&View, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     ) -> Result<T, ClusterError> {
-        let principal = actor.principal.clone();
-        let prepare = move |view: &View, now: Timestamp| -> Result<(RecordUpdate, T), ClusterError> {
+        let by = By::principal(actor.principal.clone());
+        let clock = self.clock.clone();
+        let prepare = move |view: &View| -> Result<(RecordUpdate, T), ClusterError> {
             let mut link = actor.find(view, &link)?;
-            let (update, response) = change(view, now, &mut link)?;
+            let (update, response) = change(view, current_time(view, &clock), &mut link)?;
             Ok((update.put(&link.name, &link.value, Condition::Unchanged(link.modified)), response))
         };
-        let (update, response) = self.read(prepare).await?;
-        self.state.propose_for(principal, update.into()).await?;
-        Ok(response)
+        <dyn State>::transact(&self.state, by, prepare, Ok).await
     }
 }
 

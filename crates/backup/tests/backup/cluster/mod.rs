@@ -12,7 +12,7 @@ use blockstore::{BlockStore, BlockStoreMetrics, Context};
 use namespace::{Store, View};
 use parking_lot::Mutex;
 use repo::{KeyObject, NewRepository, PassphraseCost, Repository, SealedState};
-use runtime::{Clock, Files, Metrics, OnError, Seed, Tasks};
+use runtime::{Clock, Files, Metrics, Seed, Tasks};
 use site::{Backend, Site};
 use types::{
     Change, ClusterId, Generation, Incarnation, Job, JobOperation, JobPhase, Lin, NewNode, NodeId, Operation, Outcome,
@@ -196,7 +196,7 @@ impl Cluster {
         drop(handles);
         let tasks = self.tasks.child(&format!("node-{node}"));
         runner.job_runner().spawn(&tasks);
-        tasks.spawn("runner", OnError::Exit, runner.run(tasks.child("jobs")));
+        runner.spawn(tasks.child("jobs"));
         self.running.push((node, tasks));
     }
 

@@ -5,9 +5,10 @@ pub(super) mod path;
 pub(super) mod repositories;
 mod tiering;
 
+use client::SystemStatus;
 use serde_json::{Value, json};
 use types::{JobId, Timestamp};
-use wire::{JobName, SystemStatus, v1};
+use wire::{JobName, v1};
 
 use super::settings::{self, Fields};
 use super::{cluster, job};

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use control::Task;
 use namespace::{LastConsistencyCheck, PendingCheck, View};
 use parking_lot::Mutex;
 use runtime::Clock;
@@ -26,7 +27,7 @@ use wire::v1;
 
 use crate::net::Survey;
 use crate::time::Pace;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::{ClusterError, ReplicatedState};
 
 /// Long enough for all nodes to scan their range. Each check costs an idle cluster one sync per node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -110,6 +111,8 @@ pub struct ConsistencyChecker {
 }
 
 impl Task for ConsistencyChecker {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let consensus = &self.state.consensus;
         if let Some(compared) = consensus.take_pending_check() {

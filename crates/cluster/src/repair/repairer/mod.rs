@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use blockstore::NewBlock;
 use blockstore::volumes::Volumes;
+use control::Task;
 use futures::stream::{self, StreamExt as _};
 use namespace::{Repair, View};
 use runtime::Clock;
@@ -32,8 +33,8 @@ use crate::balance::recovery_settings;
 use crate::data::{BlockReader, SearchScope, StoredBlock, to_message};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
-use crate::task::transfer_time;
-use crate::{ClusterError, ReplicatedState, Task};
+use crate::pacing::transfer_time;
+use crate::{ClusterError, ReplicatedState};
 
 /// Queue entries per operation.
 const BATCH_SIZE: usize = 64;
@@ -92,6 +93,8 @@ impl Repairer {
 }
 
 impl Task for Repairer {
+    type Error = ClusterError;
+
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let Self { context, pass, .. } = self;
         let state = &context.state;

@@ -1,6 +1,6 @@
 //! The `Schedules` service: manages snapshot schedules and reports the status of all schedules.
 
-use cluster::scheduler::ScheduleStatus;
+use backup::scheduler::ScheduleStatus;
 use tonic::{Request, Response, Status};
 use types::{Operation, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use control::{Task, TaskRunner};
 use namespace::View;
-use runtime::{OnError, Tasks};
+use runtime::{Clock, OnError, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
@@ -19,16 +20,26 @@ const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 /// Since when each lock's holder has been offline.
 type Offline = BTreeMap<(SiteId, Fence), Instant>;
 
+struct MaintenanceTask {
+    maintainer: Maintainer,
+    tasks: Tasks,
+    offline: Offline,
+}
+
+impl Task for MaintenanceTask {
+    type Error = MaintenanceError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, MaintenanceError> {
+        self.maintainer.pass(&mut self.offline, &self.tasks).await?;
+        Ok(self.maintainer.options.poll * 5)
+    }
+}
+
 impl Maintainer {
-    /// Runs until `tasks` is shut down.
-    pub(crate) async fn supervise(self, tasks: Tasks) {
-        let shutdown = tasks.shutdown();
-        let mut offline = Offline::new();
-        while shutdown.unless_cancelled(self.context.clock.sleep(self.options.poll * 5)).await.is_some() {
-            if let Some(Err(error)) = shutdown.unless_cancelled(Box::pin(self.pass(&mut offline, &tasks))).await {
-                debug!(%error, "cannot supervise the maintenance of sites");
-            }
-        }
+    /// Starts the background task.
+    pub(crate) fn spawn(self, runner: &TaskRunner) {
+        let task = MaintenanceTask { maintainer: self, tasks: runner.tasks.clone(), offline: Offline::new() };
+        runner.spawn("maintenance", task);
     }
 
     async fn pass(&self, offline: &mut Offline, tasks: &Tasks) -> Result<(), MaintenanceError> {

@@ -1,11 +1,10 @@
 //! The one assessment of a schedule that `holdfast status`, metrics and webhooks all report.
 
+use control::StateError;
 use namespace::{Destination, Destinations, View};
 use schedule::{Timing, utc};
 use types::{Health, Job, JobPhase, Schedule, ScheduledTask, Timestamp};
 use wire::v1;
-
-use crate::ClusterError;
 
 /// The status of a policy or snapshot schedule.
 pub struct ScheduleStatus {
@@ -25,11 +24,11 @@ pub struct ScheduleStatus {
 
 impl ScheduleStatus {
     /// Assesses all schedules at the wall clock time `now`.
-    pub fn all(view: &View, now: Timestamp) -> Result<Vec<Self>, ClusterError> {
+    pub fn all(view: &View, now: Timestamp) -> Result<Vec<Self>, StateError> {
         view.schedules()?.into_iter().map(|schedule| Self::of(view, schedule, now)).collect()
     }
 
-    fn of(view: &View, schedule: Schedule, now: Timestamp) -> Result<Self, ClusterError> {
+    fn of(view: &View, schedule: Schedule, now: Timestamp) -> Result<Self, StateError> {
         let (timing, mut blocked) = match Timing::of(&schedule.spec, &schedule.state, now) {
             Ok(timing) => (timing, None),
             Err(error) => (Timing::default(), Some(error.to_string())),
@@ -94,7 +93,7 @@ impl ScheduleStatus {
 }
 
 /// Returns what an administrator must do before a policy can run.
-pub fn blocker(destinations: &Destinations) -> Option<String> {
+fn blocker(destinations: &Destinations) -> Option<String> {
     match destinations.all.as_slice() {
         _ if !destinations.eligible().is_empty() => None,
         [Destination { site, .. }] if !site.state.kit_exported => Some(format!(
@@ -106,7 +105,7 @@ pub fn blocker(destinations: &Destinations) -> Option<String> {
 }
 
 /// Describes the sites whose last job failed, although others made up for it.
-fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, ClusterError> {
+fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, StateError> {
     let mut warnings = Vec::new();
     for Destination { policy, site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
         let last = view.last_job(policy.id, Job::is_finished)?.filter(|job| job.site == site.id);

@@ -1,9 +1,10 @@
-//! The replicated state of a cluster, without Raft.
+//! The replicated state of a cluster, without Raft, for tests.
+
+#![cfg_attr(not(test), expect(clippy::unwrap_used, reason = "a failure of the fixture fails the test"))]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use namespace::{Entry, Store, View};
 use parking_lot::Mutex;
@@ -12,9 +13,9 @@ use wire::RequestId;
 
 use crate::{State, StateError};
 
-/// Node 1 is the leader.
+/// A state store in a temporary directory, which applies each proposal at once. Node 1 is the leader.
 #[derive(Clone)]
-pub struct Cluster(Arc<Shared>);
+pub struct LocalCluster(Arc<Shared>);
 
 struct Shared {
     store: Store,
@@ -26,30 +27,35 @@ struct Shared {
 
 struct Node {
     id: NodeId,
-    cluster: Cluster,
+    cluster: LocalCluster,
 }
 
-impl Cluster {
-    pub fn new() -> Self {
+impl Default for LocalCluster {
+    fn default() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
         Self(Arc::new(Shared { store, index: Mutex::default(), isolated: Mutex::default(), _dir: dir }))
     }
+}
 
+impl LocalCluster {
+    /// Returns a node's access to the state.
     pub fn state(&self, node: u64) -> Arc<dyn State> {
         Arc::new(Node { id: NodeId(node), cluster: self.clone() })
     }
 
+    /// Returns the current state.
     pub fn view(&self) -> View {
         self.0.store.view().unwrap()
     }
 
+    /// Applies an operation.
     pub fn apply(&self, author: Option<Author>, operation: Operation) -> Result<Outcome, OperationError> {
         let mut index = self.0.index.lock();
         *index += 1;
         let requests = vec![Request { key: None, author, operation }];
         let batch = Some(Batch { proposed_at: Timestamp { seconds: 1_700_000_000, nanoseconds: 0 }, requests });
-        let entry = Entry { index: *index, position: Bytes::new(), membership: None, batch };
+        let entry = Entry { index: *index, position: Vec::new().into(), membership: None, batch };
         self.0.store.apply(&[entry]).unwrap().remove(0).remove(0)
     }
 
@@ -60,14 +66,17 @@ impl Cluster {
         events.map(|event| format!("{} {}", event.action.name(), event.resource)).collect()
     }
 
+    /// Makes the reads and proposals of a node fail.
     pub fn isolate(&self, node: u64) {
         self.0.isolated.lock().insert(NodeId(node));
     }
 
+    /// Ends the isolation of a node.
     pub fn reconnect(&self, node: u64) {
         self.0.isolated.lock().remove(&NodeId(node));
     }
 
+    /// Returns whether a node is not isolated.
     pub fn is_online(&self, node: NodeId) -> bool {
         !self.0.isolated.lock().contains(&node)
     }

@@ -1,6 +1,6 @@
 //! What needs an administrator's attention. `holdfast status` and the console both decide it here.
 
-use crate::v1;
+use wire::v1;
 
 /// The answers of the status methods.
 #[derive(Clone, Debug, Default)]

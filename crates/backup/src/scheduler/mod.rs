@@ -8,19 +8,19 @@ mod status;
 mod webhook;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use control::{State, StateError, Task, TaskRunner, wall_time};
 use namespace::{TIME_SLACK, View};
-use runtime::{Clock, Metrics, OnError, Tasks, blocking};
+use runtime::{Clock, Metrics};
 use schedule::Timing;
 use types::{
-    ClusterId, NodeId, Operation, Request, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask,
-    Timestamp,
+    ClusterId, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
 };
 
 use self::metrics::ScheduleMetrics;
 pub use self::status::ScheduleStatus;
-use crate::ClusterError;
 
 /// Well below the shortest interval, one second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,41 +35,46 @@ pub struct Scheduler {
     /// Identifies the cluster in notifications.
     pub cluster: ClusterId,
     /// The replicated state.
-    pub consensus: consensus::Handle,
+    pub state: Arc<dyn State>,
     /// The source of wall clock time.
     pub clock: Clock,
     /// No backup is started while this many jobs are running.
     pub max_concurrent_jobs: usize,
 }
 
-impl Scheduler {
-    /// Spawns scheduling, metrics and notifications as independent loops, so that a slow webhook delays no run.
-    pub fn spawn(self, tasks: &Tasks, metrics: &Metrics) {
-        let metrics = ScheduleMetrics::new(metrics);
-        let shutdown = tasks.shutdown();
-        tasks.spawn("scheduler", OnError::Exit, async move {
-            let loops = futures::future::join3(
-                self.repeat(POLL_INTERVAL, || self.start_due_runs()),
-                self.repeat(REPORT_INTERVAL, || async {
-                    self.read(ScheduleStatus::all).await.map(|all| metrics.set(&all))
-                }),
-                self.repeat(REPORT_INTERVAL, || self.notify()),
-            );
-            shutdown.unless_cancelled(Box::pin(loops)).await;
-        });
-    }
+/// One of the scheduler's loops. They are independent, so that a slow webhook delays no run.
+enum Duty {
+    Runs,
+    Metrics(ScheduleMetrics),
+    Webhooks,
+}
 
-    async fn repeat<F: Future<Output = Result<(), ClusterError>>>(&self, interval: Duration, step: impl Fn() -> F) {
-        loop {
-            if let Err(error) = step().await {
-                tracing::info!(%error, "scheduler step failed; retrying");
-            }
-            self.clock.sleep(interval).await;
+struct SchedulerTask(Scheduler, Duty);
+
+impl Task for SchedulerTask {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let Self(scheduler, duty) = self;
+        match duty {
+            Duty::Runs => return scheduler.start_due_runs().await.map(|()| POLL_INTERVAL),
+            Duty::Metrics(metrics) => metrics.set(&scheduler.read(ScheduleStatus::all).await?),
+            Duty::Webhooks => scheduler.notify().await?,
         }
+        Ok(REPORT_INTERVAL)
+    }
+}
+
+impl Scheduler {
+    /// Starts scheduling, metrics and notifications.
+    pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
+        runner.spawn("scheduler", SchedulerTask(self.clone(), Duty::Runs));
+        runner.spawn("schedule metrics", SchedulerTask(self.clone(), Duty::Metrics(ScheduleMetrics::new(metrics))));
+        runner.spawn("webhooks", SchedulerTask(self, Duty::Webhooks));
     }
 
-    async fn start_due_runs(&self) -> Result<(), ClusterError> {
-        if !self.consensus.is_leader() {
+    async fn start_due_runs(&self) -> Result<(), StateError> {
+        if !self.state.is_leader() {
             return Ok(());
         }
         let this = self.clone();
@@ -77,7 +82,7 @@ impl Scheduler {
         for (Schedule { id, name, state, .. }, run) in runs {
             let operation = |run| ScheduleOperation::Run { schedule: id, version: state.version, at, run };
             match self.propose(operation(run)).await {
-                Err(ClusterError::Operation(error)) => {
+                Err(StateError::Rejected(error)) => {
                     tracing::warn!(schedule = name, %error, "scheduled run was rejected");
                     self.propose(operation(ScheduledRun::Rejected { reason: error.to_string() })).await?;
                 }
@@ -88,7 +93,7 @@ impl Scheduler {
     }
 
     /// Returns the runs to start now, longest waiting first, so that the job limit starves no policy.
-    fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>, ClusterError> {
+    fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>, StateError> {
         let with_due_time = |schedule: Schedule| {
             // Invalid settings are reported by the status.
             let time = Timing::of(&schedule.spec, &schedule.state, now).ok()?.next_run?;
@@ -120,17 +125,14 @@ impl Scheduler {
     /// Evaluates `read` on the locally applied state and the current time.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, Timestamp) -> Result<T, ClusterError> + Send + 'static,
-    ) -> Result<T, ClusterError> {
-        let view = self.consensus.local_view()?;
+        read: impl FnOnce(&View, Timestamp) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
         let now = wall_time(&self.clock);
-        blocking(move || read(&view, now)).await
+        self.state.read_local(move |view| read(&view, now)).await
     }
 
-    async fn propose(&self, operation: ScheduleOperation) -> Result<(), ClusterError> {
-        let request = Request { key: None, author: None, operation: Operation::Schedule(operation) };
-        self.consensus.propose(vec![request]).await?.pop().transpose()?;
-        Ok(())
+    async fn propose(&self, operation: ScheduleOperation) -> Result<(), StateError> {
+        self.state.propose(Operation::Schedule(operation)).await.map(drop)
     }
 }
 
@@ -140,7 +142,7 @@ fn snapshot_run(
     schedule: &Schedule,
     rules: Retention,
     now: Timestamp,
-) -> Result<ScheduledRun, ClusterError> {
+) -> Result<ScheduledRun, StateError> {
     let zone = match schedule::time_zone(schedule.spec.timezone.as_deref()) {
         Ok(zone) => zone,
         Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
@@ -156,10 +158,4 @@ fn snapshot_run(
         name: format!("{}-{}", schedule.name, schedule::utc(now).strftime("%Y%m%dT%H%M%SZ")),
         expired: snapshots.iter().zip(keep).filter(|(_, keep)| !keep).map(|(snapshot, _)| snapshot.id).collect(),
     })
-}
-
-/// Returns the current wall clock time.
-pub fn wall_time(clock: &Clock) -> Timestamp {
-    let now = clock.wall();
-    Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
 }

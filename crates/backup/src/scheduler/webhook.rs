@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use control::{StateError, wall_time};
 use futures::future::join_all;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect;
@@ -12,8 +13,7 @@ use schedule::utc;
 use serde_json::{Value, json};
 use types::{Health, ScheduleOperation, Timestamp};
 
-use super::{ScheduleStatus, Scheduler, wall_time};
-use crate::ClusterError;
+use super::{ScheduleStatus, Scheduler};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -22,8 +22,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
 impl Scheduler {
     /// Sends the pending notifications, if this node is the leader.
-    pub(super) async fn notify(&self) -> Result<(), ClusterError> {
-        if !self.consensus.is_leader() {
+    pub(super) async fn notify(&self) -> Result<(), StateError> {
+        if !self.state.is_leader() {
             return Ok(());
         }
         let all = self.read(ScheduleStatus::all).await?;
@@ -34,7 +34,7 @@ impl Scheduler {
         join_all(all.iter().filter(is_pending).map(|status| self.deliver(status, now))).await.into_iter().collect()
     }
 
-    async fn deliver(&self, status: &ScheduleStatus, now: Timestamp) -> Result<(), ClusterError> {
+    async fn deliver(&self, status: &ScheduleStatus, now: Timestamp) -> Result<(), StateError> {
         let Some(url) = &status.schedule.spec.webhook else { return Ok(()) };
         if let Err(error) = post(url, &self.payload(status, now)).await {
             tracing::warn!(schedule = status.schedule.name, error, "webhook delivery failed; retrying");

@@ -1,0 +1,142 @@
+//! Background loops: a [`Task`] runs until shutdown, and a [`Supervisor`] runs one future for each key that is wanted.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::{Clock, OnError, Shutdown, Tasks};
+use tokio::time::Instant;
+
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Background work that proceeds in steps until shutdown.
+pub trait Task: Send + 'static {
+    /// Why a step fails.
+    type Error: Display + Send;
+
+    /// Does some work and returns the delay until the next step. The future is dropped at shutdown.
+    fn step(&mut self, clock: &Clock) -> impl Future<Output = Result<Duration, Self::Error>> + Send;
+
+    /// Logs a failed step and returns the delay until the next.
+    fn on_error(&self, error: &Self::Error) -> Duration {
+        tracing::info!(%error, "background task failed; retrying");
+        DEFAULT_RETRY_DELAY
+    }
+}
+
+/// Starts [`Task`]s and [`Supervisor`]s.
+#[derive(Clone)]
+pub struct TaskRunner {
+    /// The group that owns the tasks and stops them.
+    pub tasks: Tasks,
+    /// The clock for delays, also passed to each step.
+    pub clock: Clock,
+}
+
+impl TaskRunner {
+    /// Runs `task` until shutdown. A panic stops the process.
+    pub fn spawn(&self, name: &str, mut task: impl Task) {
+        let shutdown = self.tasks.shutdown();
+        let clock = self.clock.clone();
+        self.tasks.spawn(name, OnError::Exit, async move {
+            while let Some(result) = shutdown.unless_cancelled(Box::pin(task.step(&clock))).await {
+                let delay = result.unwrap_or_else(|error| task.on_error(&error));
+                shutdown.unless_cancelled(clock.sleep(delay)).await;
+            }
+        });
+    }
+
+    /// Returns a supervisor without children. It starts the child of a key at most once per `restart_pause`.
+    pub fn supervisor<K>(&self, restart_pause: Duration) -> Supervisor<K> {
+        Supervisor { runner: self.clone(), restart_pause, children: BTreeMap::new() }
+    }
+}
+
+/// Keeps one child running for each wanted key. Its owner, usually a [`Task`], says which keys those are.
+pub struct Supervisor<K> {
+    runner: TaskRunner,
+    restart_pause: Duration,
+    children: BTreeMap<K, Child>,
+}
+
+/// Dropping it stops the child.
+struct Child {
+    stop: Shutdown,
+    started: Instant,
+    /// Shared with the child for as long as it runs.
+    running: Arc<()>,
+}
+
+impl Drop for Child {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+impl<K: Ord> Supervisor<K> {
+    /// Stops the children whose keys are not `wanted`, and starts those that are missing or have exited. `start` returns
+    /// a child's name and its future, whose error is logged.
+    pub fn reconcile<V, F, E>(&mut self, wanted: BTreeMap<K, V>, mut start: impl FnMut(&K, V) -> (String, F))
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let TaskRunner { tasks, clock } = &self.runner;
+        let now = clock.now();
+        let is_due =
+            |child: &Child| Arc::strong_count(&child.running) == 1 && now - child.started >= self.restart_pause;
+        self.children.retain(|key, child| wanted.contains_key(key) && !is_due(child));
+        for (key, value) in wanted {
+            if self.children.contains_key(&key) {
+                continue;
+            }
+            let (name, future) = start(&key, value);
+            let future = Box::pin(future);
+            let child = Child { stop: tasks.shutdown().child(), started: now, running: Arc::default() };
+            let stop = child.stop.clone();
+            let running = Arc::clone(&child.running);
+            tasks.spawn(&name, OnError::Log, async move {
+                let _running = running;
+                stop.unless_cancelled(future).await.unwrap_or(Ok(()))
+            });
+            self.children.insert(key, child);
+        }
+    }
+
+    /// Returns the keys that were wanted last.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.children.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAUSE: Duration = Duration::from_secs(3);
+
+    /// Returns the keys whose children were started. The child of "exits" does so at once.
+    async fn reconcile(supervisor: &mut Supervisor<&'static str>, wanted: &[&'static str]) -> Vec<&'static str> {
+        let mut started = Vec::new();
+        supervisor.reconcile(wanted.iter().map(|key| (*key, ())).collect(), |&key, ()| {
+            started.push(key);
+            let child = async move { if key == "exits" { Err("failed") } else { std::future::pending().await } };
+            (key.to_owned(), child)
+        });
+        supervisor.runner.clock.sleep(PAUSE / 2).await;
+        started
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn supervisor_restarts_after_a_pause_and_stops_unwanted_children() {
+        let runner = TaskRunner { tasks: Tasks::new("test"), clock: Clock::real() };
+        let mut supervisor = runner.supervisor(PAUSE);
+        assert_eq!(reconcile(&mut supervisor, &["exits", "runs"]).await, ["exits", "runs"]);
+        assert!(reconcile(&mut supervisor, &["exits", "runs"]).await.is_empty());
+        assert_eq!(reconcile(&mut supervisor, &["exits", "runs"]).await, ["exits"]);
+        assert_eq!(runner.tasks.running(), ["test/runs"]);
+        assert_eq!(reconcile(&mut supervisor, &["other"]).await, ["other"]);
+        assert_eq!(runner.tasks.running(), ["test/other"]);
+    }
+}

@@ -1,0 +1,40 @@
+//! Connects the `import` crate to this node.
+
+use cluster::ClusterError;
+use cluster::data::{BlockWriter, Put};
+use cluster::maintenance::MetadataSpace;
+use cluster::net::Peers;
+use cluster::secrets::Keyring;
+use control::secrets::SharedSecret;
+use futures::future::BoxFuture;
+use types::{NodeId, ReplicaSet};
+
+/// The parts of the node that restore jobs use.
+pub struct ImportHost {
+    pub writer: BlockWriter,
+    pub metadata_space: MetadataSpace,
+    pub peers: Peers,
+    pub keyring: Keyring,
+}
+
+impl import::Host for ImportHost {
+    fn replicate(&self, put: Put) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
+        Box::pin(self.writer.replicate(put))
+    }
+
+    fn check_growth(&self) -> Result<(), ClusterError> {
+        self.metadata_space.check_growth()
+    }
+
+    fn is_online(&self, node: NodeId) -> bool {
+        self.peers.is_online(node)
+    }
+
+    fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(self.keyring.distribute(name, bytes))
+    }
+
+    fn request(&self, name: SharedSecret) -> BoxFuture<'_, ()> {
+        Box::pin(self.keyring.request(name))
+    }
+}
