@@ -6,6 +6,7 @@
 //! | [`plan`], [`rpc`], [`run`] | one backup: its work units, the protocol that hands them out, its coordinator and workers |
 //! | [`continuous`], [`exposure`] | the changes between backups: uploading them, and measuring those that no site has |
 //! | [`retention`], [`prune`] | which backups expire, and reclaiming their space |
+//! | [`scheduler`] | starting the backups and snapshots that are due |
 //! | [`verify`] | finding and healing damage |
 //! | [`rebuild`] | copying backups from other sites |
 //!
