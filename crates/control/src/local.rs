@@ -1,6 +1,6 @@
 //! The replicated state of a cluster, without Raft, for tests.
 
-#![cfg_attr(not(test), expect(clippy::unwrap_used, reason = "a failure of the fixture fails the test"))]
+#![expect(clippy::unwrap_used, reason = "a failure of the fixture fails the test")]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
