@@ -13,8 +13,8 @@ use site::{Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, NodeId, RepositoryId, Timestamp};
 
-use crate::rpc::{PeerError, Work};
 use crate::BackupMetrics;
+use crate::rpc::{PeerError, Work};
 
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {

@@ -2,14 +2,14 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
-use tiering::AccessesReset;
+use backup::sites::ReadKey;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
-use backup::sites::ReadKey;
 use control::StateError;
 use control::secrets::SharedSecret;
 use repo::{Listed, Repository};
 use site::Credentials;
+use tiering::AccessesReset;
 use types::{
     Action, Change, Condition, ErrorKind, Export, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
     QuotaOperation, Record as _, RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId,

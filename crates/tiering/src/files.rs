@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
 use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
 use wire::Failure;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
 use wire::{Failure, v1};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::sites::ReadKey;
 use cluster::ClusterError;
 use cluster::net::Survey;
-use backup::sites::ReadKey;
 use control::Task;
 use namespace::View;
 use runtime::Clock;

@@ -16,8 +16,8 @@ use types::{Lin, Policy, SetDefinition, SnapshotId};
 
 use super::record::Point;
 use super::writer::JournalError;
-use crate::run::bandwidth::{Pacer, object_length};
 use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
+use crate::run::bandwidth::{Pacer, object_length};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer, PackerOptions};
 use crate::run::worker::shared_blocks::SharedBlocks;

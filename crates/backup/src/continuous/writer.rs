@@ -275,7 +275,8 @@ impl Writer {
         if let Some(open) = self.connection.clone().filter(is_same) {
             return Ok(open);
         }
-        let requests = (self.options.request_deadline, Retry::new(&self.context.clock, RETRIES, self.options.retry_first));
+        let requests =
+            (self.options.request_deadline, Retry::new(&self.context.clock, RETRIES, self.options.retry_first));
         let repositories = Repositories { requests, ..self.context.repositories(&self.options.without_retries()) };
         let open = repositories.open(record).await?;
         repo::check_owner(&open.site, record.repository, record.generation).await?;

@@ -91,8 +91,10 @@ impl Maintainer {
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = retention::apply(&mut manifest, &policies);
         let roots = Box::pin(tiered::roots(&session)).await?;
-        let objects =
-            Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
+        let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options()))
+            .await?
+            .report()
+            .clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
     }
 

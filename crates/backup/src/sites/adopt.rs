@@ -56,29 +56,25 @@ impl SiteAdmin {
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
     }
 
-/// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
-async fn take_back(
-    &self,
-    record: &types::Site,
-    keys: &WriterKeys,
-) -> Result<Option<MaintenanceStep>, Failure> {
-    let site = self.open(record).await?;
-    match repo::check_owner(&site, record.repository, record.generation).await {
-        Err(RepoError::Fenced { .. }) => {}
-        owned => return owned.map(|()| None).map_err(failed),
+    /// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
+    async fn take_back(&self, record: &types::Site, keys: &WriterKeys) -> Result<Option<MaintenanceStep>, Failure> {
+        let site = self.open(record).await?;
+        match repo::check_owner(&site, record.repository, record.generation).await {
+            Err(RepoError::Fenced { .. }) => {}
+            owned => return owned.map(|()| None).map_err(failed),
+        }
+        let repository = Repository::with_keys(&site, record.repository, keys);
+        let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
+        let repository = repository.list().await.map_err(failed)?;
+        let policies = self.read(|view| Ok(view.policies()?)).await?;
+        let manifest = repository.manifest();
+        let known = record.state.head.as_ref().map(|head| head.number);
+        let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
+        let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
+            && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
+        let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
+        Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
     }
-    let repository = Repository::with_keys(&site, record.repository, keys);
-    let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
-    let repository = repository.list().await.map_err(failed)?;
-    let policies = self.read(|view| Ok(view.policies()?)).await?;
-    let manifest = repository.manifest();
-    let known = record.state.head.as_ref().map(|head| head.number);
-    let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
-    let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
-        && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
-    let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
-    Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
-}
 }
 
 impl Maintainer {

@@ -28,13 +28,13 @@ use types::{ErrorKind, PolicyId, SiteId};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
-pub use self::protection::{describe_path, resolve};
 pub use self::job::Verify;
+pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::sites::{OpenError, OpenRepository};
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
+use crate::sites::{OpenError, OpenRepository};
 use crate::{BackupContext, Maintainer, Options};
 
 /// Damaged files and metadata objects that the record names.
@@ -131,7 +131,8 @@ impl Verifier {
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
-        let (objects, lost_tiered_bytes) = crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        let (objects, lost_tiered_bytes) =
+            crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();

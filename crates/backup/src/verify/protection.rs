@@ -9,11 +9,11 @@ use types::{FileKind, Lin, Name, Policy, Timestamp};
 use wire::v1;
 use wire::v1::path_protection::State;
 
-use crate::sites::verification::{Checkpoint, Verification};
 use crate::PlanError;
 use crate::continuous::Journal;
 use crate::exposure::exposure;
 use crate::plan::{Membership, is_within, optional};
+use crate::sites::verification::{Checkpoint, Verification};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;

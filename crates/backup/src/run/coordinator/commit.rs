@@ -20,8 +20,8 @@ use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhas
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
-use crate::retention;
 use crate::plan::resolve_roots;
+use crate::retention;
 use crate::sites::OpenError;
 
 /// Sequence numbers reserved for the sorted runs of one merge.

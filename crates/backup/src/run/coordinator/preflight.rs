@@ -5,8 +5,8 @@ use repo::mirror::Damage;
 use types::{Job, JobPhase};
 
 use super::{Coordinator, CoordinatorError};
-use crate::sites::is_in_cluster;
 use crate::sites::Verification;
+use crate::sites::is_in_cluster;
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;

@@ -27,9 +27,9 @@ use site::Site;
 use tokio::sync::mpsc;
 use types::{Fence, Job, Policy};
 
-use crate::run::dedup::{Deduplicator, IndexCache};
 use crate::plan::{Membership, UnitName};
 use crate::rpc::{PullResponse, WorkerId};
+use crate::run::dedup::{Deduplicator, IndexCache};
 use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
 use diff::Differ;
