@@ -46,7 +46,6 @@ pub use plan::{
     Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
 };
 pub use prune::{Edit, Pruned};
-pub use rebuild::RebuildEvent;
 pub use retention::{Decision, Reason};
 pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
 pub use run::coordinator::{Dispatcher, Dispatchers};

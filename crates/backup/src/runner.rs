@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
-use crate::jobs::{Prune, Verify};
+use crate::jobs::{Prune, Rebuilder, Verify};
 use crate::rpc::{Work, WorkerId};
 use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
@@ -81,7 +81,12 @@ impl Runner {
         self.maintainer.clone()
     }
 
-    /// Returns the runner for the node's other jobs, with the kinds of this crate registered.
+    /// Creates the context of the node's rebuilds.
+    pub fn rebuilder(&self) -> Rebuilder {
+        Rebuilder::new(self.context.clone(), self.maintainer(), self.verifier())
+    }
+
+    /// Returns the runner for the node's other jobs, with the kinds that this crate schedules registered.
     pub fn job_runner(&self) -> job::Runner {
         let options = RunnerOptions {
             poll: self.options.poll,

@@ -129,7 +129,7 @@ pub fn state(name: &str) -> Markup {
     let tone = match name {
         "ok" | "succeeded" => Tone::Good,
         "running" | "packing" | "coalescing" | "committing" => Tone::Info,
-        "new" | "cancelled" => Tone::Neutral,
+        "new" | "queued" | "cancelled" => Tone::Neutral,
         "paused" | "partial" | "read-only" => Tone::Warn,
         _ => Tone::Bad,
     };

@@ -104,6 +104,11 @@ impl Gateway {
         }
     }
 
+    /// Returns the options with which a client reaches this node.
+    pub const fn client_options(&self) -> &Options {
+        &self.options
+    }
+
     async fn connect(&self) -> Result<Arc<OpenFiles>, ClientError> {
         let Options { clock, seed, tasks, .. } = &self.options;
         let client = Client::connect(self.options.clone()).await?;

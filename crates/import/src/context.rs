@@ -96,6 +96,9 @@ impl RecoveryContext {
             if job == stored.value {
                 return Ok((update, (job, result)));
             }
+            if job.is_serving {
+                job.recall_started.get_or_insert(now);
+            }
             if job.has_ended() && !stored.value.has_ended() {
                 job.finished = Some(now);
                 update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);

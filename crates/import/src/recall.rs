@@ -11,7 +11,7 @@ use std::ops::Range;
 use backup::sites::ReadKey;
 use cluster::ClusterError;
 use namespace::View;
-use tiering::Progress;
+use tiering::Totals;
 use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site};
 use wire::{Failure, v1};
 
@@ -28,7 +28,7 @@ pub async fn files(context: &RecoveryContext, mut lins: Range<u64>) -> Result<Re
         let range = lins.clone();
         let (files, next) = context.state.read(move |view| next_files(&view, range)).await?;
         for (lin, reason) in Box::pin(context.tiering.recall_files(files)).await? {
-            let path = context.state.read(move |view| path(&view, lin)).await?;
+            let path = context.state.read(move |view| tiering::jobs::path(&view, lin)).await?;
             report.fail(&path, &PathFailure::Damaged(reason));
         }
         lins.start = next;
@@ -43,7 +43,7 @@ pub async fn rest(context: &RecoveryContext, site: &Site) -> Result<(), Recovery
     if !state.read(|view| tiering_sets(&view)).await?.is_empty() {
         return Ok(());
     }
-    let progress = Progress::new(v1::MoveProgress::default());
+    let progress = Totals::new(v1::MoveReport::default());
     context.tiering.recall_remaining(&progress, &mut None).await?;
     if state.read(|view| view.tiered_usage()).await?.is_empty() {
         let revoke = RecordUpdate::default().delete::<ReadKey>(&site.repository.to_string(), Condition::Any);
@@ -73,10 +73,4 @@ fn tiering_sets(view: &View) -> Result<Vec<SetDefinition>, ClusterError> {
     let specs = view.policies()?.into_iter().map(|policy| policy.spec);
     let tiering = specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some());
     Ok(tiering.map(|spec| spec.definition).collect())
-}
-
-fn path(view: &View, lin: Lin) -> Result<String, ClusterError> {
-    let Some((parent, name)) = view.links(lin)?.into_iter().next() else { return Ok(format!("inode {lin}")) };
-    let directory = view.directory_path(parent)?.unwrap_or_else(|| "...".into());
-    Ok(format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')))
 }

@@ -1,4 +1,4 @@
-//! Starts, lists and cancels jobs on behalf of clients.
+//! Starts, cancels and dismisses jobs on behalf of clients.
 
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
@@ -10,11 +10,11 @@ use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Name, Principal, RecordUpdate, Site, SiteId};
 use wire::v1::start_restore_request::Scope as Requested;
-use wire::{InvalidMessage, JobName, v1};
+use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::context::optional;
 use crate::grant::Grant;
-use crate::job::{Job, Scope, Source, Stage, details};
+use crate::job::{Job, Scope, Source, Stage};
 use crate::plan::components;
 use crate::{RecoveryContext, RecoveryError, parents, prepare};
 
@@ -24,7 +24,7 @@ const RUNNING_MAX: usize = 4;
 const ENDED_MAX: usize = 20;
 
 impl RecoveryContext {
-    /// Starts a job, or returns an equal one whose result no client has seen.
+    /// Starts a job, or finds an equal one that is running. Returns its name.
     ///
     /// # Errors
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
@@ -32,7 +32,7 @@ impl RecoveryContext {
         &self,
         principal: Principal,
         request: v1::StartRestoreRequest,
-    ) -> Result<v1::RestoreJob, RecoveryError> {
+    ) -> Result<JobName, RecoveryError> {
         let (grant, mut site) = match request.site {
             Some(id) => self.site_grant(SiteId(id), &request).await?,
             None => parse(&request)?,
@@ -49,9 +49,10 @@ impl RecoveryContext {
             }
             Requested::Path(path) => self.path_job(path, site, &repository).await?,
         };
+        let job = Job { request: RequestId::current().map(|request| request.to_string()), ..job };
         let jobs = self.jobs().await?;
         let is_equal = |other: &&Job| other.scope == job.scope && other.site.repository == job.site.repository;
-        let is_open = |other: &&Job| !other.is_acknowledged && other.stage != Stage::Cancelled;
+        let is_open = |other: &&Job| !other.has_ended() || (job.request.is_some() && other.request == job.request);
         let job = match jobs.iter().filter(is_equal).find(is_open) {
             Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
                 let message =
@@ -70,19 +71,7 @@ impl RecoveryContext {
         if job.is_importing() {
             self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
-        self.describe(job).await
-    }
-
-    /// Lists running and recent jobs, newest first.
-    ///
-    /// # Errors
-    /// The cluster is unavailable.
-    pub async fn list(&self) -> Result<Vec<v1::RestoreJob>, RecoveryError> {
-        let mut described = Vec::new();
-        for job in self.jobs().await? {
-            described.push(self.describe(job).await?);
-        }
-        Ok(described)
+        Ok(JobName::restore(job.id))
     }
 
     /// Stops a job, unless it has ended.
@@ -94,16 +83,8 @@ impl RecoveryContext {
     /// Accepts the result of a job that has ended, so that it no longer counts as incomplete.
     pub fn dismiss(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), RecoveryError>> {
         let by = By::user(principal, Action::DismissJob, JobName::restore(id).to_string());
-        let dismiss = |job: &mut Job| {
-            job.is_acknowledged = job.has_ended();
-            job.is_dismissed = job.has_ended();
-        };
+        let dismiss = |job: &mut Job| job.is_dismissed = job.has_ended();
         Box::pin(async move { self.update_by(by, id, dismiss).await.map(drop) })
-    }
-
-    /// Records that a client has seen the result of a job.
-    pub async fn acknowledge(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
-        self.describe(self.update(id, |job| job.is_acknowledged = job.has_ended()).await?.0).await
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request or else the site's read key.
@@ -132,10 +113,6 @@ impl RecoveryContext {
         .await
     }
 
-    async fn describe(&self, job: Job) -> Result<v1::RestoreJob, RecoveryError> {
-        Ok(self.state.read_local(move |view| details(&view, job)).await?)
-    }
-
     async fn jobs(&self) -> Result<Vec<Job>, RecoveryError> {
         let records = self.state.read(|view| view.records::<Job>()).await?;
         let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
@@ -152,9 +129,17 @@ impl RecoveryContext {
         let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
         let mut update = RecordUpdate::default().put(&job.id.to_string(), &job, Condition::Absent);
         update = update.put(&job.lock(), &ImportLock, Condition::Absent).audited(action, resource);
+        // The outcome of this job replaces that of an earlier attempt.
+        let is_repeated = |old: &&Job| old.has_open_failure() && old.scope.subject() == job.scope.subject();
+        for old in jobs.iter().filter(is_repeated).filter(|old| !old.is_incomplete()) {
+            update = update.put(&old.id.to_string(), &Job { is_dismissed: true, ..old.clone() }, Condition::Any);
+        }
         // An incomplete recovery stays listed, unless another one starts.
         let is_recovery = matches!(job.scope, Scope::Cluster { .. });
-        let expired = jobs.iter().filter(|old| old.has_ended() && !old.is_incomplete()).skip(ENDED_MAX);
+        let expired = jobs
+            .iter()
+            .filter(|old| old.has_ended() && !old.is_incomplete() && !old.has_open_failure())
+            .skip(ENDED_MAX);
         for old in expired.chain(jobs.iter().filter(|old| is_recovery && old.is_incomplete())) {
             update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
         }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use backup::jobs::{Rebuild, Rebuilder};
 use backup::sites::Secrets;
 use backup::verify::Verifier;
 use backup::{
@@ -19,11 +20,13 @@ use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use repo::ObjectOptions;
+use tiering::jobs::{Recall, Tier};
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, Failure, peer, v1};
 
 use crate::daemon::Platform;
+use crate::snapshot_restore::{SnapshotRestore, SnapshotRestorer};
 
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.
@@ -55,6 +58,10 @@ pub struct BackupLauncher {
     pub context: Arc<OnceLock<BackupContext>>,
     /// Receives the verifier, which its RPC service uses.
     pub verifier: Arc<OnceLock<Verifier>>,
+    /// Receives the rebuilder, likewise.
+    pub rebuilder: Arc<OnceLock<Rebuilder>>,
+    pub tiering: tiering::Tiering,
+    pub snapshot_restorer: SnapshotRestorer,
 }
 
 impl BackupLauncher {
@@ -106,7 +113,13 @@ impl BackupLauncher {
         let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
         verifier
             .spawn(&TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() }, &platform.metrics);
-        runner.job_runner().spawn(&self.tasks);
+        runner
+            .job_runner()
+            .register::<Rebuild>(self.rebuilder.get_or_init(|| runner.rebuilder()).clone())
+            .register::<Tier>(self.tiering.clone())
+            .register::<Recall>(self.tiering.clone())
+            .register::<SnapshotRestore>(self.snapshot_restorer.clone())
+            .spawn(&self.tasks);
         runner.spawn(self.tasks.child("backup"));
     }
 }

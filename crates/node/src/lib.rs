@@ -25,6 +25,7 @@ mod imports;
 mod lifecycle;
 mod metrics;
 mod rpc;
+mod snapshot_restore;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -10,14 +10,19 @@ use wire::Failure;
 
 use crate::pins::Pins;
 use crate::scan::{LocatedExtent, Scan};
-use crate::{Progress, Tiering};
+use crate::{Tiering, Totals};
 
 impl Tiering {
     /// Tiers the blocks of a file or tree that are not pinned, each to the first site that has it.
     ///
     /// # Errors
     /// No site has a read key, or one that is needed is unusable.
-    pub async fn tier(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Progress) -> Result<(), ClusterError> {
+    pub(crate) async fn tier(
+        &self,
+        root: Lin,
+        snapshot: Option<SnapshotId>,
+        progress: &Totals,
+    ) -> Result<(), ClusterError> {
         let sites = self.state.read(|view| readable_sites(&view)).await?;
         if sites.is_empty() {
             let message = "no policy has a site whose read key the cluster holds";
@@ -34,7 +39,7 @@ impl Tiering {
         &self,
         sites: &[SiteId],
         mut batch: Vec<LocatedExtent>,
-        progress: &Progress,
+        progress: &Totals,
     ) -> Result<(), ClusterError> {
         let mut seen = BTreeSet::new();
         batch.retain(|found| !found.is_tiered() && seen.insert(found.extent.block));

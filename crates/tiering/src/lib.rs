@@ -1,13 +1,14 @@
 //! Decides which files live only in the cloud, and brings them back (docs/protocols.md#block-locations).
 //!
 //! [`CloudTier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
-//! replicas again. This crate applies both to files: on request through [`Tiering`], and by policy through the
+//! replicas again. This crate applies both to files: on request through [`jobs`], and by policy through the
 //! [`TieringTask`]. [`Reads`] observes clients, to read ahead and to record accesses.
 //!
 //! No work needs to be resumed after a crash: each batch is one atomic relocation, and a new scan skips what has moved.
 
 mod cloud;
 mod files;
+pub mod jobs;
 mod pins;
 mod policy;
 mod reads;
@@ -34,7 +35,7 @@ use types::{BlockId, PgId};
 use wire::v1;
 
 /// The totals of a run, which its caller may watch.
-pub type Progress = watch::Sender<v1::MoveProgress>;
+pub type Totals = watch::Sender<v1::MoveReport>;
 
 /// Gives tiered blocks replicas again.
 pub trait Mover: Send + Sync + 'static {

@@ -10,7 +10,7 @@ use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
 use wire::{Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan, unless_deleted};
-use crate::{Progress, Tiering};
+use crate::{Tiering, Totals};
 
 /// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
@@ -74,7 +74,7 @@ impl Tiering {
     pub(crate) async fn tier_by_age(&self, spec: &PolicySpec, age: Duration) -> Result<u64, ClusterError> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
         let mut scan = scope.scan();
-        let progress = Progress::new(v1::MoveProgress::default());
+        let progress = Totals::new(v1::MoveReport::default());
         while let Some(batch) = scan.next(&*self.state).await? {
             let cold = move |view: View| {
                 let uses = last_uses(&view, &batch)?;
@@ -105,7 +105,7 @@ impl Tiering {
             }
         }
         let mut scan = Scan::new(coldest.into_iter().map(|(_, lin)| lin).collect(), None);
-        let progress = Progress::new(v1::MoveProgress::default());
+        let progress = Totals::new(v1::MoveReport::default());
         while let Some(mut batch) = scan.next(&*self.state).await? {
             batch.retain(|found| !found.is_tiered());
             while !batch.is_empty() {
@@ -132,8 +132,8 @@ impl Tiering {
 }
 
 /// Returns the bytes that a pass has tiered, or the damage that it has found.
-fn moved(progress: &Progress) -> Result<u64, ClusterError> {
-    let v1::MoveProgress { moved_bytes, damage, .. } = progress.borrow().clone();
+fn moved(progress: &Totals) -> Result<u64, ClusterError> {
+    let v1::MoveReport { moved_bytes, damage, .. } = progress.borrow().clone();
     if damage.is_empty() {
         return Ok(moved_bytes);
     }

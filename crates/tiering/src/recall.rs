@@ -10,7 +10,7 @@ use types::{BlockId, ErrorKind, Lin, PgId, PoolId, SnapshotId};
 use wire::Failure;
 
 use crate::scan::{LocatedExtent, Scan};
-use crate::{Progress, Tiering};
+use crate::{Tiering, Totals};
 
 /// Blocks are placed together until they have this many bytes.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -49,12 +49,7 @@ impl Tiering {
     ///
     /// # Errors
     /// The cluster is full, or a site is unusable. If it only lacks some blocks, the others are recalled first.
-    pub async fn recall(
-        &self,
-        root: Lin,
-        snapshot: Option<SnapshotId>,
-        progress: &Progress,
-    ) -> Result<(), ClusterError> {
+    pub async fn recall(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Totals) -> Result<(), ClusterError> {
         let mut damage = None;
         if !self.state.read(|view| view.tiered_usage()).await?.is_empty() {
             let mut scan = Scan::new(vec![root], snapshot);
@@ -78,7 +73,7 @@ impl Tiering {
     /// The cluster is full, or a site is unusable.
     pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
         let mut scan = Scan::new(files, None);
-        let progress = Progress::new(wire::v1::MoveProgress::default());
+        let progress = Totals::new(wire::v1::MoveReport::default());
         let mut lost = BTreeMap::new();
         while let Some(mut items) = scan.next(&*self.state).await? {
             items.retain(LocatedExtent::is_tiered);
@@ -100,7 +95,7 @@ impl Tiering {
     /// The cluster is full, or a site is unusable.
     pub async fn recall_remaining(
         &self,
-        progress: &Progress,
+        progress: &Totals,
         damage: &mut Option<ClusterError>,
     ) -> Result<(), ClusterError> {
         let mut after = None;
@@ -122,7 +117,7 @@ impl Tiering {
     async fn recall_blocks(
         &self,
         items: Vec<RecallItem>,
-        progress: &Progress,
+        progress: &Totals,
         damage: &mut Option<ClusterError>,
     ) -> Result<(), ClusterError> {
         let batches = self.state.read_local(move |view| batches(&view, items)).await?;

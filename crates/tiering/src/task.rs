@@ -9,6 +9,7 @@ use backup::sites::ReadKey;
 use cluster::ClusterError;
 use cluster::net::Survey;
 use control::Task;
+use control::job::{self, JobKind as _};
 use namespace::View;
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
@@ -16,10 +17,11 @@ use tokio::time::Instant;
 use types::{Action, Condition, ImportLock, NodeId, PolicySpec, RecordUpdate};
 use wire::v1;
 
+use crate::jobs::Tier;
 use crate::pins::Pins;
 use crate::policy::excess;
 use crate::status::Problems;
-use crate::{Progress, Reads, Tiering};
+use crate::{Reads, Tiering, Totals};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between passes by age is a quarter of the age, at most this. Accesses are recorded with the same resolution.
@@ -179,7 +181,7 @@ impl TieringTask {
         if !deleted.writes.is_empty() {
             state.propose(deleted).await?;
         }
-        let progress = Progress::new(v1::MoveProgress::default());
+        let progress = Totals::new(v1::MoveReport::default());
         let mut result = Ok(());
         for root in roots {
             result = result.and(self.tiering.recall(root, None, &progress).await);
@@ -269,7 +271,9 @@ fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
 /// Returns the read keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
 /// possible source of it.
 fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, ClusterError> {
-    let is_reading = !view.tiered_usage()?.is_empty() || !view.records::<ImportLock>()?.is_empty();
+    let is_reading = !view.tiered_usage()?.is_empty()
+        || !view.records::<ImportLock>()?.is_empty()
+        || job::is_open(view, Tier::NAME)?;
     let sites = view.sites()?;
     let policies = tiering_policies(view)?;
     let mut unneeded = Vec::new();

@@ -199,6 +199,12 @@ actions! {
     ScheduleVerification = "repo.schedule_verification",
     /// The result of a restore drill was recorded.
     RecordDrill = "repo.drill",
+    /// A job was started that tiers a file or directory.
+    TierFiles = "file.tier",
+    /// A job was started that recalls one.
+    RecallFiles = "file.recall",
+    /// A restore from a snapshot was started.
+    RestoreSnapshot = "snapshot.restore",
 }
 
 /// An action and the resource that it targets.

@@ -17,7 +17,7 @@ const KIND_LENGTH_MAX: usize = 32;
 /// Identifies a job, such as `prune-3`. Each kind numbers its jobs separately.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobName {
-    /// The kind, in lower-case letters.
+    /// The kind, in lower-case words that hyphens separate.
     pub kind: String,
     /// The number within the kind.
     pub number: u64,
@@ -31,8 +31,10 @@ pub struct JobNameError;
 impl JobName {
     /// The kind of backup jobs.
     pub const BACKUP: &str = "backup";
-    /// The kind of jobs that restore into the cluster.
+    /// The kind of jobs that restore from a repository into the cluster.
     pub const RESTORE: &str = "restore";
+    /// The kind of jobs that restore from a snapshot.
+    pub const SNAPSHOT_RESTORE: &str = "snapshot-restore";
 
     /// Returns the name of a backup job.
     pub fn backup(id: JobId) -> Self {
@@ -60,8 +62,9 @@ impl FromStr for JobName {
     type Err = JobNameError;
 
     fn from_str(text: &str) -> Result<Self, JobNameError> {
-        let (kind, number) = text.split_once('-').ok_or(JobNameError)?;
-        if !(1..=KIND_LENGTH_MAX).contains(&kind.len()) || !kind.bytes().all(|byte| byte.is_ascii_lowercase()) {
+        let (kind, number) = text.rsplit_once('-').ok_or(JobNameError)?;
+        let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase());
+        if kind.len() > KIND_LENGTH_MAX || !kind.split('-').all(is_word) {
             return Err(JobNameError);
         }
         Ok(Self { kind: kind.to_owned(), number: number.parse().map_err(|_| JobNameError)? })
@@ -98,7 +101,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, PruneReport, RestoreJob, VerifyReport);
+job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, VerifyReport);
 
 impl v1::Job {
     /// Returns the details, if they are an `M`.
@@ -159,6 +162,7 @@ mod tests {
     fn name_needs_a_kind_and_a_number() {
         assert_eq!("backup-7".parse(), Ok(JobName::backup(JobId(7))));
         assert_eq!(JobName::restore(2).to_string(), "restore-2");
+        assert_eq!("snapshot-restore-3".parse::<JobName>().unwrap().kind, JobName::SNAPSHOT_RESTORE);
         for text in ["", "7", "-7", "prune-", "prune-x", "prune--1", "pr\0une-1"] {
             assert_eq!(text.parse::<JobName>(), Err(JobNameError), "{text:?}");
         }

@@ -7,6 +7,7 @@ use wire::v1::job_progress::Unit;
 use wire::{Failure, JobDetails as _, JobName, v1};
 
 pub use crate::prune::Prune;
+pub use crate::rebuild::{Rebuild, RebuildKeys, Rebuilder};
 pub use crate::verify::Verify;
 
 /// Returns backup jobs as the API presents all jobs. `now` is the wall clock time.

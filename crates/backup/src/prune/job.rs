@@ -77,21 +77,15 @@ impl JobKind for Prune {
         Box::pin(async move {
             let pruned = if self.mode == Mode::DryRun {
                 progress.begin("marking");
-                maintainer.prune_dry_run(self.site, self.grace).await
+                maintainer.prune_dry_run(self.site, self.grace).await?
             } else {
                 let purpose = if self.mode == Mode::Manual { Purpose::ManualPrune } else { Purpose::AutomaticPrune };
-                maintainer.prune_for(purpose, self.site, self.grace, progress).await
+                maintainer.prune_for(purpose, self.site, self.grace, progress).await?
             };
-            match pruned {
-                Ok(pruned) => {
-                    if let Some(reason) = &pruned.sweep.deferral {
-                        tracing::warn!(site = %self.site_name, %reason, "the site does not allow deleting unused objects");
-                    }
-                    Ok(self.report(pruned))
-                }
-                Err(error) if error.is_interruption() => Err(JobError::Interrupted(error.to_string())),
-                Err(error) => Err(JobError::Failed(error.into())),
+            if let Some(reason) = &pruned.sweep.deferral {
+                tracing::warn!(site = %self.site_name, %reason, "the site does not allow deleting unused objects");
             }
+            Ok(self.report(pruned))
         })
     }
 }

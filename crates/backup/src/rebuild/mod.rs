@@ -9,8 +9,13 @@
 //! A rebuild that is interrupted keeps the backups that it has committed, and the next one skips them. The sources'
 //! private keys are only ever in this process's memory.
 
+mod job;
+
+pub use job::{Rebuild, RebuildKeys, Rebuilder};
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use control::job::Progress;
 use namespace::View;
 use repo::names::BOOTSTRAP_NAME;
 use repo::{
@@ -18,8 +23,8 @@ use repo::{
     ObjectNumber, OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, SealedState, StateReference, Unlock,
     mirror,
 };
-use tokio::sync::mpsc;
 use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
+use wire::v1::RebuildReport;
 
 use crate::sites::maintenance::session::{Lock, Session};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
@@ -29,15 +34,8 @@ use crate::sites::{Repositories, Verification};
 const FIRST_SET: u64 = 1 << 52;
 /// Tiered blocks per pass over the table `blocks`: about 30 MiB.
 const TIERED_PAGE: usize = 1 << 16;
-
-/// What a rebuild reports as it goes.
-#[derive(Clone, Debug)]
-pub enum RebuildEvent {
-    /// A backup was copied from the named site.
-    Copied(Box<BackupInfo>, String),
-    /// A source or a backup had to be skipped, so the history may be incomplete.
-    Skipped(String),
-}
+/// Reasons for skipping a source or a backup that are reported.
+const WARNINGS_MAX: usize = 20;
 
 /// Another site, opened with its kit.
 struct Source {
@@ -55,12 +53,16 @@ struct Previous {
     epoch: Epoch,
 }
 
-struct Rebuild<'a> {
+struct Copying<'a> {
     maintainer: &'a Maintainer,
     lock: Lock<'a>,
     sources: Vec<Source>,
     lost: BTreeSet<ObjectNumber>,
     previous: BTreeMap<String, Previous>,
+    progress: &'a Progress,
+    /// The share of the total that the backups handled so far have, in bytes.
+    bytes_done: u64,
+    report: RebuildReport,
 }
 
 impl Maintainer {
@@ -69,13 +71,13 @@ impl Maintainer {
     ///
     /// # Errors
     /// No source is readable, the site is busy or unusable, or the cluster is unavailable.
-    pub async fn rebuild(
+    pub(crate) async fn rebuild(
         &self,
         site: SiteId,
         kits: Vec<RecoveryKit>,
         key: Option<KeyObject>,
-        events: &mpsc::Sender<RebuildEvent>,
-    ) -> Result<(), MaintenanceError> {
+        progress: &Progress,
+    ) -> Result<RebuildReport, MaintenanceError> {
         let (record, sites) = self.read(move |view: &View| Ok((view.site(site)?, view.sites()?))).await?;
         let mut sources = Vec::new();
         let mut problems = Vec::new();
@@ -89,17 +91,24 @@ impl Maintainer {
         if sources.is_empty() {
             return Err(MaintenanceError::CannotRebuild { site: record.name, reason: problems.join("; ") });
         }
-        for problem in problems {
-            let _gone = events.send(RebuildEvent::Skipped(problem)).await;
-        }
         Box::pin(self.recreate(&record, key)).await?;
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
-        let mut rebuild = Rebuild { maintainer: self, lock, sources, lost: BTreeSet::new(), previous: BTreeMap::new() };
-        let result = Box::pin(rebuild.run(events)).await;
+        let mut rebuild = Copying {
+            maintainer: self,
+            lock,
+            sources,
+            lost: BTreeSet::new(),
+            previous: BTreeMap::new(),
+            progress,
+            bytes_done: 0,
+            report: RebuildReport::default(),
+        };
+        problems.into_iter().for_each(|problem| rebuild.skip(problem));
+        let result = Box::pin(rebuild.run()).await;
         rebuild.lock.release(false).await?;
         Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
-        result.map_err(|error| match error {
+        result.map(|()| rebuild.report).map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
                 let reason =
                     "it has lost only some of its commits: if files are tiered to it, run `holdfast fs recall /`; \
@@ -167,9 +176,18 @@ impl Maintainer {
     }
 }
 
-impl Rebuild<'_> {
-    async fn run(&mut self, events: &mpsc::Sender<RebuildEvent>) -> Result<(), MaintenanceError> {
+impl Copying<'_> {
+    fn skip(&mut self, reason: String) {
+        self.report.skipped += 1;
+        if self.report.warnings.len() < WARNINGS_MAX {
+            self.report.warnings.push(reason);
+        }
+    }
+
+    async fn run(&mut self) -> Result<(), MaintenanceError> {
+        self.progress.begin("waiting for backups");
         self.lock.wait_for_jobs().await?;
+        self.progress.begin("comparing");
         let (inventory, policies) = Box::pin(self.inventory()).await?;
         let record = self.lock.session.record.clone();
         let site = record.id;
@@ -181,9 +199,16 @@ impl Rebuild<'_> {
         if damaged.iter().any(is_base) && !missing.is_empty() {
             self.maintainer.step(site, MaintenanceStep::DropBases).await?;
         }
+        // An estimate: a backup whose predecessors have expired needs more than it once uploaded.
+        let size = |candidates: &Vec<Candidate>| {
+            candidates.first().map_or(0, |(backup, _)| backup.info().totals.bytes_uploaded)
+        };
+        self.progress.begin_transfer("copying", missing.iter().map(size).fold(0, u64::saturating_add));
         for candidates in missing {
-            let event = Box::pin(self.copy_any(candidates)).await?;
-            let _gone = events.send(event).await;
+            let bytes = size(&candidates);
+            Box::pin(self.copy_any(candidates)).await?;
+            self.bytes_done = self.bytes_done.saturating_add(bytes);
+            self.progress.set_bytes(self.bytes_done);
         }
         let blocks = Box::pin(self.count_lost_tiered_blocks()).await?;
         let (inventory, _) = Box::pin(self.inventory()).await?;
@@ -251,18 +276,23 @@ impl Rebuild<'_> {
     }
 
     /// Copies a backup from the first of its sources that is intact.
-    async fn copy_any(&mut self, candidates: Vec<Candidate>) -> Result<RebuildEvent, MaintenanceError> {
+    async fn copy_any(&mut self, candidates: Vec<Candidate>) -> Result<(), MaintenanceError> {
         let mut problems = Vec::new();
         for (source, site) in candidates {
             match Box::pin(self.copy(&source)).await {
-                Ok(copy) => return Ok(RebuildEvent::Copied(Box::new(copy), site)),
+                Ok(copy) => {
+                    self.report.backups_copied += 1;
+                    self.report.bytes_uploaded += copy.totals.bytes_uploaded;
+                    return Ok(());
+                }
                 Err(MaintenanceError::Repository(error)) if error.is_damage() || error.archived_object().is_some() => {
                     problems.push(format!("cannot copy backup {} of site {site}: {error}", source.info().epoch));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(RebuildEvent::Skipped(problems.join("; ")))
+        self.skip(problems.join("; "));
+        Ok(())
     }
 
     async fn copy(&mut self, source: &Backup) -> Result<BackupInfo, MaintenanceError> {
@@ -275,7 +305,10 @@ impl Rebuild<'_> {
         let before = previous.map(|previous| &previous.source);
         let fallbacks: Vec<_> = self.sources.iter().filter_map(|other| Fallback::new(&other.repository)).collect();
         let objects = self.maintainer.options.objects;
-        let copier = BackupCopier { context, existing: &existing, lost: &self.lost, fallbacks: &fallbacks, objects };
+        let share = source.info().totals.bytes_uploaded;
+        let uploaded = &|bytes: u64| self.progress.set_bytes(self.bytes_done.saturating_add(bytes.min(share)));
+        let copier =
+            BackupCopier { uploaded, context, existing: &existing, lost: &self.lost, fallbacks: &fallbacks, objects };
         let copied = Box::pin(copier.copy(source, before, set, self.lock.writer())).await?;
         let state = Box::pin(self.copy_configuration(source)).await?;
         let compact = repo::compact(context, self.lock.writer(), existing.runs().to_vec(), RunOptions::default());

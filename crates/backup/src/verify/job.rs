@@ -1,6 +1,5 @@
 //! The job that verifies a repository. Concurrent attempts merge their findings.
 
-use control::StateError;
 use control::job::{JobError, JobKind, Progress};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -41,12 +40,16 @@ impl JobKind for Verify {
         verifier: &'a Verifier,
         progress: &'a Progress,
     ) -> BoxFuture<'a, Result<v1::VerifyReport, JobError>> {
-        Box::pin(async move {
-            verifier.verify(self.site, self.read_data, progress).await.map_err(|error| match error {
-                VerifyError::State(StateError::Unavailable { .. }) => JobError::Interrupted(error.to_string()),
-                VerifyError::Heal(cause) if cause.is_interruption() => JobError::Interrupted(cause.to_string()),
-                _ => JobError::Failed(Failure::new(error.kind(), "verification", error.to_string())),
-            })
-        })
+        Box::pin(async move { Ok(verifier.verify(self.site, self.read_data, progress).await?) })
+    }
+}
+
+impl From<VerifyError> for JobError {
+    fn from(error: VerifyError) -> Self {
+        match error {
+            VerifyError::State(cause) => Failure::from(cause).into(),
+            VerifyError::Heal(cause) if cause.is_interruption() => cause.into(),
+            _ => Self::Failed(Failure::new(error.kind(), "verification", error.to_string())),
+        }
     }
 }

@@ -56,6 +56,9 @@ pub struct Arguments {
     /// --version-at.
     #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run", "include", "exclude", "at_commit", "version_at"])]
     to_cluster: bool,
+    /// With --to-cluster, return as soon as the job has started
+    #[arg(long, requires = "to_cluster")]
+    detach: bool,
     /// Directory to restore into; created if missing
     target: PathBuf,
 }
@@ -63,7 +66,14 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let Copies { sources, repositories } = Box::pin(find_copies(&arguments.source, &invocation.output)).await?;
     if let (Arguments { to_cluster: true, path, target, .. }, Some(source)) = (&arguments, sources.first()) {
-        return Box::pin(super::restore_job::restore(source, path.as_deref(), target.as_os_str(), invocation)).await;
+        return Box::pin(super::import::restore(
+            source,
+            path.as_deref(),
+            target.as_os_str(),
+            arguments.detach,
+            invocation,
+        ))
+        .await;
     }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use types::{Epoch, ErrorKind, SiteId};
+use types::{Epoch, SiteId};
 use wire::v1::edit_backup_request::Edit;
-use wire::v1::rebuild_progress::Event;
-use wire::{Connection, Failure, v1};
+use wire::{Connection, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
@@ -25,30 +24,10 @@ impl Client {
         self.router().call_within(TimeoutClass::Long, "list the backups", send).await
     }
 
-    /// Rebuilds a site from others, and calls `show` with each event but the last. Returns the number of objects
-    /// that are still damaged. Dropping the future stops the rebuild.
-    ///
-    /// # Errors
-    /// `Conflict` if no source is readable or a prune is running; or the site is unusable.
-    pub async fn rebuild_site(
-        &self,
-        request: &v1::RebuildRequest,
-        mut show: impl FnMut(Event),
-    ) -> Result<u64, ClientError> {
-        let action = "rebuild the site";
+    /// Starts a job that rebuilds a site from others.
+    pub async fn rebuild_site(&self, request: &v1::RebuildRequest) -> Result<v1::Job, ClientError> {
         let send = |to: Connection| async move { to.repositories().rebuild(request.clone()).await };
-        let mut messages = self.router().call(action, send).await?;
-        let failure = loop {
-            match messages.message().await.map(|message| message.and_then(|message| message.event)) {
-                Ok(Some(Event::Done(damaged))) => return Ok(damaged),
-                Ok(Some(event)) => show(event),
-                Ok(None) => {
-                    break Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run it again");
-                }
-                Err(status) => break Failure::from(status),
-            }
-        };
-        Err(ClientError::Rejected { action, failure })
+        self.router().call("start the rebuild", send).await
     }
 
     /// Takes over the repository of a site that a recovered cluster knows from its saved configuration.

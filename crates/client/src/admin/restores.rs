@@ -1,16 +1,18 @@
-//! Jobs that restore from a repository into the cluster.
+//! Jobs that restore from a repository or a snapshot into the cluster.
 
+use types::SnapshotId;
 use wire::{Connection, v1};
 
 use crate::connection::router::TimeoutClass;
-use crate::{Client, ClientError};
+use crate::file::restore_paths::check_destination;
+use crate::{Client, ClientError, FilePath};
 
 impl Client {
-    /// Starts a restore job, or returns an equal one that has not been acknowledged.
+    /// Starts a restore job, or returns an equal one that is running.
     ///
     /// # Errors
     /// `Conflict` if a recovery's cluster is not empty; `AlreadyExists` if the destination of a path exists.
-    pub async fn start_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::RestoreJob, ClientError> {
+    pub async fn start_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::Job, ClientError> {
         let send = |to: Connection| {
             let request = request.clone();
             async move { to.restores().start(request).await }
@@ -18,19 +20,25 @@ impl Client {
         self.router().call_within(TimeoutClass::Long, "start the restore", send).await
     }
 
-    /// Lists running and recent restore jobs, newest first.
-    pub async fn restores(&self) -> Result<Vec<v1::RestoreJob>, ClientError> {
-        let send = |to: Connection| async move { to.restores().list(v1::ListRestoresRequest {}).await };
-        Ok(self.router().call("list the restore jobs", send).await?.jobs)
-    }
-
-    /// Records that the result of a restore job was reported, so that an equal request starts a new one.
+    /// Starts a job that restores `source` of a snapshot as `destination`.
     ///
     /// # Errors
-    /// `NotFound` if the job does not exist.
-    pub async fn acknowledge_restore(&self, job: u64) -> Result<v1::RestoreJob, ClientError> {
-        let request = v1::AcknowledgeRestoreRequest { job };
-        let send = |to: Connection| async move { to.restores().acknowledge(request).await };
-        self.router().call("acknowledge the restore job", send).await
+    /// As for [`Session::restore_from_snapshot`](crate::Session::restore_from_snapshot).
+    pub async fn start_snapshot_restore(
+        &self,
+        snapshot: SnapshotId,
+        source: &FilePath,
+        destination: &FilePath,
+    ) -> Result<v1::Job, ClientError> {
+        // The job checks again, but a mistyped path should not leave a failed job behind.
+        self.find_in_snapshot(source, snapshot).await?;
+        check_destination(self, destination).await?;
+        let request = &v1::StartFromSnapshotRequest {
+            snapshot: snapshot.0,
+            path: source.as_bytes().to_vec().into(),
+            destination: destination.as_bytes().to_vec().into(),
+        };
+        let send = |to: Connection| async move { to.restores().start_from_snapshot(request.clone()).await };
+        self.router().call("start the restore", send).await
     }
 }

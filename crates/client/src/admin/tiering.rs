@@ -1,9 +1,8 @@
 //! Calls of the `Tiering` service.
 
 use bytes::Bytes;
-use tonic::Streaming;
-use types::{ErrorKind, Lin, SiteId, SnapshotId};
-use wire::{Connection, Failure, v1};
+use types::{Lin, SiteId, SnapshotId};
+use wire::{Connection, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
@@ -45,48 +44,15 @@ impl Client {
         Ok(self.router().call("change the pin", send).await?.pinned)
     }
 
-    /// Frees the replicas of the backed-up data of a file or tree, calling `show` with the progress. Dropping the future
-    /// stops the work.
-    ///
-    /// # Errors
-    /// The cluster has no read key, or the site is unusable.
-    pub async fn tier(
-        &self,
-        request: v1::MoveFilesRequest,
-        show: impl FnMut(&v1::MoveProgress),
-    ) -> Result<v1::MoveProgress, ClientError> {
-        let action = "tier the data";
+    /// Starts a job that frees the replicas of the backed-up data of a file or tree.
+    pub async fn tier(&self, request: v1::MoveFilesRequest) -> Result<v1::Job, ClientError> {
         let send = |to: Connection| async move { to.tiering().tier(request).await };
-        follow(action, self.router().call(action, send).await?, show).await
+        self.router().call("start tiering", send).await
     }
 
-    /// Gives the tiered data of a file or tree replicas again; otherwise like [`Client::tier`].
-    ///
-    /// # Errors
-    /// The cluster is full, or the site is unusable.
-    pub async fn recall(
-        &self,
-        request: v1::MoveFilesRequest,
-        show: impl FnMut(&v1::MoveProgress),
-    ) -> Result<v1::MoveProgress, ClientError> {
-        let action = "recall the data";
+    /// Starts a job that gives the tiered data of a file or tree replicas again.
+    pub async fn recall(&self, request: v1::MoveFilesRequest) -> Result<v1::Job, ClientError> {
         let send = |to: Connection| async move { to.tiering().recall(request).await };
-        follow(action, self.router().call(action, send).await?, show).await
+        self.router().call("start the recall", send).await
     }
-}
-
-async fn follow(
-    action: &'static str,
-    mut messages: Streaming<v1::MoveProgress>,
-    mut show: impl FnMut(&v1::MoveProgress),
-) -> Result<v1::MoveProgress, ClientError> {
-    let failure = loop {
-        match messages.message().await {
-            Ok(Some(progress)) if progress.finished => return Ok(progress),
-            Ok(Some(progress)) => show(&progress),
-            Ok(None) => break Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
-            Err(status) => break status.into(),
-        }
-    };
-    Err(ClientError::Rejected { action, failure })
 }

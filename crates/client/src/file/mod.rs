@@ -7,7 +7,7 @@ pub(crate) mod overwrite;
 pub(crate) mod random_access;
 pub(crate) mod reader;
 pub(crate) mod restore;
-mod restore_paths;
+pub(crate) mod restore_paths;
 pub(crate) mod small;
 pub(crate) mod sparse;
 pub(crate) mod temporary;

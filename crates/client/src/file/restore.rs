@@ -12,7 +12,7 @@ use types::{
 };
 use wire::InvalidMessage;
 
-use super::restore_paths::{create_parents, find_source, split_destination};
+use super::restore_paths::{create_parents, entry, split_destination};
 use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent};
 
 const RESTORE: &str = "restore";
@@ -42,6 +42,8 @@ pub struct SnapshotRestore {
     /// For each file with further names: its copy, and the number of those names.
     links: BTreeMap<Lin, (Lin, u32)>,
     restored: Restored,
+    /// Whether an interrupted restore may have created some of the entries.
+    resume: bool,
 }
 
 struct Directory {
@@ -63,7 +65,8 @@ struct Item {
 
 impl Session {
     /// Pins a snapshot until the session ends, and restores its `source` as `destination`, whose missing parents are
-    /// created as the snapshot has them. A directory is still empty; the result fills it.
+    /// created as the snapshot has them. A directory is still empty; the result fills it. With `resume`, what an
+    /// interrupted restore has created counts as restored.
     ///
     /// # Errors
     /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists;
@@ -73,16 +76,18 @@ impl Session {
         snapshot: SnapshotId,
         source: &FilePath,
         destination: &FilePath,
+        resume: bool,
     ) -> Result<SnapshotRestore, ClientError> {
         let (parents, name) = split_destination(destination)?;
         self.pin_snapshot(snapshot, "restore").await?;
-        let lin = find_source(self.client(), source, snapshot).await?;
+        let lin = self.client().find_in_snapshot(source, snapshot).await?;
         let inode = self.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
         let parent = create_parents(self, destination, &parents, snapshot).await?;
         let item = Item::new(inode, parent, name, destination.clone());
         let (pending, links, restored) = Default::default();
-        let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored };
-        let copy = restore.create(&item).await?;
+        let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored, resume };
+        let result = restore.create(&item).await;
+        let copy = restore.or_earlier(&item, result).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
     }
@@ -152,7 +157,8 @@ impl SnapshotRestore {
 
         let changes = simple.iter().map(|item| Change::Create(item.create.clone())).collect();
         for (item, result) in simple.into_iter().zip(self.session.execute(changes).await?) {
-            self.record(item, created(result))?;
+            let result = self.or_earlier(&item, created(result)).await;
+            self.record(item, result)?;
         }
         let mut clones = Vec::new();
         for item in &cloned {
@@ -160,6 +166,7 @@ impl SnapshotRestore {
         }
         let results: Vec<_> = stream::iter(clones).buffered(CLONES_MAX).collect().await;
         for (item, result) in cloned.into_iter().zip(results) {
+            let result = self.or_earlier(&item, result).await;
             self.record(item, result)?;
         }
         for item in linked {
@@ -182,11 +189,26 @@ impl SnapshotRestore {
         })
     }
 
+    /// If the entry could not be created because an interrupted restore has done so, returns that one.
+    async fn or_earlier(&self, item: &Item, result: Result<Lin, ClientError>) -> Result<Lin, ClientError> {
+        if !self.resume || !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
+            return result;
+        }
+        let source = &item.source;
+        let is_copy = |found: &Attributes| {
+            found.kind == source.kind
+                && found.uid == source.uid
+                && (found.kind != FileKind::File || found.size == source.size)
+        };
+        let found = entry(self.session.client(), item.create.parent, &item.create.name, None).await?;
+        found.filter(is_copy).map_or(result, |found| Ok(found.lin))
+    }
+
     /// Restores one of several names of a file.
     async fn link(&mut self, item: Item) -> Result<(), ClientError> {
         let source = item.source.lin;
         let Some((lin, left)) = self.links.remove(&source) else {
-            let result = self.create(&item).await;
+            let result = self.or_earlier(&item, self.create(&item).await).await;
             if let Ok(copy) = &result {
                 self.links.insert(source, (*copy, item.source.nlink - 1));
             }
@@ -195,8 +217,9 @@ impl SnapshotRestore {
         if left > 1 {
             self.links.insert(source, (lin, left - 1));
         }
-        let link = Change::Link { lin, parent: item.create.parent, name: item.create.name };
-        match self.session.execute_one(RESTORE, link).await {
+        let link = Change::Link { lin, parent: item.create.parent, name: item.create.name.clone() };
+        let result = self.session.execute_one(RESTORE, link).await.map(|_| lin);
+        match self.or_earlier(&item, result).await {
             Ok(_) => self.restored.counts.hard_links += 1,
             Err(error) => self.fail(&item.path, error)?,
         }

@@ -4,6 +4,7 @@
 //! looked up once and then addressed by its LIN, so replacing it with a link meanwhile has no effect.
 
 use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, SnapshotId};
+use wire::Failure;
 
 use super::restore::created;
 use crate::{Client, ClientError, FilePath, Inode, Parts, PathError, Session};
@@ -21,19 +22,38 @@ pub(super) fn split_destination(path: &FilePath) -> Result<(Vec<Name>, Name), Pa
     Ok((names, name))
 }
 
-/// Returns the inode at `path` in a snapshot. Only the final component may be a symbolic link.
-pub(super) async fn find_source(client: &Client, path: &FilePath, snapshot: SnapshotId) -> Result<Lin, ClientError> {
-    let names = names(path)?;
-    let mut lin = client.root_directory();
-    for (index, name) in names.iter().enumerate() {
-        let found = entry(client, lin, name, Some(snapshot)).await?;
-        let found = found.ok_or_else(|| PathError::NotFound { path: path.to_string(), missing: name.to_string() })?;
-        if index + 1 < names.len() || path.has_trailing_slash() {
-            check_directory(path, index, found.kind)?;
+impl Client {
+    /// Returns the inode at `path` in a snapshot. Only the final component may be a symbolic link.
+    pub async fn find_in_snapshot(&self, path: &FilePath, snapshot: SnapshotId) -> Result<Lin, ClientError> {
+        let names = names(path)?;
+        let mut lin = self.root_directory();
+        for (index, name) in names.iter().enumerate() {
+            let found = entry(self, lin, name, Some(snapshot)).await?;
+            let found =
+                found.ok_or_else(|| PathError::NotFound { path: path.to_string(), missing: name.to_string() })?;
+            if index + 1 < names.len() || path.has_trailing_slash() {
+                check_directory(path, index, found.kind)?;
+            }
+            lin = found.lin;
         }
-        lin = found.lin;
+        Ok(lin)
     }
-    Ok(lin)
+}
+
+/// Fails if `path` exists, or could not be created.
+pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Result<(), ClientError> {
+    let (names, name) = split_destination(path)?;
+    let mut parent = client.root_directory();
+    for (index, name) in names.iter().enumerate() {
+        let Some(found) = entry(client, parent, name, None).await? else { return Ok(()) };
+        check_directory(path, index, found.kind)?;
+        parent = found.lin;
+    }
+    if entry(client, parent, &name, None).await?.is_none() {
+        return Ok(());
+    }
+    let message = format!("{path} already exists: restore to a new path, then rename it");
+    Err(ClientError::Rejected { action: "restore", failure: Failure::new(ErrorKind::AlreadyExists, "exists", message) })
 }
 
 /// Like `mkdir -p` for `names`, the directory of `path`, which it returns. A missing directory gets the owner, mode and
@@ -75,7 +95,7 @@ fn names(path: &FilePath) -> Result<Vec<Name>, PathError> {
     names.ok_or_else(|| PathError::Reserved { path: path.to_string(), name: "..".to_owned() })
 }
 
-async fn entry(
+pub(super) async fn entry(
     client: &Client,
     parent: Lin,
     name: &Name,

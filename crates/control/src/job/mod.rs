@@ -9,7 +9,8 @@
 //! After a crash the job is still open, and runs again from the start: on its node if that returns in time, and
 //! otherwise on the leader. Jobs of the same kind and subject run one at a time, in order.
 //!
-//! Backups and restores spread over all nodes, and have state machines of their own. The API lists them with these jobs.
+//! Backups and restores from repositories spread over all nodes, and have state machines of their own.
+//! The API lists them with these jobs.
 
 mod progress;
 mod record;
@@ -30,7 +31,7 @@ use wire::{Failure, JobDetails, JobName, RequestId, v1};
 
 pub use self::progress::Progress;
 use self::record::{Job, Open, Report, Stage};
-pub use self::record::{get, list};
+pub use self::record::{get, is_open, list};
 pub use self::runner::{Runner, RunnerOptions};
 use crate::{By, State};
 
@@ -38,21 +39,28 @@ use crate::{By, State};
 const OPEN_MAX: usize = 64;
 /// Ended jobs of one kind that stay listed, besides those that need attention.
 const ENDED_MAX: usize = 50;
+/// The interval at which [`Jobs::ended`] reads the state.
+const END_POLL: Duration = Duration::from_secs(1);
 
 /// A kind of job. A value holds the parameters of one job, which are replicated, so they must not include secrets.
 pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// The name of the kind, in lower-case letters.
+    /// The name of the kind, in lower-case words that hyphens separate.
     const NAME: &'static str;
     /// How the audit log records the start of a job.
     const ACTION: Action;
 
     /// The services of the node that a job uses.
     type Context: Send + Sync + 'static;
-    /// What a job that has succeeded reports.
+    /// What a job that has run to its end reports.
     type Report: JobDetails;
 
     /// Returns what the job works on, by its user-visible name.
     fn subject(&self) -> String;
+
+    /// Returns whether a job that has run to its end had to leave something out.
+    fn is_partial(_report: &Self::Report) -> bool {
+        false
+    }
 
     /// Does the work. The future may be dropped at any point, and the job may then run again from the start. An
     /// earlier attempt may even still be running on a node that is cut off from the cluster.
@@ -70,6 +78,16 @@ pub enum JobError {
     Failed(Failure),
     /// The cluster was disturbed, for example by an election, so the job runs again.
     Interrupted(String),
+}
+
+impl From<Failure> for JobError {
+    fn from(failure: Failure) -> Self {
+        // A site that is unavailable has been retried already.
+        if failure.kind == ErrorKind::Unavailable && failure.code == "consensus" {
+            return Self::Interrupted(failure.message);
+        }
+        Self::Failed(failure)
+    }
 }
 
 /// Starts, cancels and dismisses jobs on one node.
@@ -101,7 +119,7 @@ impl Jobs {
         let by = By::user(Principal::Node(self.node), K::ACTION, job.subject.clone());
         Box::pin(self.create(by, job, move |job, other| match other.ended {
             None => true,
-            Some(ended) => other.stage != Stage::Succeeded && (ended..ended.plus(pause)).contains(&job.started),
+            Some(ended) => !other.has_report() && (ended..ended.plus(pause)).contains(&job.started),
         }))
     }
 
@@ -117,6 +135,19 @@ impl Jobs {
         let by = By::user(principal, Action::DismissJob, name.to_string());
         let dismiss = |job: &mut Job| job.is_dismissed = job.ended.is_some();
         Box::pin(async move { self.modify(&name, by, None, dismiss).await.map(drop) })
+    }
+
+    /// Waits until a job has ended.
+    pub fn ended<'a>(&'a self, name: &'a JobName) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            loop {
+                let key = name.to_string();
+                if let Ok(None) = self.state.read(move |view| view.record::<Open>(&key)).await {
+                    return;
+                }
+                self.clock.sleep(END_POLL).await;
+            }
+        })
     }
 
     /// Returns the wall clock time. State time would not do for rates, because it stands still between log entries.

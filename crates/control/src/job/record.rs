@@ -48,6 +48,7 @@ pub(super) enum Stage {
     Queued,
     Running { phase: String, since: Timestamp, bytes_done: u64, bytes_total: u64 },
     Succeeded,
+    Partial,
     Failed { kind: ErrorKind, code: String, message: String },
     Cancelled,
 }
@@ -60,7 +61,7 @@ impl Record for Open {
     const KIND: &'static str = "open job";
 }
 
-/// What a job reported when it succeeded. It can be large, so lists do not read it.
+/// What a job reported when it ran to its end. It can be large, so lists do not read it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Report {
     type_url: String,
@@ -127,6 +128,11 @@ impl Job {
         self.ended.is_none() && self.node == node && self.attempts == attempt
     }
 
+    /// Returns whether the job has run to its end.
+    pub const fn has_report(&self) -> bool {
+        matches!(self.stage, Stage::Succeeded | Stage::Partial)
+    }
+
     /// Ends the job, unless it has ended.
     pub fn end(&mut self, stage: Stage, now: Timestamp) {
         if self.ended.is_none() {
@@ -137,7 +143,7 @@ impl Job {
 
     /// Returns whether the job has failed, and has been neither dismissed nor superseded by a later result in `jobs`.
     pub fn needs_attention(&self, jobs: &[Self]) -> bool {
-        let has_result = |job: &Self| matches!(job.stage, Stage::Succeeded | Stage::Failed { .. });
+        let has_result = |job: &Self| job.has_report() || matches!(job.stage, Stage::Failed { .. });
         matches!(self.stage, Stage::Failed { .. })
             && !self.is_dismissed
             && !jobs.iter().any(|later| later.follows(self) && has_result(later))
@@ -163,6 +169,7 @@ impl Job {
                 JobState::Running
             }
             Stage::Succeeded => JobState::Succeeded,
+            Stage::Partial => JobState::Partial,
             Stage::Failed { kind, code, message } => {
                 job.error = Some(Failure::new(*kind, code, message.clone()).into());
                 if self.needs_attention(jobs) {
@@ -187,6 +194,11 @@ pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job
     let others = if has_failed { Job::of_kind(view, &name.kind)? } else { Vec::new() };
     let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
     Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))
+}
+
+/// Returns whether a job of this kind is queued or running.
+pub fn is_open(view: &View, kind: &str) -> Result<bool, StoreError> {
+    Ok(!view.records_with_prefix::<Open>(&format!("{kind}-"))?.is_empty())
 }
 
 /// Returns all jobs, without their reports and in no particular order. `now` is the wall clock time.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use namespace::View;
 use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -19,13 +20,14 @@ use crate::{By, StateError, Supervisor, Task, TaskRunner};
 /// A job that keeps being interrupted fails after this many attempts. It may be what makes its nodes crash.
 pub(super) const ATTEMPTS_MAX: u32 = 10;
 
-/// Runs a job of one kind, given its parameters.
-type Handler = Box<dyn Fn(serde_json::Value, Progress) -> BoxFuture<'static, Result<Report, JobError>> + Send + Sync>;
+/// Runs a job of one kind, given its parameters, and returns how it has ended.
+type Handler =
+    Box<dyn Fn(serde_json::Value, Progress) -> BoxFuture<'static, Result<(Stage, Report), JobError>> + Send + Sync>;
 
 /// The timing of a [`Runner`].
 #[derive(Clone, Copy, Debug)]
 pub struct RunnerOptions {
-    /// Interval between reads of the local state.
+    /// Longest wait for a change between reads of the local state.
     pub poll: Duration,
     /// Shortest interval between two saves of a job's progress, each of which is a Raft entry.
     pub progress: Duration,
@@ -47,6 +49,8 @@ pub struct Runner {
 struct Dispatcher {
     runner: Arc<Runner>,
     attempts: Supervisor<JobName>,
+    /// The log index of the state that was read last.
+    seen: u64,
     /// Since when each node that has a job has been offline.
     offline: BTreeMap<NodeId, Instant>,
 }
@@ -54,14 +58,18 @@ struct Dispatcher {
 impl Task for Dispatcher {
     type Error = StateError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
         let runner = &self.runner;
-        let open = runner.jobs.state.read_local(|view| Job::open(&view)).await?;
+        let _elapsed = clock.timeout(runner.options.poll, runner.jobs.state.applied_after(self.seen)).await;
+        let read = |view: View| Job::open(&view).map(|open| (view.applied_index(), open));
+        let (index, open) = runner.jobs.state.read_local(read).await?;
+        self.seen = index;
         let is_next = |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| job.follows(earlier));
         let next = open.iter().filter(is_next).map(|job| (job.name(), Arc::clone(runner))).collect();
         self.attempts.reconcile(next, |name, runner| (name.to_string(), runner.attempt(name.clone())));
         runner.take_over(&open, &mut self.offline).await;
-        Ok(runner.options.poll)
+        // A busy file system changes the state thousands of times a second.
+        Ok(runner.options.poll / 4)
     }
 
     fn on_error(&self, error: &StateError) -> Duration {
@@ -84,7 +92,9 @@ impl Runner {
             let context = Arc::clone(&context);
             Box::pin(async move {
                 let kind: K = serde_json::from_value(parameters).map_err(|_| unsupported())?;
-                Ok(Report::new(kind.run(&context, &progress).await?.pack()))
+                let report = kind.run(&context, &progress).await?;
+                let stage = if K::is_partial(&report) { Stage::Partial } else { Stage::Succeeded };
+                Ok((stage, Report::new(report.pack())))
             })
         });
         self.handlers.insert(K::NAME, handler);
@@ -95,7 +105,7 @@ impl Runner {
     pub fn spawn(self, tasks: &Tasks) {
         let tasks = TaskRunner { tasks: tasks.clone(), clock: self.jobs.clock.clone() };
         let attempts = tasks.supervisor(self.options.restart_pause);
-        tasks.spawn("job runner", Dispatcher { runner: Arc::new(self), attempts, offline: BTreeMap::new() });
+        tasks.spawn("job runner", Dispatcher { runner: Arc::new(self), attempts, seen: 0, offline: BTreeMap::new() });
     }
 
     /// Assigns to the leader the jobs whose node has been offline for the grace period. `offline` remembers since when.
@@ -135,15 +145,15 @@ impl Runner {
         let claimed = self.jobs.modify(&name, By::NODE, None, claim).await.map_err(|error| error.to_string())?;
         let Some(job) = claimed else { return Ok(()) };
         info!(job = %name, subject = %job.subject, attempt = job.attempts, "running job");
-        let progress = Progress::default();
+        let progress = Progress::of_attempt(job.attempts);
         let result = tokio::select! {
             result = self.run(&job, progress.clone()) => result,
             () = self.save_progress(&job, &progress) => return Ok(()),
         };
         match result {
-            Ok(report) => {
-                info!(job = %name, "the job succeeded");
-                self.finish(&job, Stage::Succeeded, Some(&report)).await;
+            Ok((stage, report)) => {
+                info!(job = %name, ?stage, "the job has ended");
+                self.finish(&job, stage, Some(&report)).await;
             }
             Err(JobError::Failed(failure)) => {
                 warn!(job = %name, error = %failure, "the job failed");
@@ -154,7 +164,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn run(&self, job: &Job, progress: Progress) -> Result<Report, JobError> {
+    async fn run(&self, job: &Job, progress: Progress) -> Result<(Stage, Report), JobError> {
         if job.attempts > ATTEMPTS_MAX {
             let message = format!("the job was interrupted {ATTEMPTS_MAX} times: see the logs of the nodes");
             return Err(JobError::Failed(Failure::new(ErrorKind::Unavailable, "interrupted", message)));

@@ -23,7 +23,7 @@ pub fn list_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError
 }
 
 /// Returns the details of a job, including what an instant recovery has yet to download.
-pub fn details(view: &View, job: Job) -> Result<v1::RestoreJob, StoreError> {
+fn details(view: &View, job: Job) -> Result<v1::RestoreJob, StoreError> {
     let mut tiered_bytes = 0;
     if job.scope.is_instant() {
         tiered_bytes = view.tiered_usage()?.get(&job.site.id).map_or(0, |usage| usage.bytes);
@@ -34,11 +34,9 @@ pub fn details(view: &View, job: Job) -> Result<v1::RestoreJob, StoreError> {
 fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError> {
     let name = JobName::restore(job.id);
     let started = job.started;
-    let is_unseen_failure = matches!(job.stage, Stage::Failed(_)) && !job.is_acknowledged;
-    let subject = match &job.scope {
-        Scope::Path { destination, .. } => String::from_utf8_lossy(destination).into_owned(),
-        Scope::Cluster { .. } => "the whole cluster".to_owned(),
-    };
+    let recall_started = job.recall_started.unwrap_or(started);
+    let has_open_failure = job.has_open_failure();
+    let subject = job.scope.subject();
     let details = details(view, job)?;
     let bytes = |counts: Option<v1::RestoreCounts>| counts.unwrap_or_default().bytes;
     let (state, progress) = match details.phase() {
@@ -51,18 +49,23 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
             (JobState::Running, Some(progress))
         }
         RestorePhase::Configuring => (JobState::Running, Some(v1::JobProgress::in_phase("configuring"))),
-        RestorePhase::Recalling => (JobState::Running, Some(v1::JobProgress::in_phase("recalling"))),
+        RestorePhase::Recalling => {
+            let total = bytes(details.restored).max(details.tiered_bytes);
+            let done = total - details.tiered_bytes;
+            let progress = v1::JobProgress::counted("recalling", done, total, Unit::Bytes, recall_started, now);
+            (JobState::Running, Some(progress))
+        }
         RestorePhase::Finished if details.failed > 0 => (JobState::Partial, None),
         RestorePhase::Finished => (JobState::Succeeded, None),
         RestorePhase::Failed => (JobState::Failed, None),
         RestorePhase::Cancelled => (JobState::Cancelled, None),
     };
     let mut problems = Vec::new();
-    if state == JobState::Running || details.incomplete || is_unseen_failure {
+    if state == JobState::Running || details.incomplete || has_open_failure {
         problems.extend((!details.problem.is_empty()).then(|| details.problem.clone()));
         problems.extend(details.failures.iter().take(FAILURES_SHOWN).cloned());
     }
-    if details.incomplete || is_unseen_failure {
+    if details.incomplete || has_open_failure {
         let what = if details.incomplete { "the recovery is incomplete" } else { "the restore failed" };
         problems.push(format!("{what}: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"));
     }

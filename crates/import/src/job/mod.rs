@@ -12,7 +12,7 @@ use repo::ExtentRecord;
 use serde::{Deserialize, Serialize};
 use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
-pub use self::convert::{details, get_job, list_jobs};
+pub use self::convert::{get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
 pub use self::report::{Counts, PathFailure, Report};
 
@@ -59,9 +59,11 @@ pub struct Job {
     pub is_serving: bool,
     pub started: Timestamp,
     pub finished: Option<Timestamp>,
-    /// Whether a client has seen the result. Until then, repeating the request returns this job.
-    pub is_acknowledged: bool,
-    /// Whether an administrator has accepted that it is incomplete.
+    /// When an instant recovery began to recall.
+    pub recall_started: Option<Timestamp>,
+    /// The ID of the request that started it.
+    pub request: Option<String>,
+    /// Whether an administrator has accepted that it has failed or is incomplete, or has started it again.
     pub is_dismissed: bool,
 }
 
@@ -114,6 +116,14 @@ pub enum Stage {
 }
 
 impl Scope {
+    /// Returns what is written to, for people.
+    pub fn subject(&self) -> String {
+        match self {
+            Self::Path { destination, .. } => String::from_utf8_lossy(destination).into_owned(),
+            Self::Cluster { .. } => "the whole cluster".to_owned(),
+        }
+    }
+
     pub const fn adopts(&self) -> bool {
         matches!(self, Self::Cluster { adopt: true, .. })
     }
@@ -176,7 +186,8 @@ impl Job {
             is_serving: false,
             started: Timestamp::default(),
             finished: None,
-            is_acknowledged: false,
+            recall_started: None,
+            request: None,
             is_dismissed: false,
         }
     }
@@ -195,6 +206,10 @@ impl Job {
         let has_begun = matches!(self.scope, Scope::Cluster { .. }) && !self.sources.is_empty();
         let is_configured = self.stage == Stage::Finished || self.is_serving;
         has_begun && self.has_ended() && !self.is_dismissed && (!is_configured || self.report.failed > 0)
+    }
+
+    pub const fn has_open_failure(&self) -> bool {
+        matches!(self.stage, Stage::Failed(_)) && !self.is_dismissed
     }
 
     /// Returns the spare LINs of the source with this index.

@@ -82,6 +82,8 @@ pub struct Member {
     pub backups: Arc<OnceLock<backup::BackupContext>>,
     /// Set at the same time.
     pub verifier: Arc<OnceLock<backup::verify::Verifier>>,
+    /// Set at the same time.
+    pub rebuilder: Arc<OnceLock<backup::jobs::Rebuilder>>,
 }
 
 impl Member {

@@ -24,6 +24,7 @@ use crate::backups::{BackupHost, BackupLauncher};
 use crate::config::mebibytes;
 use crate::daemon::Member;
 use crate::metrics::Collector;
+use crate::snapshot_restore::SnapshotRestorer;
 
 const SECONDS_PER_DAY: i64 = 86_400;
 /// How long a read key may be unneeded, such as between its grant and the first tiered block.
@@ -152,6 +153,9 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
         service: work,
         context: Arc::clone(&member.backups),
         verifier: Arc::clone(&member.verifier),
+        rebuilder: Arc::clone(&member.rebuilder),
+        tiering: member.tiering(),
+        snapshot_restorer: SnapshotRestorer { state: state.clone(), client: member.gateway.client_options().clone() },
     };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {

@@ -119,6 +119,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
         verifier: Arc::default(),
+        rebuilder: Arc::default(),
     }))
 }
 

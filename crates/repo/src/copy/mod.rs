@@ -43,6 +43,8 @@ pub struct BackupCopier<'a> {
     pub fallbacks: &'a [Fallback],
     /// The sizes of new objects.
     pub objects: ObjectOptions,
+    /// Is told the bytes uploaded so far for the current backup.
+    pub uploaded: &'a (dyn Fn(u64) + Sync),
 }
 
 /// Extents that wait for their block, by its digest in the target.
@@ -198,6 +200,7 @@ impl Upload<'_> {
             units: Vec::new(),
             unreadable: Vec::new(),
         });
+        (self.copier.uploaded)(self.reports.iter().map(|report| report.size).sum());
         Ok(())
     }
 }

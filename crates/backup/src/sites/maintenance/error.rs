@@ -1,6 +1,7 @@
 //! Maintenance errors.
 
 use control::StateError;
+use control::job::JobError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
@@ -110,6 +111,12 @@ impl From<SiteError> for MaintenanceError {
 impl From<MaintenanceError> for wire::Failure {
     fn from(error: MaintenanceError) -> Self {
         Self::new(error.kind(), "maintenance_failed", error.to_string())
+    }
+}
+
+impl From<MaintenanceError> for JobError {
+    fn from(error: MaintenanceError) -> Self {
+        if error.is_interruption() { Self::Interrupted(error.to_string()) } else { Self::Failed(error.into()) }
     }
 }
 

@@ -70,7 +70,7 @@ pub enum Command {
     },
     /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
     ///
-    /// The job runs on all nodes and continues if this command is interrupted; repeat the command to follow it again.
+    /// The job runs on all nodes and continues if this command is interrupted; `holdfast job wait` follows it again.
     /// The cluster is read-only until all files are back or, with --instant, their metadata. Adoption fences the old
     /// cluster, whose backups then fail; a rehearsal needs --no-adopt. The nodes keep the site's credentials, but hold the
     /// private key only while some data is not in the cluster.
@@ -80,7 +80,7 @@ pub enum Command {
         "holdfast cluster recover --kit cloud.kit --at 2027-01-05T10:41:07Z",
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
-    Recover(Box<super::restore_job::Recover>),
+    Recover(Box<super::import::Recover>),
     /// Accept a clock jump reported by `cluster status`
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
@@ -111,7 +111,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Recover(arguments) => Box::pin(super::restore_job::recover(*arguments, invocation)).await,
+        Command::Recover(arguments) => Box::pin(super::import::recover(*arguments, invocation)).await,
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))

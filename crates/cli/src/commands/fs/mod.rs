@@ -26,6 +26,7 @@ use clap::{Args, Subcommand};
 use client::{Client, FilePath, Session};
 use types::{FileKind, NewInode, SnapshotId, SnapshotState};
 
+pub use self::tier::print_moved;
 use super::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;

@@ -3,17 +3,17 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use client::{Client, FilePath, LastLink};
+use client::{Client, FilePath, LastLink, printable};
 use serde_json::json;
 use types::{Lin, SiteId, SnapshotId};
 use wire::v1;
 
 use super::{At, for_each_path, path};
+use crate::commands::job;
 use crate::commands::read_key::ReadKeyOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
-use crate::ui::progress::Progress;
 use crate::ui::text;
 
 /// Arguments of `fs tier` and `fs recall`.
@@ -26,6 +26,9 @@ pub struct MoveArguments {
     at: At,
     #[command(flatten)]
     key: ReadKeyOptions,
+    /// Start a job for each path, and return
+    #[arg(long)]
+    detach: bool,
 }
 
 /// Arguments of `fs pin` and `fs unpin`.
@@ -37,26 +40,21 @@ pub struct PinArguments {
 }
 
 pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let reading = arguments.at.open("fs tier", invocation).await?;
-    let client = &reading.client;
-    let snapshot = reading.snapshot;
+    let client = &invocation.connect().await?;
+    let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
         arguments.key.grant(&sites_for(client, &path).await?, client, output.format()).await?;
-        let progress = Progress::new("tiered", output);
-        let result = client.tier(request(lin, snapshot), |moved| show(&progress, "tiered", moved)).await;
-        progress.finish();
-        report_tiered(&path, &result.map_err(CliError::at(&path))?, output)
+        let started = client.tier(request(lin, snapshot)).await.map_err(CliError::at(&path))?;
+        Box::pin(job::follow(&started, arguments.detach, client, output)).await
     })
-    .await?;
-    reading.finish().await
+    .await
 }
 
 pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let reading = arguments.at.open("fs recall", invocation).await?;
-    let client = &reading.client;
-    let snapshot = reading.snapshot;
+    let client = &invocation.connect().await?;
+    let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
     let sites = client.tiering_status().await?.sites;
     let mut sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
@@ -65,12 +63,10 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
     arguments.key.grant(&sites, client, output.format()).await?;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
-        let bytes = recall_one(client, &path, request(lin, snapshot), output).await?;
-        let value = json!({ "path": text::name(path.as_bytes()), "recalled_bytes": bytes });
-        output.summary(format!("{path}: recalled {}", text::bytes(bytes)), &value)
+        let started = client.recall(request(lin, snapshot)).await.map_err(CliError::at(&path))?;
+        Box::pin(job::follow(&started, arguments.detach, client, output)).await
     })
-    .await?;
-    reading.finish().await
+    .await
 }
 
 pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -79,7 +75,7 @@ pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invoca
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, None).await?;
         let pinned = client.set_pin(lin, pin).await.map_err(CliError::at(&path))?;
-        let bytes = if pin { recall_one(client, &path, request(lin, None), output).await? } else { 0 };
+        let bytes = if pin { recall_pinned(client, lin, output).await? } else { 0 };
         let line = match (pin, pinned) {
             (true, _) => format!("{path}: pinned, recalled {}", text::bytes(bytes)),
             (false, true) => format!("{path}: still pinned through a directory above it"),
@@ -113,26 +109,24 @@ async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliE
     Ok(sites)
 }
 
-async fn recall_one(
-    client: &Client,
-    path: &FilePath,
-    request: v1::MoveFilesRequest,
-    output: &Output,
-) -> Result<u64, CliError> {
-    let progress = Progress::new("recalled", output);
-    let result = client.recall(request, |moved| show(&progress, "recalled", moved)).await;
-    progress.finish();
-    Ok(result.map_err(CliError::at(path))?.moved_bytes)
+/// Recalls a file or tree that has been pinned, and returns the bytes that this took.
+async fn recall_pinned(client: &Client, lin: Lin, output: &Output) -> Result<u64, CliError> {
+    let started = client.recall(request(lin, None)).await?;
+    let ended = job::watch(&job::name(&started)?, client, output).await?;
+    job::check_outcome(&ended)?;
+    Ok(ended.unpack::<v1::MoveReport>().unwrap_or_default().moved_bytes)
 }
 
-fn show(progress: &Progress, verb: &str, moved: &v1::MoveProgress) {
-    progress.set_message(format!("{verb} {}", text::bytes(moved.moved_bytes)), moved.moved_bytes);
-}
-
-/// Prints what was tiered, and fails if data without a pin has kept its replicas.
-fn report_tiered(path: &FilePath, moved: &v1::MoveProgress, output: &mut Output) -> Result<(), CliError> {
+/// Prints what a job has tiered or recalled, and fails if data without a pin has kept its replicas.
+pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -> Result<(), CliError> {
+    let path = printable(job.subject.as_bytes());
+    if job.kind == "recall" {
+        let value = json!({ "job": job.name, "path": job.subject, "recalled_bytes": moved.moved_bytes });
+        return output.summary(format!("{path}: recalled {}", text::bytes(moved.moved_bytes)), &value);
+    }
     let value = json!({
-        "path": text::name(path.as_bytes()),
+        "job": job.name,
+        "path": job.subject,
         "tiered_bytes": moved.moved_bytes,
         "pinned_bytes": moved.pinned_bytes,
         "skipped_bytes": moved.skipped_bytes,
@@ -151,5 +145,5 @@ fn report_tiered(path: &FilePath, moved: &v1::MoveProgress, output: &mut Output)
         (_, "") => format!("{kept} are not in a backup yet: run `holdfast backup run` first"),
         (_, damage) => format!("{kept} have no intact backup ({damage}): run `holdfast repo verify` first"),
     };
-    Err(CliError::NotTiered { path: path.to_string(), reason })
+    Err(CliError::NotTiered { path, reason })
 }

@@ -8,7 +8,7 @@ use wire::v1::job_progress::Unit;
 
 use crate::commands::node_names::NodeNames;
 use crate::commands::policy::site_name;
-use crate::commands::{backup, restore_job};
+use crate::commands::{backup, import};
 use crate::ui::text;
 
 /// Headings for [`cells`].
@@ -29,14 +29,7 @@ pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
 /// Describes a job in one line.
 pub fn status_line(job: &v1::Job) -> String {
     let state = match (&job.progress, duration(job)) {
-        (Some(current), _) => {
-            // A restore that has no total, as while it recalls data, reports its own counts.
-            let restore = job.unpack().filter(|_| current.total == 0);
-            restore.as_ref().map_or_else(
-                || progress(current),
-                |restore| format!("{}, {}", progress(current), restore_job::counts(restore)),
-            )
-        }
+        (Some(current), _) => progress(current),
         (None, Some(duration)) => format!("{} after {duration}", job.state_name()),
         (None, None) => job.state_name().to_owned(),
     };
@@ -85,7 +78,7 @@ pub fn value(job: &v1::Job, sites: &[Site]) -> Value {
         "problems": job.problems,
     });
     let of_backup = backup::details(job).map(|backup| backup::value(&backup, &job.subject, sites));
-    let own = of_backup.or_else(|| job.unpack().as_ref().map(restore_job::value));
+    let own = of_backup.or_else(|| job.unpack().as_ref().map(import::value));
     let objects = own.iter().chain([&common]).filter_map(Value::as_object);
     objects.flat_map(Map::clone).collect()
 }
@@ -103,7 +96,7 @@ fn progress(progress: &v1::JobProgress) -> String {
 
 /// Describes what a backup or a restore has done so far.
 fn counts(job: &v1::Job, sites: &[Site]) -> Option<String> {
-    let Some(backup) = backup::details(job) else { return job.unpack().as_ref().map(restore_job::counts) };
+    let Some(backup) = backup::details(job) else { return job.unpack().as_ref().map(import::counts) };
     Some(format!("backup {} at site {}: {}", backup.epoch, site_name(backup.site, sites), backup::counts(&backup)))
 }
 

@@ -11,9 +11,9 @@ use wire::v1::{self, JobState};
 use wire::{Failure, InvalidMessage, JobName};
 
 pub use self::describe::{status_line, value};
+use super::import::{self, Until};
 use super::node_names::NodeNames;
-use super::restore_job::{self, Until};
-use super::{backup, examples, repo};
+use super::{backup, examples, fs, repo, site};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -25,10 +25,10 @@ pub enum Command {
     /// List running and recent jobs, newest first
     #[command(after_help = examples(&["holdfast job list", "holdfast job list --kind backup --subject nightly"]))]
     List {
-        /// List only jobs of this kind, such as backup, restore, prune or verify
+        /// List only jobs of this kind, such as backup, restore, prune or tier
         #[arg(long)]
         kind: Option<String>,
-        /// List only the jobs of this policy, site or destination
+        /// List only the jobs of this policy, site or path
         #[arg(long)]
         subject: Option<String>,
     },
@@ -77,7 +77,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Wait { id } => wait(&or_newest(id, &client).await?, &client, output).await,
         Command::Cancel { id } => {
             let job = client.cancel_job(&id).await?;
-            if let Some(note) = job.unpack().as_ref().and_then(restore_job::fence_note) {
+            if let Some(note) = job.unpack().as_ref().and_then(import::fence_note) {
                 warn(output.format(), &note);
             }
             show(&job, &client, output).await
@@ -101,12 +101,10 @@ pub async fn follow(job: &v1::Job, detach: bool, client: &Client, output: &mut O
 
 /// Waits for a job and prints its result. Fails unless it has succeeded.
 pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Result<(), CliError> {
-    if name.kind == JobName::RESTORE {
-        return Box::pin(restore_job::wait(name, Until::Ended, client, output)).await;
+    if [JobName::RESTORE, JobName::SNAPSHOT_RESTORE].contains(&name.kind.as_str()) {
+        return Box::pin(import::wait(name, Until::Ended, client, output)).await;
     }
-    let progress = Progress::new("job", output);
-    let job = client.watch_job(name, |job| show_progress(job, &progress)).await?;
-    progress.finish();
+    let job = watch(name, client, output).await?;
     if let Some(details) = backup::details(&job) {
         output.result(backup::summary_line(&details), &value(&job, &client.sites().await?))?;
         details.totals.warnings.iter().for_each(|warning| warn(output.format(), warning));
@@ -117,9 +115,21 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
         repo::prune::print(&job.name, &report, output)
     } else if let Some(report) = job.unpack() {
         repo::verify::print(&job.name, &report, output)
+    } else if let Some(report) = job.unpack() {
+        site::print_rebuilt(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
+        fs::print_moved(&job, &report, output)
     } else {
         show(&job, client, output).await
     }
+}
+
+/// Shows the progress of a job until it has ended, and returns it.
+pub async fn watch(name: &JobName, client: &Client, output: &Output) -> Result<v1::Job, CliError> {
+    let progress = Progress::new("job", output);
+    let job = client.watch_job(name, |job| show_progress(job, &progress)).await?;
+    progress.finish();
+    Ok(job)
 }
 
 /// Updates the progress line of a job that is being watched.
@@ -144,11 +154,11 @@ pub fn check_outcome(job: &v1::Job) -> Result<(), CliError> {
 }
 
 /// Returns the error for a job that lacks a valid `field`.
-pub fn malformed(field: &'static str) -> CliError {
+fn malformed(field: &'static str) -> CliError {
     ClientError::InvalidResponse { action: "read the job", source: InvalidMessage::Missing { field } }.into()
 }
 
-fn name(job: &v1::Job) -> Result<JobName, CliError> {
+pub fn name(job: &v1::Job) -> Result<JobName, CliError> {
     job.name.parse().map_err(|_| malformed("name"))
 }
 

@@ -16,7 +16,7 @@ use types::{ClusterId, Generation, Policy, RepositoryId, Site};
 use wire::v1;
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
-pub use self::rebuild::{adopt, site_of_kit};
+pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
 use super::{examples, find_site};
 use crate::commands::node_names::NodeNames;
 use crate::error::CliError;

@@ -9,16 +9,15 @@ use repo::names::KEYS_PREFIX;
 use repo::{KeyObject, PassphraseCost, ReaderKeys, RecoveryKit};
 use runtime::{Seed, blocking};
 use serde_json::json;
-use types::{Site, Timestamp};
+use types::Site;
 use wire::v1;
-use wire::v1::rebuild_progress::Event;
 
 use super::SiteOptions;
-use crate::commands::find_site;
 use crate::commands::repo::open::read_kit;
+use crate::commands::{find_site, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{notify, warn};
+use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
 
@@ -32,6 +31,9 @@ pub struct Rebuild {
     kit: Vec<PathBuf>,
     #[command(flatten)]
     passphrase: PassphraseSource,
+    /// Return as soon as the job has started
+    #[arg(long)]
+    detach: bool,
 }
 
 /// Arguments of `site adopt`.
@@ -56,43 +58,8 @@ pub struct Adopt {
 impl Rebuild {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
-        let name = &self.name;
-        let format = invocation.output.format();
-        let request = self.request(&client).await?;
-        let mut copied = 0;
-        let mut bytes = 0;
-        let mut skipped = 0;
-        let show = |event| match event {
-            Event::Copied(v1::CopiedBackup { backup, policy, time_seconds, source, bytes_uploaded }) => {
-                (copied, bytes) = (copied + 1, bytes + bytes_uploaded);
-                let time = text::time(Timestamp { seconds: time_seconds, nanoseconds: 0 });
-                notify(format, &format!("backup {backup}: policy {policy} as of {time}, from site {source}"));
-            }
-            Event::Skipped(reason) => {
-                skipped += 1;
-                warn(format, &reason);
-            }
-            Event::Done(_) => {}
-        };
-        let damaged = client.rebuild_site(&request, show).await?;
-        let line = format!(
-            "site {name}: copied {}, uploaded {}",
-            text::count(copied, "backup", "backups"),
-            text::bytes(bytes)
-        );
-        let value =
-            json!({ "site": name, "backups_copied": copied, "bytes_uploaded": bytes, "damaged_objects": damaged });
-        invocation.output.result(line, &value)?;
-        match (skipped, damaged) {
-            (0, 0) => Ok(()),
-            (0, findings) => {
-                let advice = "`holdfast repo verify` lists it; to start afresh, recall any tiered files (`holdfast fs \
-                              recall /`), move the site's contents away and rebuild";
-                warn(format, &format!("site {name} still has damage: {advice}"));
-                Err(CliError::DamageFound { findings })
-            }
-            (failed, _) => Err(CliError::Partial { failed, what: "source" }),
-        }
+        let started = client.rebuild_site(&self.request(&client).await?).await?;
+        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
@@ -129,6 +96,31 @@ impl Rebuild {
         let cost = PassphraseCost::RECOMMENDED;
         let key = blocking(move || KeyObject::wrap(&private, repository, &passphrase, cost, &Seed::from_os())).await?;
         Ok(v1::RebuildRequest { key_object: Some(key.encode()), ..request })
+    }
+}
+
+/// Prints the report of a rebuild, and fails if the site is still incomplete.
+pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<(), CliError> {
+    let name = &job.subject;
+    report.warnings.iter().for_each(|warning| warn(output.format(), warning));
+    let copied = text::count(report.backups_copied, "backup", "backups");
+    let value = json!({
+        "job": job.name,
+        "site": name,
+        "backups_copied": report.backups_copied,
+        "bytes_uploaded": report.bytes_uploaded,
+        "damaged_objects": report.damaged_objects,
+    });
+    output.result(format!("site {name}: copied {copied}, uploaded {}", text::bytes(report.bytes_uploaded)), &value)?;
+    match (report.skipped, report.damaged_objects) {
+        (0, 0) => Ok(()),
+        (0, findings) => {
+            let advice = "`holdfast repo verify` lists it; to start afresh, recall any tiered files (`holdfast fs \
+                          recall /`), move the site's contents away and rebuild";
+            warn(output.format(), &format!("site {name} still has damage: {advice}"));
+            Err(CliError::DamageFound { findings })
+        }
+        (failed, _) => Err(CliError::Partial { failed, what: "source" }),
     }
 }
 

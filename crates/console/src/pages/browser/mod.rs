@@ -7,7 +7,7 @@ mod backups;
 mod download;
 mod files;
 mod listing;
-mod location;
+pub(super) mod location;
 mod restore;
 mod snapshots;
 mod versions;

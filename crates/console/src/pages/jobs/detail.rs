@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use types::{Job, JobId, JobPhase, NodeId};
 use web::format;
@@ -15,7 +14,7 @@ use crate::pages::inventory::Inventory;
 use crate::ui::{self, Tone};
 use crate::{Page, PageResult};
 
-pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+pub async fn show(page: Page, id: u64) -> PageResult {
     let name = JobName::backup(JobId(id)).to_string();
     let job = JobsClient::new(page.api()).get(v1::GetJobRequest { name }).await?.into_inner();
     let job = Job::try_from(job.unpack::<v1::BackupJob>().ok_or(InvalidMessage::Missing { field: "details" })?)?;

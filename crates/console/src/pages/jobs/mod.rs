@@ -1,6 +1,7 @@
-//! Backup jobs: the list with its history charts, and the page of one job.
+//! Jobs: the list, and the page of one job. Backups have their own table, charts and page.
 
 mod detail;
+pub mod general;
 mod history;
 
 use axum::Router;
@@ -22,10 +23,7 @@ use crate::{App, Page, PageError, PageResult, ui};
 const JOBS_MAX: u32 = 100;
 
 pub fn routes() -> Router<App> {
-    Router::new()
-        .route("/jobs", get(list))
-        .route("/jobs/{id}", get(detail::show))
-        .route("/jobs/{id}/cancel", post(cancel))
+    Router::new().route("/jobs", get(list)).route("/jobs/{id}", get(show)).route("/jobs/{id}/cancel", post(cancel))
 }
 
 #[derive(Deserialize)]
@@ -37,15 +35,17 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     let inventory = Inventory::fetch(&page).await?;
     let selected = filter.policy.map(|id| inventory.policy(PolicyId(id))).transpose()?.map(|policy| policy.id);
     let jobs = fetch(&page, selected).await?;
+    let others = if selected.is_none() { general::fetch(&page).await? } else { Vec::new() };
     let current = |id: Option<PolicyId>| (id == selected).then_some("page");
     let body = html! {
-        @if jobs.is_empty() {
+        @if jobs.is_empty() && others.is_empty() {
             (ui::empty("No jobs yet", html! { "Each run of a " a href="/policies" { "policy" } " appears here." }))
-        } @else {
+        } @else if !jobs.is_empty() {
             (charts(&inventory, &jobs))
             (table(&page, &inventory, &jobs))
             @if jobs.len() == JOBS_MAX as usize { p.muted { "Only the newest " (JOBS_MAX) " jobs are shown." } }
         }
+        @if !others.is_empty() { (ui::card("Other jobs", general::table(&page, &others))) }
     };
     let tabs = html! {
         nav.tabs {
@@ -60,8 +60,18 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     Ok(page.render("Jobs", html! { @if !inventory.policies.is_empty() { (tabs) } (ui::live("jobs", body)) }))
 }
 
-async fn cancel(page: Page, Path(job): Path<u64>) -> PageResult {
-    let name = JobName::backup(JobId(job)).to_string();
+/// Parses the name of a job. A number alone is that of a backup job.
+fn job_name(text: &str) -> Result<JobName, PageError> {
+    text.parse().map(JobId).map(JobName::backup).or_else(|_| text.parse()).map_err(PageError::invalid)
+}
+
+async fn show(page: Page, Path(job): Path<String>) -> PageResult {
+    let name = job_name(&job)?;
+    if name.kind == JobName::BACKUP { detail::show(page, name.number).await } else { general::show(page, &name).await }
+}
+
+async fn cancel(page: Page, Path(job): Path<String>) -> PageResult {
+    let name = job_name(&job)?.to_string();
     JobsClient::new(page.api()).cancel(v1::CancelJobRequest { name }).await?;
     Ok(page.redirect(&format!("/jobs/{job}"), format!("Cancelled job {job}.")))
 }

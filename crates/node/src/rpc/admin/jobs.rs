@@ -16,6 +16,7 @@ use wire::v1::jobs_server::Jobs;
 use wire::{Failure, JobName, v1};
 
 use super::verification::spawn_until_closed;
+use crate::daemon::Member;
 use crate::rpc::{invalid_setting, principal, service};
 
 const PAGE_SIZE_DEFAULT: u32 = 100;
@@ -34,12 +35,9 @@ type Position = (i64, i32, Option<JobName>);
 
 service!(JobsService);
 
-impl JobsService {
-    async fn read(&self, name: JobName) -> Result<v1::Job, Status> {
-        let member = self.daemon.member()?;
-        let now = member.jobs().now();
-        Ok(member.state.read(move |view| find(&view, &name, now)).await?)
-    }
+pub(super) async fn read_job(member: &Member, name: JobName) -> Result<v1::Job, Status> {
+    let now = member.jobs().now();
+    Ok(member.state.read(move |view| find(&view, &name, now)).await?)
 }
 
 #[tonic::async_trait]
@@ -47,8 +45,7 @@ impl Jobs for JobsService {
     type WatchStream = ReceiverStream<Result<v1::Job, Status>>;
 
     async fn get(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::Job>, Status> {
-        let name = request.get_ref().name.parse()?;
-        self.read(name).await.map(Response::new)
+        read_job(self.daemon.member()?, request.get_ref().name.parse()?).await.map(Response::new)
     }
 
     async fn list(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
@@ -64,7 +61,7 @@ impl Jobs for JobsService {
         let member = self.daemon.member()?;
         let name: JobName = request.get_ref().name.parse()?;
         // An unknown job is an error of the RPC, not of the stream. The local state then includes the job as well.
-        self.read(name.clone()).await?;
+        read_job(member, name.clone()).await?;
         let (sender, states) = mpsc::channel(WATCH_QUEUE);
         spawn_until_closed(
             member,
@@ -92,7 +89,7 @@ impl Jobs for JobsService {
             }
             _ => member.jobs().cancel(principal, name.clone()).await?,
         }
-        let job = self.read(name).await?;
+        let job = read_job(member, name).await?;
         job.check_cancelled()?;
         Ok(Response::new(job))
     }
@@ -101,7 +98,7 @@ impl Jobs for JobsService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let name: JobName = request.get_ref().name.parse()?;
-        if !self.read(name.clone()).await?.has_ended() {
+        if !read_job(member, name.clone()).await?.has_ended() {
             let message = format!("job {name} is still running: wait for it, or cancel it");
             return Err(Failure::new(ErrorKind::Conflict, "job_running", message).into());
         }
@@ -114,7 +111,7 @@ impl Jobs for JobsService {
             }
             _ => member.jobs().dismiss(principal, name.clone()).await?,
         }
-        self.read(name).await.map(Response::new)
+        read_job(member, name).await.map(Response::new)
     }
 }
 

@@ -2,28 +2,25 @@
 
 use std::time::Duration;
 
-use backup::jobs::Prune;
-use backup::verify::ReadData;
-use backup::{Edit, Maintainer, RebuildEvent};
-use control::job::Progress;
+use backup::jobs::{Prune, RebuildKeys};
+use backup::{Edit, Maintainer};
 use repo::{KeyObject, PrivateKey, RecoveryKit, Secret};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{Action, AuditEvent, Epoch, ErrorKind, Operation, Principal, SiteId};
 use wire::v1::edit_backup_request::Edit as WireEdit;
-use wire::v1::rebuild_progress::Event;
 use wire::v1::repositories_server::Repositories;
 use wire::{Failure, v1};
 
-use super::verification::{spawn_until_closed, verifier};
 use crate::rpc::{invalid_setting, principal, service};
 
 service!(RepositoriesService);
 
+fn starting() -> Failure {
+    Failure::new(ErrorKind::Unavailable, "starting", "the node is still starting")
+}
+
 impl RepositoriesService {
     fn maintainer(&self) -> Result<Maintainer, Status> {
-        let starting = || Failure::new(ErrorKind::Unavailable, "starting", "the node is still starting");
         Ok(self.daemon.member()?.maintainer.get().cloned().ok_or_else(starting)?)
     }
 
@@ -38,15 +35,12 @@ impl RepositoriesService {
 
 #[tonic::async_trait]
 impl Repositories for RepositoriesService {
-    type RebuildStream = ReceiverStream<Result<v1::RebuildProgress, Status>>;
-
-    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<Self::RebuildStream>, Status> {
+    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<v1::Job>, Status> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let maintainer = self.maintainer()?;
+        let rebuilder = member.rebuilder.get().ok_or_else(starting)?;
         let v1::RebuildRequest { site, private_keys, key_object } = request.into_inner();
         let site = SiteId(site);
-        let verifier = verifier(member)?;
         let mut kits = Vec::new();
         for (source, key) in private_keys.into_iter().filter(|(source, _)| *source != site.0) {
             let types::Site { url, repository, .. } = member.state.read(move |view| view.site(SiteId(source))).await?;
@@ -55,27 +49,9 @@ impl Repositories for RepositoriesService {
         }
         let key = key_object.map(|bytes| KeyObject::parse("the key object", &bytes)).transpose();
         let key = key.map_err(|error| invalid_setting(error.to_string()))?;
-        self.audit(principal, Action::RebuildSite, site, "").await?;
-        let (sender, messages) = mpsc::channel(1);
-        spawn_until_closed(member, "rebuild", sender.clone(), async move {
-            let (events, mut received) = mpsc::channel(1);
-            let rebuild = async move { Box::pin(maintainer.rebuild(site, kits, key, &events)).await };
-            let forward = async {
-                while let Some(event) = received.recv().await {
-                    let _gone = sender.send(Ok(progress(event))).await;
-                }
-            };
-            let last = match futures::future::join(rebuild, forward).await.0 {
-                Err(error) => Err(Failure::from(error).into()),
-                // This also replaces what the cluster knows about the site's old contents.
-                Ok(()) => match Box::pin(verifier.verify(site, ReadData::Bytes(0), &Progress::default())).await {
-                    Ok(report) => Ok(Event::Done(report.findings.iter().filter(|found| !found.healed).count() as u64)),
-                    Err(error) => Err(Failure::new(error.kind(), "verification", error.to_string()).into()),
-                },
-            };
-            let _gone = sender.send(last.map(|event| v1::RebuildProgress { event: Some(event) })).await;
-        });
-        Ok(Response::new(ReceiverStream::new(messages)))
+        let site = member.state.read(move |view| view.site(site)).await?;
+        let keys = RebuildKeys { sources: kits, key_object: key };
+        Ok(Response::new(rebuilder.start(principal, site, keys, &member.background).await?))
     }
 
     async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<v1::Job>, Status> {
@@ -117,18 +93,4 @@ impl Repositories for RepositoriesService {
         self.audit(principal, action, site, &format!(": backup {backup}")).await?;
         Ok(Response::new(v1::EditBackupResponse {}))
     }
-}
-
-fn progress(event: RebuildEvent) -> v1::RebuildProgress {
-    let event = match event {
-        RebuildEvent::Skipped(reason) => Event::Skipped(reason),
-        RebuildEvent::Copied(backup, source) => Event::Copied(v1::CopiedBackup {
-            backup: backup.epoch.0,
-            policy: backup.policy.clone(),
-            time_seconds: backup.snapshot_time.seconds,
-            source,
-            bytes_uploaded: backup.totals.bytes_uploaded,
-        }),
-    };
-    v1::RebuildProgress { event: Some(event) }
 }

@@ -2,38 +2,22 @@
 
 use backup::sites::ReadKey;
 use cluster::ClusterError;
+use control::job::JobKind;
 use control::secrets::SharedSecret;
 use namespace::{Need, View};
-use tiering::Progress;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tiering::jobs::{Recall, Tier, Tree};
 use tonic::{Request, Response, Status};
 use types::{Action, Condition, ErrorKind, Lin, RecordUpdate, SiteId, SnapshotId};
 use wire::v1::tiering_server::Tiering;
 use wire::{Failure, v1};
 
-use super::verification::spawn_until_closed;
 use crate::rpc::fs::admission::admit;
 use crate::rpc::{principal, service};
-
-/// Messages buffered for a slow client.
-const QUEUE: usize = 4;
-
-type ProgressStream = ReceiverStream<Result<v1::MoveProgress, Status>>;
-
-#[derive(Clone, Copy)]
-enum Direction {
-    Tier,
-    Recall,
-}
 
 service!(TieringService);
 
 #[tonic::async_trait]
 impl Tiering for TieringService {
-    type TierStream = ProgressStream;
-    type RecallStream = ProgressStream;
-
     async fn grant_read_key(
         &self,
         request: Request<v1::GrantReadKeyRequest>,
@@ -60,12 +44,12 @@ impl Tiering for TieringService {
         Ok(Response::new(member.state.read(read).await?))
     }
 
-    async fn tier(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<ProgressStream>, Status> {
-        self.move_files(request.into_inner(), Direction::Tier).await
+    async fn tier(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<v1::Job>, Status> {
+        self.start(request, Tier).await
     }
 
-    async fn recall(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<ProgressStream>, Status> {
-        self.move_files(request.into_inner(), Direction::Recall).await
+    async fn recall(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<v1::Job>, Status> {
+        self.start(request, Recall).await
     }
 
     async fn set_pin(&self, request: Request<v1::SetPinRequest>) -> Result<Response<v1::SetPinResponse>, Status> {
@@ -95,41 +79,17 @@ impl Tiering for TieringService {
 }
 
 impl TieringService {
-    async fn move_files(
+    async fn start<K: JobKind>(
         &self,
-        request: v1::MoveFilesRequest,
-        direction: Direction,
-    ) -> Result<Response<ProgressStream>, Status> {
+        request: Request<v1::MoveFilesRequest>,
+        kind: fn(Tree) -> K,
+    ) -> Result<Response<v1::Job>, Status> {
         let member = self.daemon.member()?;
-        let root = Lin(request.lin);
-        let snapshot = request.snapshot.map(SnapshotId);
-        let tiering = member.tiering();
+        let principal = principal(&request)?;
+        let v1::MoveFilesRequest { lin, snapshot } = request.into_inner();
         member.state.flush_holders().await?;
-        member.state.read(move |head| at(&head, snapshot)?.attributes(root).map_err(ClusterError::from)).await?;
-        let (sender, messages) = mpsc::channel(QUEUE);
-        spawn_until_closed(member, "move files", sender.clone(), async move {
-            let progress = Progress::new(v1::MoveProgress::default());
-            let mut updates = progress.subscribe();
-            let forward = async {
-                while updates.changed().await.is_ok() {
-                    let update = updates.borrow_and_update().clone();
-                    let _full = sender.try_send(Ok(update));
-                }
-            };
-            let work = async {
-                match direction {
-                    Direction::Tier => Box::pin(tiering.tier(root, snapshot, &progress)).await,
-                    Direction::Recall => Box::pin(tiering.recall(root, snapshot, &progress)).await,
-                }
-            };
-            let result = tokio::select! {
-                result = work => result,
-                () = forward => return,
-            };
-            let last = v1::MoveProgress { finished: true, ..progress.borrow().clone() };
-            let _gone = sender.send(result.map(|()| last).map_err(Status::from)).await;
-        });
-        Ok(Response::new(ReceiverStream::new(messages)))
+        let tree = member.state.read(move |head| Tree::new(&head, Lin(lin), snapshot.map(SnapshotId))).await?;
+        Ok(Response::new(member.jobs().start(principal, &kind(tree)).await?))
     }
 }
 

@@ -7,7 +7,6 @@ use repo::RecoveryKit;
 use runtime::Files;
 use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
-use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
 use super::choose::newest_site;
@@ -58,11 +57,11 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     {
         warn(invocation.output.format(), &advice);
     }
-    let name = JobName::restore(client.start_restore(request).await?.id);
+    let started = client.start_restore(request).await?;
     if arguments.no_wait {
-        return job::show(&client.job(&name).await?, &client, &mut invocation.output).await;
+        return job::show(&started, &client, &mut invocation.output).await;
     }
-    wait(&name, Until::Serving, &client, &mut invocation.output).await?;
+    wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await?;
     for options in others.iter().filter(|_| adopt) {
         let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
         match Box::pin(crate::commands::site::adopt(&client, kit, options.access())).await {

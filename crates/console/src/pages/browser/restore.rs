@@ -1,26 +1,31 @@
-//! The form that starts a restore. The recovery kit in it is parsed in memory, and never stored, logged or shown.
+//! The list of restores, and the form that starts one from a snapshot or a backup. The recovery kit in it is parsed in
+//! memory, and never stored, logged or shown.
 
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::time::Duration;
 
-use axum::Extension;
+use axum::Router;
 use axum::extract::Multipart;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use axum::routing::get;
 use client::Client;
 use maud::{Markup, html};
 use repo::RecoveryKit;
 use types::{NAME_LENGTH_MAX, Name, SiteId};
+use wire::JobName;
+use wire::v1::{self, start_restore_request};
 
-use super::from_backup;
-use super::from_snapshot::SnapshotRestores;
-use super::progress::Kind;
 use crate::pages::browser::listing::{self, Listing};
 use crate::pages::browser::location::{Location, Source, escape, unescape};
+use crate::pages::jobs::general;
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult};
+use crate::{App, Page, PageError, PageResult};
 
 /// The alternative names that are tried if the original one is in use.
 const SUGGESTIONS_MAX: usize = 20;
+/// A restore that ends within this time is shown with its result at once.
+const BRIEF: Duration = Duration::from_secs(2);
 const NOT_EARLIER: &str = "Choose a snapshot or a backup to restore from.";
 
 /// What the user has entered.
@@ -31,7 +36,21 @@ struct Fields {
     kit: Option<String>,
 }
 
-pub async fn show(page: Page) -> PageResult {
+pub fn routes() -> Router<App> {
+    Router::new().route("/restores", get(list)).route("/restores/new", get(show).post(submit))
+}
+
+async fn list(page: Page) -> PageResult {
+    let mut jobs = general::fetch(&page).await?;
+    jobs.retain(|job| [JobName::RESTORE, JobName::SNAPSHOT_RESTORE].contains(&job.kind.as_str()));
+    let hint = html! {
+        "To get a file back, find it in a " a href="/snapshots" { "snapshot" } " or a " a href="/backups" { "backup" } "."
+    };
+    let body = if jobs.is_empty() { ui::empty("No restores", hint) } else { general::table(&page, &jobs) };
+    Ok(page.render("Restores", ui::live("restores", body)))
+}
+
+async fn show(page: Page) -> PageResult {
     let location = Location::of(&page)?;
     let destination = free_destination(&page.client().await?, &location).await?;
     let notice = html! {
@@ -42,10 +61,10 @@ pub async fn show(page: Page) -> PageResult {
     render(&page, &location, &escape(&destination.path()), notice).await
 }
 
-pub async fn submit(page: Page, Extension(restores): Extension<Arc<SnapshotRestores>>, form: Multipart) -> PageResult {
+async fn submit(page: Page, form: Multipart) -> PageResult {
     let location = Location::of(&page)?;
     let fields = Fields::read(form).await?;
-    match Box::pin(start(&page, &restores, &location, &fields)).await {
+    match Box::pin(start(&page, &location, &fields)).await {
         Ok(url) => Ok(page.redirect(&url, "")),
         Err(error) => {
             let alert = ui::alert(Tone::Bad, ui::message(&error.message));
@@ -70,13 +89,8 @@ impl Fields {
     }
 }
 
-/// Returns the URL of the restore's progress.
-async fn start(
-    page: &Page,
-    restores: &Arc<SnapshotRestores>,
-    location: &Location,
-    fields: &Fields,
-) -> Result<String, PageError> {
+/// Returns the URL of the job.
+async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<String, PageError> {
     if !fields.destination.starts_with('/') {
         return Err(PageError::invalid("The destination must be an absolute path."));
     }
@@ -86,16 +100,32 @@ async fn start(
         let message = "The destination exists and will not be overwritten. Choose another path.";
         return Err(PageError::new(StatusCode::CONFLICT, message));
     }
-    match location.source {
-        Source::Live => Err(PageError::invalid(NOT_EARLIER)),
+    let started = match location.source {
+        Source::Live => return Err(PageError::invalid(NOT_EARLIER)),
         Source::Snapshot(snapshot) => {
-            Ok(Kind::Snapshot.url(restores.start(page, snapshot, location, &destination).await?))
+            client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?).await?
         }
         Source::Backup(site, backup) => {
+            // Without a kit, the nodes must hold the site's read key.
             let kit = fields.kit.as_deref().map(str::parse::<RecoveryKit>).transpose().map_err(PageError::invalid)?;
-            Ok(Kind::Backup.url(from_backup::start(page, (site, backup), location, &destination, kit).await?))
+            let path = v1::RestorePath {
+                backup: backup.0,
+                path: location.path().into(),
+                destination: destination.path().into(),
+                interval: None,
+            };
+            let request = v1::StartRestoreRequest {
+                site: Some(site.0),
+                private_key: kit.map(|kit| kit.private.expose().to_vec()).unwrap_or_default().into(),
+                scope: Some(start_restore_request::Scope::Path(path)),
+                ..Default::default()
+            };
+            client.start_restore(request).await?
         }
-    }
+    };
+    let name = started.name.parse().map_err(PageError::invalid)?;
+    let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
+    Ok(format!("/jobs/{name}"))
 }
 
 /// Returns the original path if it is free, or else a similar one.

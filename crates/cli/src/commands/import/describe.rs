@@ -14,7 +14,7 @@ fn destination(job: &RestoreJob) -> String {
     }
 }
 
-pub fn copied(counts: Option<v1::RestoreCounts>) -> Copied {
+fn copied(counts: Option<v1::RestoreCounts>) -> Copied {
     let v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes } =
         counts.unwrap_or_default();
     Copied { files, directories, symlinks, specials: special_files, links: hard_links, bytes }
@@ -53,7 +53,8 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         format!("backup {} of policy {}{time}", source.backup, source.policy)
     };
     let sources: Vec<_> = job.sources.iter().map(source).collect();
-    let restored = format!("restored {} from {}", copied(job.restored).line(), sources.join(", "));
+    let origin = if sources.is_empty() { printable(job.url.as_bytes()) } else { sources.join(", ") };
+    let restored = format!("restored {} from {origin}", copied(job.restored).line());
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
             Some(format!("{restored} to {}", destination(job)))

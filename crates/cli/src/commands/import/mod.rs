@@ -1,4 +1,5 @@
-//! Jobs that restore into the cluster: `cluster recover` and `restore --to-cluster`.
+//! Jobs that restore into the cluster: `cluster recover` and `restore --to-cluster`. The result of
+//! `snapshot restore` has the same form.
 
 mod choose;
 mod describe;
@@ -10,12 +11,11 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 
 use client::{Client, printable};
-use types::ErrorKind;
 use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
 use self::describe::summary;
-pub use self::describe::{copied, counts, fence_note, value};
+pub use self::describe::{counts, fence_note, value};
 pub use self::recover::{Recover, recover};
 use super::job;
 use super::repo::open::BackupOptions;
@@ -36,6 +36,7 @@ pub async fn restore(
     source: &BackupOptions,
     path: Option<&OsStr>,
     destination: &OsStr,
+    detach: bool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
@@ -54,7 +55,7 @@ pub async fn restore(
     });
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));
     let job = client.start_restore(source.repository.grant(key, scope).await?).await?;
-    wait(&JobName::restore(job.id), Until::Ended, &client, &mut invocation.output).await
+    Box::pin(job::follow(&job, detach, &client, &mut invocation.output)).await
 }
 
 /// Waits for a job, and fails unless it restored everything.
@@ -74,16 +75,12 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
         job::show_progress(described, &progress)
     };
     let described = client.watch_job(name, show).await?;
-    let job: RestoreJob = described.unpack().ok_or_else(|| job::malformed("details"))?;
+    // A restore from a snapshot has details only if it has run to its end.
+    let job: RestoreJob = described.unpack().unwrap_or_default();
     job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
     progress.finish();
     job.warnings.iter().chain(&fence_note(&job)).for_each(|warning| warn(output.format(), warning));
     output.summary(summary(&job).unwrap_or_else(|| job::status_line(&described)), &job::value(&described, &[]))?;
-    match client.acknowledge_restore(job.id).await {
-        // Any viewer may wait for a job, but its result stays unseen until an admin has done so.
-        Err(error) if error.kind() == ErrorKind::Denied => {}
-        acknowledged => drop(acknowledged?),
-    }
     job::check_outcome(&described)?;
     match job.failed {
         0 => Ok(()),

@@ -1,0 +1,158 @@
+//! The list and the page of jobs other than backups.
+
+use maud::{Markup, html};
+use web::format;
+use wire::JobName;
+use wire::v1::{self, JobState, RestoreJob, restore_job};
+
+use crate::pages::browser::location::{Location, Source};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+/// Returns the jobs, newest first. Each kind bounds its history.
+pub async fn fetch(page: &Page) -> Result<Vec<v1::Job>, PageError> {
+    let mut jobs = page.client().await?.jobs(v1::ListJobsRequest { page_size: u32::MAX, ..Default::default() }).await?;
+    jobs.retain(|job| job.kind != JobName::BACKUP);
+    Ok(jobs)
+}
+
+pub fn table(page: &Page, jobs: &[v1::Job]) -> Markup {
+    let rows = html! {
+        @for job in jobs {
+            tr {
+                td.nowrap { a href={ "/jobs/" (job.name) } { (job.name) } }
+                td { (ui::name(job.subject.as_bytes())) }
+                td { (state(job)) }
+                td.nowrap { (ui::ago(page.now(), job.start_time.unwrap_or_default().seconds)) }
+                td {
+                    @if let Some(current) = &job.progress { (progress(current)) }
+                    @if let Some(error) = &job.error { (ui::message(&error.message)) }
+                }
+            }
+        }
+    };
+    ui::table(&["Job", "Subject", "State", "Started", "Details"], rows)
+}
+
+pub async fn show(page: Page, name: &JobName) -> PageResult {
+    let job = page.client().await?.job(name).await?;
+    let restore: RestoreJob = job.unpack().unwrap_or_default();
+    let body = html! {
+        (verdict(&job, &restore))
+        @for warning in &restore.warnings { (ui::alert(Tone::Warn, ui::message(warning))) }
+        section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
+        @if !restore.failures.is_empty() { (failures(&restore)) }
+    };
+    Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
+}
+
+fn has_restored(job: &RestoreJob) -> bool {
+    job.restored.unwrap_or_default() != v1::RestoreCounts::default()
+}
+
+fn state(job: &v1::Job) -> Markup {
+    let is_futile = job.state() == JobState::Partial && job.unpack().is_some_and(|restore| !has_restored(&restore));
+    ui::state(if is_futile { "failed" } else { job.state_name() })
+}
+
+fn progress(progress: &v1::JobProgress) -> Markup {
+    html! {
+        (progress.phase)
+        @if progress.total > 0 {
+            " " (ui::progress(progress.done, progress.total))
+            " " (format::bytes(progress.done)) " of " (format::bytes(progress.total))
+        }
+        @if let Some(left) = progress.time_left { ", " (format::duration(left.seconds.unsigned_abs())) " left" }
+    }
+}
+
+fn verdict(job: &v1::Job, restore: &RestoreJob) -> Markup {
+    let failed = format::plural(restore.failed, "path", "paths");
+    let error = ui::message(job.error.as_ref().map_or("", |error| &error.message));
+    match job.state() {
+        JobState::Succeeded if restore.scope.is_some() => {
+            ui::alert(Tone::Good, html! { "Restored " (ui::name(job.subject.as_bytes())) "." })
+        }
+        JobState::Partial if restore.failed > 0 => ui::alert(Tone::Bad, html! { (failed) " could not be restored." }),
+        JobState::Partial => ui::alert(
+            Tone::Warn,
+            html! {
+                "The job had to leave something out: " code { "holdfast job wait " (job.name) } " says what."
+            },
+        ),
+        JobState::Failed => ui::alert(Tone::Bad, html! { "The job failed: " (error) }),
+        JobState::Cancelled => ui::alert(Tone::Warn, "The job was cancelled. What it had done remains."),
+        _ if restore.problem.is_empty() => Markup::default(),
+        _ => ui::alert(Tone::Warn, html! { "Retrying: " (ui::message(&restore.problem)) }),
+    }
+}
+
+fn facts(job: &v1::Job, restore: &RestoreJob) -> Markup {
+    let mut facts = vec![("State", state(job)), ("Subject", ui::name(job.subject.as_bytes()))];
+    facts.extend(job.progress.as_ref().map(|current| ("Progress", progress(current))));
+    facts.extend(restored_path(restore).map(|scope| ("Path", ui::name(&scope.path))));
+    if restore.scope.is_some() {
+        facts.extend([("From", origin(restore)), ("Restored", counts(restore.restored))]);
+    }
+    facts.extend(job.start_time.map(|time| ("Started", ui::time(time.seconds))));
+    facts.extend(job.end_time.map(|time| ("Ended", ui::time(time.seconds))));
+    ui::facts(&facts)
+}
+
+fn buttons(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
+    let restored = restored_path(restore).and_then(|scope| Location::parse(Source::Live, &scope.destination).ok());
+    let question = "Cancel the job? What it has done remains.";
+    html! {
+        div.actions {
+            @if !job.has_ended() {
+                @if page.may("Jobs/Cancel") {
+                    (page.button(&format!("/jobs/{}/cancel", job.name), "Cancel job", Some(question)))
+                }
+            } @else if let Some(restored) = restored.filter(|_| has_restored(restore) && page.may("Namespace/Lookup")) {
+                a.button.primary href=(restored.url("/files")) { "Show in Files" }
+            }
+        }
+    }
+}
+
+/// Returns `None` for the recovery of a cluster.
+const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
+    match &job.scope {
+        Some(restore_job::Scope::Path(path)) => Some(path),
+        _ => None,
+    }
+}
+
+fn failures(job: &RestoreJob) -> Markup {
+    let unlisted = job.failed.saturating_sub(job.failures.len() as u64);
+    let body = html! {
+        @for failure in &job.failures { p { (ui::name(failure.as_bytes())) } }
+        @if unlisted > 0 { p.muted { "And " (format::count(unlisted)) " more." } }
+    };
+    ui::card("Not restored", body)
+}
+
+fn origin(job: &RestoreJob) -> Markup {
+    html! {
+        @if job.sources.is_empty() { (job.url) }
+        @for source in &job.sources {
+            div { "backup " (source.backup) " of policy " (ui::name(source.policy.as_bytes())) }
+        }
+    }
+}
+
+fn counts(counts: Option<v1::RestoreCounts>) -> Markup {
+    let v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes } =
+        counts.unwrap_or_default();
+    let counts = [
+        (files, "file", "files"),
+        (directories, "directory", "directories"),
+        (symlinks, "symbolic link", "symbolic links"),
+        (special_files, "special file", "special files"),
+        (hard_links, "hard link", "hard links"),
+    ];
+    html! {
+        @for (count, one, many) in counts { @if count > 0 { (format::plural(count, one, many)) ", " } }
+        (format::bytes(bytes))
+    }
+}

@@ -1,0 +1,155 @@
+//! The job that restores a file or tree from a snapshot. It is a client of its own node, like the gateway.
+
+use client::{Client, ClientError, FilePath, Restored, Session};
+use cluster::{ClusterError, ReplicatedState};
+use control::job::{JobError, JobKind, Progress};
+use futures::future::BoxFuture;
+use namespace::View;
+use runtime::{OnError, Tasks, blocking};
+use serde::{Deserialize, Serialize};
+use types::{Action, ErrorKind, FileKind, Lin, SnapshotId};
+use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
+use wire::{Failure, JobName};
+
+/// Directory entries that are read at once.
+const PAGE: usize = 1024;
+
+/// Another attempt continues in what the earlier ones have created.
+#[derive(Serialize, Deserialize)]
+pub struct SnapshotRestore {
+    pub snapshot: SnapshotId,
+    pub snapshot_name: String,
+    pub path: Vec<u8>,
+    pub destination: Vec<u8>,
+}
+
+/// The parts of the node that the job uses.
+#[derive(Clone)]
+pub struct SnapshotRestorer {
+    pub state: ReplicatedState,
+    pub client: client::Options,
+}
+
+/// Closes the session of an attempt that is dropped, which would otherwise keep the snapshot until it expires.
+struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(session) = self.0.take() {
+            self.1.spawn("close session", OnError::Log, session.close());
+        }
+    }
+}
+
+impl JobKind for SnapshotRestore {
+    const NAME: &'static str = JobName::SNAPSHOT_RESTORE;
+    const ACTION: Action = Action::RestoreSnapshot;
+
+    type Context = SnapshotRestorer;
+    type Report = RestoreJob;
+
+    fn subject(&self) -> String {
+        String::from_utf8_lossy(&self.destination).into_owned()
+    }
+
+    fn is_partial(report: &RestoreJob) -> bool {
+        report.failed > 0
+    }
+
+    fn run<'a>(
+        &'a self,
+        restorer: &'a SnapshotRestorer,
+        progress: &'a Progress,
+    ) -> BoxFuture<'a, Result<RestoreJob, JobError>> {
+        Box::pin(async move {
+            let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
+            let session = client.open_session("snapshot restore").await.map_err(job_error)?;
+            let mut guard = CloseOnDrop(Some(session.clone()), &restorer.client.tasks);
+            let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
+            if session.close().await.is_ok() {
+                guard.0 = None;
+            }
+            let Restored { counts, failed, failures } = result?;
+            let path = v1::RestorePath {
+                path: self.path.clone().into(),
+                destination: self.destination.clone().into(),
+                ..v1::RestorePath::default()
+            };
+            Ok(RestoreJob {
+                url: format!("snapshot {}", self.snapshot_name),
+                scope: Some(restore_job::Scope::Path(path)),
+                phase: RestorePhase::Finished.into(),
+                restored: Some(counts),
+                total: Some(counts),
+                failed,
+                failures,
+                ..RestoreJob::default()
+            })
+        })
+    }
+}
+
+impl SnapshotRestore {
+    async fn restore(
+        &self,
+        session: &Session,
+        state: &ReplicatedState,
+        progress: &Progress,
+    ) -> Result<Restored, JobError> {
+        let parse = |path: &[u8]| FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()));
+        let source = parse(&self.path)?;
+        let destination = parse(&self.destination)?;
+        let snapshot = self.snapshot;
+        let start = session.restore_from_snapshot(snapshot, &source, &destination, progress.is_repeated());
+        let mut restore = Box::pin(start).await.map_err(job_error)?;
+
+        progress.begin("scanning");
+        let root = session.client().find_in_snapshot(&source, snapshot).await.map_err(job_error)?;
+        let view = state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
+        progress.begin_transfer("cloning", measure(view, root).await.map_err(Failure::from)?);
+        while Box::pin(restore.step()).await.map_err(job_error)? {
+            progress.set_bytes(restore.restored().counts.bytes);
+        }
+        Ok(restore.restored().clone())
+    }
+}
+
+/// Returns the total length of the files below `root`. Reads a page at a time, so that it can be cancelled.
+async fn measure(view: View, root: Lin) -> Result<u64, ClusterError> {
+    let mut bytes = 0_u64;
+    let mut directories = vec![(root, None)];
+    while let Some((directory, after)) = directories.pop() {
+        let view = view.clone();
+        let (length, pending) = blocking(move || {
+            let mut length = 0_u64;
+            let mut pending = Vec::new();
+            if view.attributes(directory)?.kind != FileKind::Directory {
+                return Ok((length, pending));
+            }
+            let entries = view.read_directory(directory, after.as_ref(), PAGE)?;
+            pending.extend(entries.get(PAGE - 1).map(|last| (directory, Some(last.name.clone()))));
+            for entry in entries {
+                match entry.kind {
+                    FileKind::Directory => pending.push((entry.lin, None)),
+                    FileKind::File => length = length.saturating_add(view.attributes(entry.lin)?.size),
+                    _ => {}
+                }
+            }
+            Ok::<_, ClusterError>((length, pending))
+        })
+        .await?;
+        bytes = bytes.saturating_add(length);
+        directories.extend(pending);
+    }
+    Ok(bytes)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn job_error(error: ClientError) -> JobError {
+    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader)
+        || matches!(error, ClientError::SessionExpired { .. })
+    {
+        return JobError::Interrupted(error.to_string());
+    }
+    JobError::Failed(Failure::new(error.kind(), error.code(), error.to_string()))
+}
