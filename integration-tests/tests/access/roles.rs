@@ -17,7 +17,7 @@ const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Descri
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
-    Jobs/Get Jobs/List Jobs/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \
+    Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Jobs/Cancel Verification/Verify \
     Catalog/Browse Shares/BookSlot Shares/CancelBooking";

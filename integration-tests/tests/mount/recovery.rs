@@ -45,7 +45,7 @@ const POPULATE: &str = "
 const WITHOUT_DATA: &str = r#"
     holdfast cluster recover --kit $OLD/kit --instant | grep 'the cluster is serving'
     holdfast --json fs ls -lR /data | cmp $OLD/listing
-    (holdfast status || true) | grep 'recalling, .* left to download'
+    (holdfast status || true) | grep 'recalling, .* of '
     holdfast --json backup run p | grep '"bytes_read":0'
     holdfast snapshot create before
     cp -r $OLD/expected .

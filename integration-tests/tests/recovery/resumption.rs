@@ -70,6 +70,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     second.fails("fs rm /tree/7", "read-only until");
     assert_eq!(second.ok("--json policy list"), "");
     second.finds("status", "job restore-1");
+    assert_eq!(second.json("cluster recover --kit DIR/kit --no-wait")["job"], "restore-1");
 
     let grant = |node: usize| PathBuf::from(format!("n{node}/data/keystore/grant-1"));
     (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
@@ -77,7 +78,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     proxy.set(|_| Action::Forward);
     proxy.take_requests();
     (2..=3).for_each(|node| cluster.node(node).start().unwrap());
-    let job = second.json("cluster recover --kit DIR/kit");
+    let job = second.json("job wait restore-1");
     assert_eq!(
         (&job["job"], &job["files"], &job["phase"]),
         (&json!("restore-1"), &json!(2101), &json!("succeeded")),

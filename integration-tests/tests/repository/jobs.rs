@@ -1,4 +1,4 @@
-//! Prunes and verifications as jobs, and the commands that list jobs and backups.
+//! Jobs of all kinds, and the commands that list jobs and backups.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -109,4 +109,41 @@ fn detached_verification_keeps_its_report() {
     }
     fixture.cli.ok("repo verify cloud --every never");
     assert_eq!(fixture.column("audit", "action")[..2], ["repo.schedule_verification", "repo.verify"]);
+}
+
+#[test]
+fn tiering_recalls_and_restores_from_snapshots_are_audited_jobs() {
+    let fixture = Fixture::with_backups(2);
+    assert_eq!(fixture.column("fs tier --kit kit /tree --detach", "job"), ["tier-1"]);
+    assert_eq!(fixture.column("job wait tier-1", "tiered_bytes"), [100_000]);
+    assert_eq!(fixture.column("fs recall /tree/file-1 --detach", "subject"), ["/tree/file-1"]);
+    assert_eq!(fixture.column("job wait recall-1", "recalled_bytes"), [50_000]);
+
+    fixture.cli.ok("snapshot create monday");
+    fixture.cli.fails("snapshot restore monday /tree", "already exists");
+    assert_eq!(fixture.column("snapshot restore monday /tree --to /copy --detach", "job"), ["snapshot-restore-1"]);
+    assert_eq!(fixture.column("job wait snapshot-restore-1", "files"), [2]);
+    let actions = ["snapshot.restore", "snapshot.create", "file.recall", "file.tier"];
+    assert_eq!(fixture.column("audit", "action")[..4], actions);
+    fixture.cli.all_ok(&["snapshot delete monday", "status"]);
+
+    fixture.shell("mv repository/objects objects");
+    fixture.cli.fails("fs recall /tree/file-2", "job recall-2 failed");
+    fixture.cli.finds("status", "recall of /tree/file-2 failed");
+}
+
+#[test]
+fn rebuild_fails_when_its_keys_are_lost_with_the_node() {
+    let mut fixture = Fixture::with_backups(1);
+    fixture.shell("mkdir other");
+    fixture.cli.ok("site add other file://DIR/other --passphrase-file passphrase");
+    fixture.cli.ok("repo kit other --passphrase-file passphrase --output other.kit");
+    fixture.start_endless_backup();
+    assert_eq!(fixture.column("site rebuild cloud --kit other.kit --detach", "job"), ["rebuild-1"]);
+    fixture.wait_for_phase("rebuild-1", "waiting for backups", |_| true);
+
+    fixture.cluster.node(1).kill().unwrap();
+    fixture.cluster.node(1).start().unwrap();
+    fixture.cli.exits(4, "job wait rebuild-1").assert_stderr("run `holdfast site rebuild` again");
+    fixture.cli.finds("status", "rebuild of cloud failed");
 }

@@ -65,7 +65,7 @@ pub const NAVIGATION: [(&str, &[Entry]); 4] = [
             entry("Files", "/files", "Files/List", "M3 5h6l2 3h10v11H3z"),
             entry("Snapshots", "/snapshots", "Snapshots/List", "M8 8h12v12H8zM4 16V4h12"),
             entry("Backups", "/backups", "Catalog/ListRetained", "M3 4h18v5H3zM5 9v11h14V9M10 13h4"),
-            entry("Restores", "/restores", "Restores/List", "M8 4L4 8l4 4M4 8h10a6 6 0 0 1 0 12H8"),
+            entry("Restores", "/restores", "Jobs/List", "M8 4L4 8l4 4M4 8h10a6 6 0 0 1 0 12H8"),
         ],
     ),
     (
