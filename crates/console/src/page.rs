@@ -14,7 +14,7 @@ use runtime::Clock;
 use types::UserRole;
 use wire::{Connection, Endpoint};
 
-use crate::sessions::Session;
+use crate::sessions::Login;
 use crate::{App, Channel, PageError, layout};
 
 /// The form field that carries the CSRF token.
@@ -28,13 +28,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Page {
     pub(crate) app: App,
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<Login>,
     pub(crate) uri: Uri,
     is_refresh: bool,
 }
 
 impl Page {
-    pub(crate) fn new(app: App, session: Arc<Session>, request: &Request) -> Self {
+    pub(crate) fn new(app: App, session: Arc<Login>, request: &Request) -> Self {
         Self { app, session, uri: request.uri().clone(), is_refresh: request.headers().contains_key(REFRESH_HEADER) }
     }
 

@@ -16,7 +16,7 @@ pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const ENTRIES_MAX: usize = 256;
 
 /// A signed-in browser.
-pub struct Session {
+pub struct Login {
     pub delegation: Delegation,
     /// Must accompany every request that changes something.
     pub csrf_token: String,
@@ -29,7 +29,7 @@ pub struct Sessions {
     clock: Clock,
     seed: Seed,
     links: Mutex<Tokens<Delegation>>,
-    sessions: Mutex<Tokens<Arc<Session>>>,
+    sessions: Mutex<Tokens<Arc<Login>>>,
 }
 
 impl Sessions {
@@ -51,12 +51,12 @@ impl Sessions {
         let delegation = self.links.lock().remove(link, self.now())?;
         let token = self.random_token();
         let owner = delegation.caller().to_string();
-        let session = Session { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
+        let session = Login { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
         self.sessions.lock().insert(&token, owner, Arc::new(session), self.now());
         Some(token)
     }
 
-    pub fn find(&self, token: &str) -> Option<Arc<Session>> {
+    pub fn find(&self, token: &str) -> Option<Arc<Login>> {
         self.sessions.lock().get(token, self.now()).cloned()
     }
 

@@ -20,13 +20,13 @@ use crate::context::{import, optional};
 use crate::grant::Grant;
 use crate::job::{Job, Source};
 use crate::prepare::{has_last_backup, read_configuration};
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// Quotas set concurrently.
 const QUOTAS_PER_BATCH: usize = 256;
 
 /// Takes the snapshot that follows a restored backup.
-pub async fn snapshot(context: &RecoveryContext, source: &mut Source) -> Result<(), RecoveryError> {
+pub async fn snapshot(context: &ImportContext, source: &mut Source) -> Result<(), ImportError> {
     let name = format!("backup-{}-{}-recovered", source.policy, source.epoch);
     let create = Operation::Change(Change::CreateSnapshot { name: name.clone() });
     match context.state.propose(create).await {
@@ -37,7 +37,7 @@ pub async fn snapshot(context: &RecoveryContext, source: &mut Source) -> Result<
 }
 
 /// In an instant recovery, adds the site before the files, because their blocks will name it.
-pub async fn attach_early(context: &RecoveryContext, job: &mut Job, grant: &Grant) -> Result<(), RecoveryError> {
+pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant) -> Result<(), ImportError> {
     if !job.scope.is_instant() {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub async fn attach_early(context: &RecoveryContext, job: &mut Job, grant: &Gran
     send_read_key(context, job, grant).await
 }
 
-async fn send_read_key(context: &RecoveryContext, job: &Job, grant: &Grant) -> Result<(), RecoveryError> {
+async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Result<(), ImportError> {
     let key = grant.private.expose().to_vec();
     context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
     Ok(())
@@ -62,11 +62,11 @@ async fn send_read_key(context: &RecoveryContext, job: &Job, grant: &Grant) -> R
 
 /// Restores the saved configuration.
 pub async fn run(
-    context: &RecoveryContext,
+    context: &ImportContext,
     job: &mut Job,
     grant: &Grant,
     repository: &Repository<Listed>,
-) -> Result<(), RecoveryError> {
+) -> Result<(), ImportError> {
     let saved = read_configuration(repository, job).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     if job.scope.is_instant() {
@@ -89,15 +89,15 @@ pub async fn run(
 }
 
 struct Configurer<'a> {
-    context: &'a RecoveryContext,
+    context: &'a ImportContext,
     job: &'a mut Job,
     repository: &'a Repository<Listed>,
 }
 
 impl Configurer<'_> {
     /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
-    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, RecoveryError> {
-        let RecoveryContext { state, host, seed, .. } = self.context;
+    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, ImportError> {
+        let ImportContext { state, host, seed, .. } = self.context;
         let id = self.repository.id();
         let keys = self.repository.keys();
         if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
@@ -132,7 +132,7 @@ impl Configurer<'_> {
         policy: &Policy,
         saved: &Configuration,
         adopted: &Site,
-    ) -> Result<Vec<SiteId>, RecoveryError> {
+    ) -> Result<Vec<SiteId>, ImportError> {
         let state = &self.context.state;
         let mut ids = Vec::new();
         for id in policy.spec.sites() {
@@ -151,7 +151,7 @@ impl Configurer<'_> {
     }
 
     /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
-    async fn add_policy(&mut self, saved: &Policy, site: &Site, sites: Vec<SiteId>) -> Result<(), RecoveryError> {
+    async fn add_policy(&mut self, saved: &Policy, site: &Site, sites: Vec<SiteId>) -> Result<(), ImportError> {
         let state = &self.context.state;
         let name = saved.spec.name.clone();
         let mut spec = PolicySpec { site: site.id, ..saved.spec.clone() };
@@ -185,7 +185,7 @@ impl Configurer<'_> {
         self.add(format!("the base of policy {:?}", saved.spec.name), set_base).await
     }
 
-    async fn add_settings(&mut self, saved: &Configuration) -> Result<(), RecoveryError> {
+    async fn add_settings(&mut self, saved: &Configuration) -> Result<(), ImportError> {
         for schedule in &saved.snapshot_schedules {
             let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
@@ -221,7 +221,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), RecoveryError> {
+    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), ImportError> {
         if self.context.state.read(move |view| optional(view.attributes(root))).await?.is_none() {
             self.job.warn(format!(
                 "export {name:?} cannot be mounted, because no backup has its directory {path}: delete the export, or \
@@ -231,7 +231,7 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn delete_unused_snapshots(&self) -> Result<(), RecoveryError> {
+    async fn delete_unused_snapshots(&self) -> Result<(), ImportError> {
         for source in &self.job.sources {
             let Some(snapshot) = source.snapshot else { continue };
             let found = self.context.state.read(move |view| optional(view.snapshot(snapshot))).await?;
@@ -245,13 +245,13 @@ impl Configurer<'_> {
         Ok(())
     }
 
-    async fn add(&mut self, what: String, operation: Operation) -> Result<(), RecoveryError> {
+    async fn add(&mut self, what: String, operation: Operation) -> Result<(), ImportError> {
         let result = self.context.state.propose(operation).await;
         self.check(what, result)
     }
 
     /// Turns a rejection into a warning, so that one setting cannot fail the recovery.
-    fn check(&mut self, what: String, result: Result<Outcome, StateError>) -> Result<(), RecoveryError> {
+    fn check(&mut self, what: String, result: Result<Outcome, StateError>) -> Result<(), ImportError> {
         match result {
             Err(StateError::Rejected(error)) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(StateError::Rejected(error)) => self.job.warn(format!("{what} was not restored: {error}")),

@@ -16,7 +16,7 @@ use types::{
 };
 use wire::JobName;
 
-use crate::RecoveryError;
+use crate::ImportError;
 use crate::job::Job;
 
 /// The services of a node that involve other nodes or its disks.
@@ -39,7 +39,7 @@ pub trait Host: Send + Sync + 'static {
 
 /// Everything that restore jobs need from their node.
 #[derive(Clone)]
-pub struct RecoveryContext {
+pub struct ImportContext {
     /// This cluster.
     pub cluster: ClusterId,
     /// The replicated state.
@@ -60,13 +60,13 @@ pub struct RecoveryContext {
     pub files: Files,
 }
 
-impl RecoveryContext {
+impl ImportContext {
     /// Returns a linearizable view.
-    pub(crate) async fn view(&self) -> Result<View, RecoveryError> {
+    pub(crate) async fn view(&self) -> Result<View, ImportError> {
         Ok(self.state.latest().await?)
     }
 
-    pub(crate) async fn job(&self, id: u64) -> Result<Job, RecoveryError> {
+    pub(crate) async fn job(&self, id: u64) -> Result<Job, ImportError> {
         let stored = self.state.read(move |view| view.record::<Job>(&id.to_string())).await?;
         Ok(stored.ok_or_else(|| missing(id))?.value)
     }
@@ -76,7 +76,7 @@ impl RecoveryContext {
         &self,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<(Job, T), RecoveryError> {
+    ) -> Result<(Job, T), ImportError> {
         self.update_by(By::NODE, id, change).await
     }
 
@@ -86,7 +86,7 @@ impl RecoveryContext {
         by: By,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<(Job, T), RecoveryError> {
+    ) -> Result<(Job, T), ImportError> {
         let read = move |view: &View| Ok::<_, StateError>((view.record::<Job>(&id.to_string())?, view.state_time()));
         let plan = |(stored, now): (Option<Stored<Job>>, Timestamp)| {
             let stored = stored.ok_or_else(|| missing(id))?;
@@ -112,20 +112,20 @@ impl RecoveryContext {
     }
 
     /// Reserves LINs, and returns the number just before the first.
-    pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64, RecoveryError> {
+    pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64, ImportError> {
         match self.state.propose(import(job, ImportStep::ReserveLins { count })).await {
             Ok(Outcome::Lin(before)) => Ok(before.0),
             Ok(other) => Err(ClusterError::unexpected("ReserveLins", &other).into()),
             Err(StateError::Rejected(error @ OperationError::OutOfRange { .. })) => {
-                Err(RecoveryError::rejected(ErrorKind::Corrupt, error.to_string()))
+                Err(ImportError::rejected(ErrorKind::Corrupt, error.to_string()))
             }
             Err(error) => Err(error.into()),
         }
     }
 }
 
-fn missing(id: u64) -> RecoveryError {
-    RecoveryError::rejected(ErrorKind::NotFound, JobName::restore(id).not_found().message)
+fn missing(id: u64) -> ImportError {
+    ImportError::rejected(ErrorKind::NotFound, JobName::restore(id).not_found().message)
 }
 
 /// Returns the operation that applies a step for as long as the job runs.

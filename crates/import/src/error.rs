@@ -8,7 +8,7 @@ use wire::Failure;
 
 /// An error that rejects, interrupts or ends a restore job.
 #[derive(Debug, Error)]
-pub enum RecoveryError {
+pub enum ImportError {
     /// The job is impossible as requested.
     #[error("{message}")]
     Rejected {
@@ -34,7 +34,7 @@ pub enum RecoveryError {
     NoGrant,
 }
 
-impl RecoveryError {
+impl ImportError {
     pub(crate) fn rejected(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self::Rejected { kind, message: message.into() }
     }
@@ -68,7 +68,7 @@ impl RecoveryError {
 
 macro_rules! from_cluster_error {
     ($($source:ty),+) => {$(
-        impl From<$source> for RecoveryError {
+        impl From<$source> for ImportError {
             fn from(error: $source) -> Self {
                 Self::Cluster(error.into())
             }

@@ -7,7 +7,7 @@ use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
 
-use crate::RecoveryError;
+use crate::ImportError;
 use crate::job::{Job, Source};
 
 /// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
@@ -42,7 +42,7 @@ impl Grant {
 
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
     /// read-only unless the job adopts it.
-    pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, RecoveryError> {
+    pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, ImportError> {
         let url = job.site.url.clone();
         let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
@@ -61,6 +61,6 @@ impl Grant {
                 earlier => earlier,
             }
         };
-        Box::pin(opening).await.map_err(RecoveryError::Open)
+        Box::pin(opening).await.map_err(ImportError::Open)
     }
 }

@@ -14,7 +14,7 @@ use repo::{
 };
 use types::{Epoch, Policy};
 
-use crate::RecoveryContext;
+use crate::ImportContext;
 use crate::job::{Job, PathFailure, Source};
 use crate::prepare::{has_last_backup, writer};
 
@@ -26,7 +26,7 @@ pub struct Promoted {
 }
 
 struct Extension<'a> {
-    context: &'a RecoveryContext,
+    context: &'a ImportContext,
     scratch: &'a Path,
     repository: &'a Repository<Listed>,
     journals: Journals,
@@ -37,7 +37,7 @@ struct Extension<'a> {
 
 /// Replaces each source with the newest interval after it, and updates `configuration` to match.
 pub async fn extend_sources(
-    context: &RecoveryContext,
+    context: &ImportContext,
     scratch: &Path,
     repository: &Repository<Listed>,
     job: &mut Job,
@@ -62,7 +62,7 @@ pub async fn extend_sources(
 
 /// Returns a view of the repository in which the anchor of `interval` has the contents as of that interval.
 pub async fn replay(
-    context: &RecoveryContext,
+    context: &ImportContext,
     scratch: &Path,
     repository: &Repository<Listed>,
     interval: Interval,
@@ -72,7 +72,7 @@ pub async fn replay(
     Ok(Box::pin(journals.replay(repository, interval, &options)).await?.0)
 }
 
-fn options(context: &RecoveryContext, scratch: &Path) -> RebuildOptions {
+fn options(context: &ImportContext, scratch: &Path) -> RebuildOptions {
     let dir = scratch.join(context.seed.uuid().to_string());
     RebuildOptions { files: context.files.clone(), seed: context.seed.clone(), dir }
 }

@@ -27,7 +27,7 @@ mod recall;
 mod requests;
 mod runner;
 
-pub use context::{Host, RecoveryContext};
-pub use error::RecoveryError;
+pub use context::{Host, ImportContext};
+pub use error::ImportError;
 pub use job::{get_job, list_jobs};
 pub use runner::ImportTask;

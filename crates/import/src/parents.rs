@@ -6,16 +6,16 @@ use types::{Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Operation,
 use crate::context::optional;
 use crate::copy::XATTRS_PER_STEP;
 use crate::plan::components;
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// Like `mkdir -p`, but does not follow symbolic links. A missing directory gets the owner, mode and extended
 /// attributes of the one at the same path in the backup, if there is one. `source` is the path that is restored.
 pub async fn create(
-    context: &RecoveryContext,
+    context: &ImportContext,
     names: Vec<Name>,
     backup: &Backup,
     source: &[u8],
-) -> Result<Lin, RecoveryError> {
+) -> Result<Lin, ImportError> {
     let mut parent = Lin::ROOT;
     let mut path = Vec::new();
     for name in names {
@@ -48,7 +48,7 @@ async fn new_directory(backup: &Backup, path: &[u8], source: &[u8]) -> Result<Ne
     Ok(NewInode::new(FileKind::Directory, if is_in_journal { 0o700 } else { 0o755 }))
 }
 
-async fn create_directory(context: &RecoveryContext, mut create: Create) -> Result<Lin, RecoveryError> {
+async fn create_directory(context: &ImportContext, mut create: Create) -> Result<Lin, ImportError> {
     // The ACLs must be among the attributes that fit in the first operation.
     let xattrs = &mut create.inode.xattrs;
     xattrs.sort_by_key(|(name, _)| !name.starts_with(b"system."));
@@ -63,12 +63,12 @@ async fn create_directory(context: &RecoveryContext, mut create: Create) -> Resu
     Ok(lin)
 }
 
-fn not_directory(path: &[u8], kind: FileKind) -> RecoveryError {
+fn not_directory(path: &[u8], kind: FileKind) -> ImportError {
     let problem = if kind == FileKind::Symlink {
         "is a symbolic link, which a restore does not follow"
     } else {
         "is not a directory"
     };
     let message = format!("{} {problem}: choose another destination", String::from_utf8_lossy(path));
-    RecoveryError::rejected(ErrorKind::InvalidRequest, message)
+    ImportError::rejected(ErrorKind::InvalidRequest, message)
 }

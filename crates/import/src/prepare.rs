@@ -14,16 +14,16 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// Adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 pub async fn run(
-    context: &RecoveryContext,
+    context: &ImportContext,
     scratch: &Path,
     job: &mut Job,
     grant: &Grant,
     mut repository: Repository<Listed>,
-) -> Result<(), RecoveryError> {
+) -> Result<(), ImportError> {
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view)).await?;
@@ -68,12 +68,12 @@ pub async fn run(
 }
 
 /// Ends the job if its credentials cannot write. The cluster is still empty, so another job can follow.
-fn adoption_error(error: RepoError) -> RecoveryError {
+fn adoption_error(error: RepoError) -> ImportError {
     if error.kind() != ErrorKind::Denied {
         return error.into();
     }
     let advice = "repeat the command with credentials that may write, or rehearse with --no-adopt";
-    RecoveryError::rejected(ErrorKind::Denied, format!("cannot adopt the repository: {error}; {advice}"))
+    ImportError::rejected(ErrorKind::Denied, format!("cannot adopt the repository: {error}; {advice}"))
 }
 
 /// Warns if the repository is not where its last owner had it. Without a kit for the new place, backups must wait for one.
@@ -122,7 +122,7 @@ fn describe_sources(job: &mut Job, configuration: &Configuration) {
 }
 
 /// Returns unused names for what the adoption writes.
-pub fn writer(context: &RecoveryContext, site: &types::Site) -> Writer {
+pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
     Writer {
         generation: site.generation,
         epoch: site.state.epoch,
@@ -135,12 +135,12 @@ pub fn writer(context: &RecoveryContext, site: &types::Site) -> Writer {
 }
 
 async fn prepare_adoption(
-    context: &RecoveryContext,
+    context: &ImportContext,
     site: &types::Site,
     repository: &Repository<Listed>,
     promoted: Promoted,
     configuration: &Configuration,
-) -> Result<CommitTicket, RecoveryError> {
+) -> Result<CommitTicket, ImportError> {
     let writer = writer(context, site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
@@ -165,7 +165,7 @@ pub async fn upload_adoption(job: &Job, repository: &Repository<Listed>) -> Resu
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.
-pub fn check_empty(view: &View) -> Result<(), RecoveryError> {
+pub fn check_empty(view: &View) -> Result<(), ImportError> {
     let contents = [
         (view.usage().inodes > 1 || view.has_deferred_work(), "files"),
         (!view.snapshots()?.is_empty(), "snapshots"),
@@ -180,12 +180,12 @@ pub fn check_empty(view: &View) -> Result<(), RecoveryError> {
         "the cluster is not empty (it has {}): recover into a new cluster, or use `holdfast restore --to-cluster`",
         found.join(", ")
     );
-    Err(RecoveryError::rejected(ErrorKind::Conflict, message))
+    Err(ImportError::rejected(ErrorKind::Conflict, message))
 }
 
 /// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently
 /// replaces a lost one.
-pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>, RecoveryError> {
+pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>, ImportError> {
     let is_newest = |lost: &&repo::LostBackup| repository.head().is_none_or(|head| lost.number > head.number);
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
@@ -200,7 +200,7 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
     if sources.is_empty() {
         let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
         let message = format!("the repository has no backups to recover from{when}");
-        return Err(RecoveryError::rejected(ErrorKind::NotFound, message));
+        return Err(ImportError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)
 }

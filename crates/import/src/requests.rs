@@ -16,23 +16,19 @@ use crate::context::optional;
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source, Stage};
 use crate::plan::components;
-use crate::{RecoveryContext, RecoveryError, parents, prepare};
+use crate::{ImportContext, ImportError, parents, prepare};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
 /// Ended jobs that stay listed.
 const ENDED_MAX: usize = 20;
 
-impl RecoveryContext {
+impl ImportContext {
     /// Starts a job, or finds an equal one that is running. Returns its name.
     ///
     /// # Errors
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
-    pub async fn start(
-        &self,
-        principal: Principal,
-        request: v1::StartRestoreRequest,
-    ) -> Result<JobName, RecoveryError> {
+    pub async fn start(&self, principal: Principal, request: v1::StartRestoreRequest) -> Result<JobName, ImportError> {
         let (grant, mut site) = match request.site {
             Some(id) => self.site_grant(SiteId(id), &request).await?,
             None => parse(&request)?,
@@ -57,7 +53,7 @@ impl RecoveryContext {
             Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
                 let message =
                     format!("job {} has already added the site at {}", JobName::restore(equal.id), equal.site.url);
-                return Err(RecoveryError::rejected(ErrorKind::Conflict, message));
+                return Err(ImportError::rejected(ErrorKind::Conflict, message));
             }
             Some(equal) => {
                 let relocate = |equal: &mut Job| {
@@ -75,22 +71,22 @@ impl RecoveryContext {
     }
 
     /// Stops a job, unless it has ended.
-    pub fn cancel(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), RecoveryError>> {
+    pub fn cancel(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), ImportError>> {
         let by = By::user(principal, Action::CancelJob, JobName::restore(id).to_string());
         Box::pin(async move { self.update_by(by, id, |job| job.enter(Stage::Cancelled)).await.map(drop) })
     }
 
     /// Accepts the result of a job that has ended, so that it no longer counts as incomplete.
-    pub fn dismiss(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), RecoveryError>> {
+    pub fn dismiss(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), ImportError>> {
         let by = By::user(principal, Action::DismissJob, JobName::restore(id).to_string());
         let dismiss = |job: &mut Job| job.is_dismissed = job.has_ended();
         Box::pin(async move { self.update_by(by, id, dismiss).await.map(drop) })
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request or else the site's read key.
-    async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryError> {
+    async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
         if !matches!(request.scope, Some(Requested::Path(_))) {
-            return Err(RecoveryError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
+            return Err(ImportError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
         }
         let record = self.state.read(move |view| view.site(id)).await?;
         let keystore = self.keystore.clone();
@@ -103,9 +99,8 @@ impl RecoveryContext {
                 (verified.map(|key| PrivateKey::new(Secret::new(*key.expose()))), "that is not the key")
             };
             let message = format!("{problem} of site {:?}: use the site's recovery kit", record.name);
-            let private = private.ok_or_else(|| RecoveryError::rejected(ErrorKind::Denied, message))?;
-            let credentials =
-                site_credentials(&keystore, &record).map_err(|error| RecoveryError::Open(error.into()))?;
+            let private = private.ok_or_else(|| ImportError::rejected(ErrorKind::Denied, message))?;
+            let credentials = site_credentials(&keystore, &record).map_err(|error| ImportError::Open(error.into()))?;
             let mut site = Site::proposed(String::new(), record.url, record.repository, Generation::READ_ONLY);
             site.settings = record.settings;
             Ok((Grant { private, credentials }, site))
@@ -113,7 +108,7 @@ impl RecoveryContext {
         .await
     }
 
-    async fn jobs(&self) -> Result<Vec<Job>, RecoveryError> {
+    async fn jobs(&self) -> Result<Vec<Job>, ImportError> {
         let records = self.state.read(|view| view.records::<Job>()).await?;
         let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
         jobs.sort_by_key(|job| std::cmp::Reverse(job.id));
@@ -121,7 +116,7 @@ impl RecoveryContext {
     }
 
     /// Creates the record of a new job. `jobs` are the existing ones, newest first.
-    async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, RecoveryError> {
+    async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, ImportError> {
         check_exclusion(&job, jobs)?;
         let view = self.view().await?;
         (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
@@ -152,8 +147,8 @@ impl RecoveryContext {
         v1::RestorePath { backup, interval, path, destination }: v1::RestorePath,
         site: Site,
         repository: &Repository<Listed>,
-    ) -> Result<Job, RecoveryError> {
-        let not_found = |message| RecoveryError::rejected(ErrorKind::NotFound, message);
+    ) -> Result<Job, ImportError> {
+        let not_found = |message| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
         let mut source = Source::of(info);
@@ -177,8 +172,8 @@ impl RecoveryContext {
     }
 }
 
-fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryError> {
-    let invalid = |message: String| RecoveryError::rejected(ErrorKind::InvalidRequest, message);
+fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
+    let invalid = |message: String| ImportError::rejected(ErrorKind::InvalidRequest, message);
     let length = InvalidMessage::Length { field: "private_key", found: request.private_key.len(), expected: 32 };
     let private = PrivateKey::new(Secret::new(request.private_key.as_ref().try_into().map_err(|_| length)?));
     let credentials = Credentials::decode(&request.credentials).map_err(|error| invalid(error.to_string()))?;
@@ -188,10 +183,10 @@ fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryErr
     Ok((Grant { private, credentials }, site))
 }
 
-fn destination_names(destination: &[u8]) -> Result<Vec<Name>, RecoveryError> {
+fn destination_names(destination: &[u8]) -> Result<Vec<Name>, ImportError> {
     let invalid = |reason: String| {
         let message = format!("invalid destination {}: {reason}", String::from_utf8_lossy(destination));
-        RecoveryError::rejected(ErrorKind::InvalidRequest, message)
+        ImportError::rejected(ErrorKind::InvalidRequest, message)
     };
     if !destination.starts_with(b"/") {
         return Err(invalid("it must be an absolute path".to_owned()));
@@ -204,21 +199,21 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>, RecoveryError> {
 }
 
 /// A recovery runs alone, and other jobs are limited in number.
-fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), RecoveryError> {
+fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), ImportError> {
     let running: Vec<_> = jobs.iter().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
     match running.last() {
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
             let name = JobName::restore(*id);
             let message = format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`");
-            Err(RecoveryError::rejected(ErrorKind::Conflict, message))
+            Err(ImportError::rejected(ErrorKind::Conflict, message))
         }
         _ => Ok(()),
     }
 }
 
 /// Fails if the job would overwrite something. Otherwise returns its audit event.
-fn check_destination(view: &View, job: &Job) -> Result<(Action, String), RecoveryError> {
+fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
     match &job.scope {
         Scope::Cluster { .. } => prepare::check_empty(view).map(|()| (Action::RecoverCluster, job.site.url.clone())),
         Scope::Path { destination, parent, name, .. } => match optional(view.lookup(*parent, name))? {
@@ -228,8 +223,8 @@ fn check_destination(view: &View, job: &Job) -> Result<(Action, String), Recover
     }
 }
 
-fn exists(destination: &[u8]) -> RecoveryError {
+fn exists(destination: &[u8]) -> ImportError {
     let destination = String::from_utf8_lossy(destination);
     let message = format!("{destination} already exists in the cluster: restore to a new path, then rename it");
-    RecoveryError::rejected(ErrorKind::AlreadyExists, message)
+    ImportError::rejected(ErrorKind::AlreadyExists, message)
 }

@@ -20,7 +20,7 @@ use wire::JobName;
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Stage, Worker};
 use crate::plan::Plan;
-use crate::{RecoveryContext, RecoveryError, configure, copy, journal, prepare, recall};
+use crate::{ImportContext, ImportError, configure, copy, journal, prepare, recall};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 const WORKERS: u8 = 3;
@@ -34,7 +34,7 @@ const GRANT_ATTEMPTS: u32 = 100;
 
 /// The background task that starts and stops a runner for each job.
 pub struct ImportTask {
-    context: RecoveryContext,
+    context: ImportContext,
     scratch: PathBuf,
     runners: Supervisor<u64>,
     is_scratch_empty: bool,
@@ -42,7 +42,7 @@ pub struct ImportTask {
 
 impl ImportTask {
     /// Creates the task. Runners are spawned by `tasks`, and keep their plans in the directory `scratch`.
-    pub fn new(context: RecoveryContext, tasks: &TaskRunner, scratch: PathBuf) -> Self {
+    pub fn new(context: ImportContext, tasks: &TaskRunner, scratch: PathBuf) -> Self {
         Self { context, scratch, runners: tasks.supervisor(RETRY_DELAY), is_scratch_empty: false }
     }
 
@@ -92,7 +92,7 @@ fn running_jobs(view: View) -> Result<BTreeMap<u64, bool>, StoreError> {
 
 /// This node's part in one job.
 struct Runner {
-    context: RecoveryContext,
+    context: ImportContext,
     scratch: PathBuf,
     id: u64,
     /// The plan for a source, which is kept across retries.
@@ -119,7 +119,7 @@ impl Runner {
     }
 
     /// Fails the job, or offers this node's units to the others.
-    async fn report(&self, seen: &Job, error: &RecoveryError) {
+    async fn report(&self, seen: &Job, error: &ImportError) {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
         let is_permanent = error.is_permanent();
@@ -139,12 +139,12 @@ impl Runner {
     }
 
     /// Returns once the job has left its stage.
-    async fn run_stage(&mut self, job: &Job) -> Result<(), RecoveryError> {
+    async fn run_stage(&mut self, job: &Job) -> Result<(), ImportError> {
         match job.stage {
             Stage::Copy(index) => {
                 let repository = self.grant().await?.open(job, &self.context.clock).await?;
                 let result = Box::pin(self.copy(job, index, &repository)).await;
-                if result.as_ref().is_err_and(RecoveryError::is_damage) {
+                if result.as_ref().is_err_and(ImportError::is_damage) {
                     self.check_not_pruned(job, repository.manifest().pruned).await?;
                 }
                 result
@@ -165,7 +165,7 @@ impl Runner {
     }
 
     /// Runs a stage that has a single unit.
-    async fn run_alone(&self, job: &mut Job) -> Result<(), RecoveryError> {
+    async fn run_alone(&self, job: &mut Job) -> Result<(), ImportError> {
         let context = &self.context;
         match job.stage {
             Stage::Snapshot(index) => {
@@ -187,7 +187,7 @@ impl Runner {
         }
     }
 
-    async fn recall(&self, worker: Worker, job: &Job) -> Result<(), RecoveryError> {
+    async fn recall(&self, worker: Worker, job: &Job) -> Result<(), ImportError> {
         while let Some(unit) = self.claim(job, worker).await? {
             let report = Box::pin(recall::files(&self.context, job.recall_range(unit))).await?;
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
@@ -195,7 +195,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn grant(&self) -> Result<Grant, RecoveryError> {
+    async fn grant(&self) -> Result<Grant, ImportError> {
         for attempt in 0..GRANT_ATTEMPTS {
             let keystore = self.context.keystore.clone();
             let id = self.id;
@@ -209,16 +209,16 @@ impl Runner {
                 _ => self.context.clock.sleep(POLL_BUSY).await,
             }
         }
-        Err(RecoveryError::NoGrant)
+        Err(ImportError::NoGrant)
     }
 
-    async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), RecoveryError> {
+    async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), ImportError> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
         let repository = &match source.interval {
             Some(interval) => Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?,
             None => repository.clone(),
         };
-        let deleted = |error: repo::RepoError| RecoveryError::rejected(error.kind(), error.to_string());
+        let deleted = |error: repo::RepoError| ImportError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
         let is_current =
             |plan: &Plan| job.queue.plan == Some(plan.summary) && plan.pruned == repository.manifest().pruned;
@@ -241,7 +241,7 @@ impl Runner {
 
     /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts
     /// again and skips the files that exist. It also starts again after a pass that had to leave out archived files.
-    async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job, RecoveryError> {
+    async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job, ImportError> {
         let job = self.context.job(self.id).await?;
         let offset = match job.lin_offset {
             Some(offset) => offset,
@@ -257,7 +257,7 @@ impl Runner {
         Ok(self.context.update(self.id, publish).await?.0)
     }
 
-    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup) -> Result<(), RecoveryError> {
+    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup) -> Result<(), ImportError> {
         while let Some(unit) = self.claim(job, worker).await? {
             let items = plan.read(unit).await?;
             let report = Box::pin(copy::run(&self.context, job, backup, unit, items)).await?;
@@ -270,13 +270,13 @@ impl Runner {
     }
 
     /// Rules out that objects are missing only because a prune has replaced them.
-    async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), RecoveryError> {
+    async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), ImportError> {
         let repository = self.grant().await?.open(job, &self.context.clock).await?;
-        if repository.manifest().pruned == pruned { Ok(()) } else { Err(RecoveryError::Pruned) }
+        if repository.manifest().pruned == pruned { Ok(()) } else { Err(ImportError::Pruned) }
     }
 
     /// Waits for a unit. Returns `None` once the job has left the stage, or no unit is left in it.
-    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, RecoveryError> {
+    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, ImportError> {
         let is_online = |node| node == worker.node || self.context.host.is_online(node);
         let mut delay = POLL_BUSY;
         loop {
@@ -294,7 +294,7 @@ impl Runner {
         &self,
         seen: &Job,
         change: impl Fn(&mut Job) -> T + Send + Sync,
-    ) -> Result<Option<T>, RecoveryError> {
+    ) -> Result<Option<T>, ImportError> {
         Ok(self.context.update(self.id, |job| job.has_same_units(seen).then(|| change(job))).await?.1)
     }
 
@@ -303,6 +303,6 @@ impl Runner {
     }
 }
 
-pub fn no_source() -> RecoveryError {
-    RecoveryError::rejected(ErrorKind::Internal, "the job's stage refers to a backup that it does not list")
+pub fn no_source() -> ImportError {
+    ImportError::rejected(ErrorKind::Internal, "the job's stage refers to a backup that it does not list")
 }

@@ -65,13 +65,13 @@ pub struct FailedPath {
 
 /// Why a path cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct PathFault {
     reason: String,
     kind: ErrorKind,
     is_archived: bool,
 }
 
-impl Failure {
+impl PathFault {
     /// Creates a failure caused by inconsistent tables.
     pub(crate) fn tables(reason: &str) -> Self {
         Self { reason: format!("{reason}: the tables are damaged"), kind: ErrorKind::Corrupt, is_archived: false }
@@ -95,10 +95,10 @@ impl Report {
     pub(crate) fn skip_unreadable(&mut self, path: &RelativePath) {
         self.unreadable += 1;
         let reason = "not restored: the file was unreadable when this backup was taken".to_owned();
-        self.fail(path, Failure { reason, kind: ErrorKind::NotFound, is_archived: false });
+        self.fail(path, PathFault { reason, kind: ErrorKind::NotFound, is_archived: false });
     }
 
-    pub(crate) fn fail(&mut self, path: &RelativePath, Failure { reason, kind, is_archived }: Failure) {
+    pub(crate) fn fail(&mut self, path: &RelativePath, PathFault { reason, kind, is_archived }: PathFault) {
         self.failed += 1;
         self.damaged += u64::from(kind == ErrorKind::Corrupt);
         self.archived += u64::from(is_archived);

@@ -20,7 +20,7 @@ use types::{Epoch, Policy, PolicyId, PolicySpec, SetId, SiteId};
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
 use crate::retention::{self, Decision, Reason};
-use crate::sites::maintenance::session::{Lock, Session};
+use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data.
@@ -74,7 +74,7 @@ impl Maintainer {
         grace: Duration,
         progress: &Progress,
     ) -> Result<Pruned, MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
         lock.release(result.is_ok()).await?;
@@ -86,7 +86,7 @@ impl Maintainer {
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
     pub(crate) async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let (head, policies) = session.head().await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = retention::apply(&mut manifest, &policies);
@@ -127,7 +127,7 @@ impl Maintainer {
         site: SiteId,
         damaged: BTreeSet<ObjectNumber>,
     ) -> Result<PruneReport, MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
         let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing, &Progress::default())).await;
@@ -141,7 +141,7 @@ impl Maintainer {
     /// # Errors
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
     pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<(), MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let name = &session.record.name;
         let change = |manifest: &mut Manifest, policies: &[Policy]| edit.apply(manifest, policies, name, backup);
@@ -199,7 +199,7 @@ impl Maintainer {
     }
 }
 
-async fn sweep(session: &Session, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
+async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
     // An adoption that is under way builds on runs that this cluster may since have released.
     session.check_owner().await?;
     let now = session.view().await?.state_time();

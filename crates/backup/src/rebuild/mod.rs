@@ -26,7 +26,7 @@ use repo::{
 use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
 use wire::v1::RebuildReport;
 
-use crate::sites::maintenance::session::{Lock, Session};
+use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
 use crate::sites::{Repositories, Verification};
 
@@ -92,7 +92,7 @@ impl Maintainer {
             return Err(MaintenanceError::CannotRebuild { site: record.name, reason: problems.join("; ") });
         }
         Box::pin(self.recreate(&record, key)).await?;
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let mut rebuild = Copying {
             maintainer: self,
@@ -230,7 +230,7 @@ impl Copying<'_> {
         if self.lost.is_empty() {
             return Ok(damaged);
         }
-        let Session { record, site, keys, .. } = self.lock.session;
+        let ClaimedSite { record, site, keys, .. } = self.lock.session;
         let repository = Box::pin(Repository::with_keys(site, record.repository, keys).list()).await?;
         for info in repository.backups() {
             let backup = repository.at(info.set, info.epoch)?;
@@ -248,7 +248,7 @@ impl Copying<'_> {
 
     /// Counts the blocks that are tiered to the site, but that it does not have. Only those of backups were copied.
     async fn count_lost_tiered_blocks(&self) -> Result<usize, MaintenanceError> {
-        let Session { record, keys, .. } = self.lock.session;
+        let ClaimedSite { record, keys, .. } = self.lock.session;
         let (inventory, _) = Box::pin(self.inventory()).await?;
         let view = self.lock.session.view().await?;
         let mut after = None;
@@ -269,7 +269,7 @@ impl Copying<'_> {
     }
 
     async fn inventory(&self) -> Result<(Inventory, Vec<Policy>), MaintenanceError> {
-        let Session { record, site, keys, .. } = self.lock.session;
+        let ClaimedSite { record, site, keys, .. } = self.lock.session;
         let (head, policies) = self.lock.session.head().await?;
         let name = head.map(|head| head.commit.name().to_string());
         Ok((Box::pin(Inventory::open(site, record.repository, keys, name.as_deref())).await?, policies))

@@ -11,7 +11,7 @@ use types::{
 use wire::Failure;
 
 use super::SiteAdmin;
-use super::maintenance::session::Session;
+use super::maintenance::session::ClaimedSite;
 use super::maintenance::{Maintainer, MaintenanceError};
 
 impl SiteAdmin {
@@ -80,7 +80,7 @@ impl SiteAdmin {
 impl Maintainer {
     /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation.
     pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
-        let session = Box::pin(Session::open(self, site)).await?;
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[Policy]| Ok(()))).await;
         lock.release(false).await?;

@@ -146,7 +146,7 @@ impl SegmentFiles {
         self.files.sync_dir(&self.dir)
     }
 
-    /// Punches out a dead record's payload. Failure is only logged, since compaction reclaims the space later.
+    /// Punches out a dead record's payload. WriteFault is only logged, since compaction reclaims the space later.
     pub(crate) fn punch_hole(&self, row: &Row) {
         if self.punch_unsupported.load(Ordering::Relaxed) || self.is_retired(row.segment) {
             return;

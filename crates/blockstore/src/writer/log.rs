@@ -19,7 +19,7 @@ pub(crate) struct Log {
     segments: Arc<SegmentFiles>,
     active: ActiveSegment,
     segment_bytes: u64,
-    failure: Option<Failure>,
+    failure: Option<WriteFault>,
     /// The fault, shared with other threads.
     fault: FaultLatch,
     syncs: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Log {
 
 /// Why a write was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum WriteFault {
     /// The disk is full. Later writes may succeed.
     NoSpace { needed: u64 },
     /// The log is read-only until the volume is reopened.
@@ -61,7 +61,7 @@ impl Log {
     }
 
     /// Appends a record to the active segment and returns its index row.
-    pub(crate) fn append(&mut self, header: RecordHeader, payload: &[u8]) -> Result<Row, Failure> {
+    pub(crate) fn append(&mut self, header: RecordHeader, payload: &[u8]) -> Result<Row, WriteFault> {
         self.check()?;
         let appended = self.active.append(header, payload);
         let offset = appended.map_err(|error| self.fail(&error, header.record_length()))?;
@@ -69,7 +69,7 @@ impl Log {
     }
 
     /// Syncs appended records, then commits `changes`. A failure is sticky until [`Log::make_durable`].
-    pub(crate) fn commit(&mut self, mut changes: Changes<'_>) -> Result<(), Failure> {
+    pub(crate) fn commit(&mut self, mut changes: Changes<'_>) -> Result<(), WriteFault> {
         self.check()?;
         self.sync()?;
         let covered = changes.cover(self.covered()).and_then(|()| changes.commit());
@@ -77,7 +77,7 @@ impl Log {
     }
 
     /// Closes the active segment, which must be fully committed, and starts the next.
-    pub(crate) fn begin_segment(&mut self, index: &Index) -> Result<(), Failure> {
+    pub(crate) fn begin_segment(&mut self, index: &Index) -> Result<(), WriteFault> {
         let closed = self.active.number();
         let length = self.active.length();
         let id = self.segments.id(self.segments.next_number(Some(closed)));
@@ -93,17 +93,17 @@ impl Log {
     pub(crate) fn abandon_lost_segment(&mut self, index: &Index) {
         let lost = self.active.number().0;
         // Any other failure has already made the log read-only.
-        if let Err(Failure::NoSpace { .. }) = self.begin_segment(index).and_then(|()| self.commit(index.changes())) {
-            self.set_failure(Failure::ReadOnly {
+        if let Err(WriteFault::NoSpace { .. }) = self.begin_segment(index).and_then(|()| self.commit(index.changes())) {
+            self.set_failure(WriteFault::ReadOnly {
                 reason: format!("segment {lost} is lost and there is no space for a new one"),
             });
         }
     }
 
     /// Commits appended records, or rolls them back if the disk is full.
-    pub(crate) fn make_durable(&mut self, changes: Changes<'_>) -> Result<(), Failure> {
+    pub(crate) fn make_durable(&mut self, changes: Changes<'_>) -> Result<(), WriteFault> {
         let result = self.commit(changes);
-        if let Some(Failure::NoSpace { .. }) = self.failure {
+        if let Some(WriteFault::NoSpace { .. }) = self.failure {
             self.recover_from_full();
         }
         result
@@ -129,11 +129,11 @@ impl Log {
         std::mem::take(&mut self.syncs)
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), WriteFault> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    fn sync(&mut self) -> Result<(), Failure> {
+    fn sync(&mut self) -> Result<(), WriteFault> {
         if self.active.is_synced() {
             return Ok(());
         }
@@ -148,21 +148,21 @@ impl Log {
         LogPosition { volume: id.volume, segment: id.number, offset: self.active.length() }
     }
 
-    fn fail(&mut self, error: &FileError, needed: u64) -> Failure {
+    fn fail(&mut self, error: &FileError, needed: u64) -> WriteFault {
         let failure = if error.is_no_space() && error.operation != FileOperation::Sync {
-            Failure::NoSpace { needed }
+            WriteFault::NoSpace { needed }
         } else {
-            Failure::ReadOnly { reason: error.to_string() }
+            WriteFault::ReadOnly { reason: error.to_string() }
         };
         self.set_failure(failure)
     }
 
-    fn fail_index(&mut self, error: &BlockStoreError) -> Failure {
-        self.set_failure(Failure::ReadOnly { reason: error.to_string() })
+    fn fail_index(&mut self, error: &BlockStoreError) -> WriteFault {
+        self.set_failure(WriteFault::ReadOnly { reason: error.to_string() })
     }
 
-    fn set_failure(&mut self, failure: Failure) -> Failure {
-        if let Failure::ReadOnly { reason } = &failure {
+    fn set_failure(&mut self, failure: WriteFault) -> WriteFault {
+        if let WriteFault::ReadOnly { reason } = &failure {
             tracing::error!(%reason, "volume is now read-only");
             self.fault.set(reason);
         }
@@ -172,7 +172,7 @@ impl Log {
     fn recover_from_full(&mut self) {
         self.failure = None;
         if let Err(error) = self.active.roll_back() {
-            self.set_failure(Failure::ReadOnly { reason: error.to_string() });
+            self.set_failure(WriteFault::ReadOnly { reason: error.to_string() });
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use types::{BlockId, Digest, VolumeId};
 
 pub(crate) use self::command::{Command, NewRecord, Put, Relocation, Reply};
-pub(crate) use self::log::{Failure, Log};
+pub(crate) use self::log::{Log, WriteFault};
 use crate::format::record::RecordHeader;
 use crate::index::{Changes, Index, Row, RowState};
 use crate::metrics::VolumeMetrics;
@@ -212,7 +212,7 @@ impl Writer {
     }
 
     /// Commits the batch so far and starts a new segment.
-    fn begin_segment(&mut self, batch: &mut Batch<'_>) -> Result<(), Failure> {
+    fn begin_segment(&mut self, batch: &mut Batch<'_>) -> Result<(), WriteFault> {
         self.log.commit(batch.changes.take())?;
         self.reclaim(&std::mem::take(&mut batch.dead));
         self.uncounted = 0;
@@ -220,7 +220,7 @@ impl Writer {
     }
 
     /// Syncs the batch, commits it to the index, then reclaims superseded records.
-    fn make_durable(&mut self, batch: Batch<'_>) -> Result<(), Failure> {
+    fn make_durable(&mut self, batch: Batch<'_>) -> Result<(), WriteFault> {
         let result = self.log.make_durable(batch.changes);
         self.metrics.syncs.inc_by(self.log.take_syncs());
         if result.is_ok() {
@@ -276,12 +276,12 @@ impl Writer {
         Err(BlockStoreError::NoSpace { volume: self.volume, free, needed, reserve: 0 })
     }
 
-    fn error(&self, failure: &Failure) -> BlockStoreError {
+    fn error(&self, failure: &WriteFault) -> BlockStoreError {
         let volume = self.volume;
         let reserve = self.options.reserve_bytes;
         match failure {
-            Failure::NoSpace { needed } => BlockStoreError::NoSpace { volume, free: 0, needed: *needed, reserve },
-            Failure::ReadOnly { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },
+            WriteFault::NoSpace { needed } => BlockStoreError::NoSpace { volume, free: 0, needed: *needed, reserve },
+            WriteFault::ReadOnly { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },
         }
     }
 }

@@ -18,11 +18,11 @@ use types::{
 };
 
 use self::fetch::{Payload, Wanted, fetch};
-use self::session::{NewBlock, Session};
+use self::session::{NewBlock, Publisher};
 use crate::context::optional;
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// Smaller files use the placement group of their directory (docs/protocols.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
@@ -36,13 +36,13 @@ type Part<'a> = (&'a Item, &'a [(u64, ExtentRecord)]);
 
 /// Restores the items of a unit. Running it again does no harm.
 pub async fn run(
-    context: &RecoveryContext,
+    context: &ImportContext,
     job: &Job,
     backup: &Backup,
     unit: u64,
     items: Vec<Item>,
-) -> Result<Report, RecoveryError> {
-    let copier = Copier { context, job, backup, unit, session: Session::open(context, job).await? };
+) -> Result<Report, ImportError> {
+    let copier = Copier { context, job, backup, unit, session: Publisher::open(context, job).await? };
     let result = copier.restore(&items).await;
     // After an error, the session keeps a large file for the next attempt until its lease expires.
     if result.is_ok() || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
@@ -52,11 +52,11 @@ pub async fn run(
 }
 
 struct Copier<'a> {
-    context: &'a RecoveryContext,
+    context: &'a ImportContext,
     job: &'a Job,
     backup: &'a Backup,
     unit: u64,
-    session: Session<'a>,
+    session: Publisher<'a>,
 }
 
 /// How much of an item is already in the cluster.
@@ -69,7 +69,7 @@ enum Found {
 
 impl Copier<'_> {
     /// Returns the failure of each item, if any.
-    async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>, RecoveryError> {
+    async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>, ImportError> {
         let found = self.find(items).await?;
         let mut parts = Vec::with_capacity(items.len());
         for (item, found) in items.iter().zip(&found) {
@@ -94,7 +94,7 @@ impl Copier<'_> {
         Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
     }
 
-    async fn find(&self, items: &[Item]) -> Result<Vec<Found>, RecoveryError> {
+    async fn find(&self, items: &[Item]) -> Result<Vec<Found>, ImportError> {
         let lins: Vec<_> = items.iter().map(|item| self.lin(item.lin)).collect();
         let find = |view: &View, lin| {
             Ok(match optional(view.attributes(lin))? {
@@ -110,7 +110,7 @@ impl Copier<'_> {
     }
 
     /// Copies data from the repository into blocks, and returns the content of each part.
-    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, RecoveryError> {
+    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, ImportError> {
         let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
         let mut wanted = Vec::new();
         let mut contents = Vec::new();
@@ -158,7 +158,7 @@ impl Copier<'_> {
         item: &Item,
         source: Lin,
         mut written: u64,
-    ) -> Result<Result<(), PathFailure>, RecoveryError> {
+    ) -> Result<Result<(), PathFailure>, ImportError> {
         if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
             return Ok(Err(rejection));
         }
@@ -193,7 +193,7 @@ impl Copier<'_> {
         }
     }
 
-    async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>, RecoveryError> {
+    async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>, ImportError> {
         Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().map(PathFailure::Rejected))
     }
 
@@ -235,7 +235,7 @@ impl Copier<'_> {
     }
 
     /// Counts the results. If the destination itself was rejected, the job fails.
-    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, RecoveryError> {
+    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, ImportError> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
         let mut report = Report { archived: self.archived_objects(archived).await?, ..Report::default() };
@@ -249,7 +249,7 @@ impl Copier<'_> {
             };
             let path = self.path(item).await?;
             if let (Some((Item::DESTINATION, _)), PathFailure::Rejected(error)) = (item.links.first(), &failure) {
-                return Err(RecoveryError::rejected(error.kind(), format!("cannot create {path}: {error}")));
+                return Err(ImportError::rejected(error.kind(), format!("cannot create {path}: {error}")));
             }
             report.fail(&path, &failure);
         }
@@ -257,7 +257,7 @@ impl Copier<'_> {
     }
 
     /// Updates the modification time of a directory, by which clients notice its new entry.
-    async fn touch(&self, lin: Lin) -> Result<(), RecoveryError> {
+    async fn touch(&self, lin: Lin) -> Result<(), ImportError> {
         let mtime = Some(self.context.view().await?.state_time());
         let touch = Change::SetAttributes { lin, changes: AttributeChanges { mtime, ..AttributeChanges::default() } };
         match self.context.state.propose(Operation::Change(touch)).await {
@@ -266,7 +266,7 @@ impl Copier<'_> {
         }
     }
 
-    async fn path(&self, item: &Item) -> Result<String, RecoveryError> {
+    async fn path(&self, item: &Item) -> Result<String, ImportError> {
         let Some((parent, name)) = item.links.first() else { return Ok("/".to_owned()) };
         let parent = self.lin(*parent);
         let directory = self.context.state.read_local(move |view| optional(view.directory_path(parent))).await?;
@@ -309,7 +309,7 @@ async fn next_part(
     rows: &mut RowStream<ExtentRow>,
     start: u64,
     scope: &Scope,
-) -> Result<Option<Vec<(u64, ExtentRecord)>>, RecoveryError> {
+) -> Result<Option<Vec<(u64, ExtentRecord)>>, ImportError> {
     let mut extents = Vec::new();
     let mut bytes = 0;
     while bytes < UNIT_BYTES

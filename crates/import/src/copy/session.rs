@@ -17,7 +17,7 @@ use types::{
 use wire::Failure;
 
 use crate::job::Job;
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// Placement groups tried for each request, when some lack a quorum or space.
 const GROUPS_TRIED: u32 = 8;
@@ -36,8 +36,8 @@ pub struct NewBlock {
 
 /// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends
 /// (docs/protocols.md#orphans).
-pub struct Session<'a> {
-    context: &'a RecoveryContext,
+pub struct Publisher<'a> {
+    context: &'a ImportContext,
     job: &'a Job,
     pub id: SessionId,
     next_block: AtomicU64,
@@ -45,8 +45,8 @@ pub struct Session<'a> {
     tiered: Mutex<BTreeMap<BlockId, CloudCopy>>,
 }
 
-impl<'a> Session<'a> {
-    pub async fn open(context: &'a RecoveryContext, job: &'a Job) -> Result<Self, RecoveryError> {
+impl<'a> Publisher<'a> {
+    pub async fn open(context: &'a ImportContext, job: &'a Job) -> Result<Self, ImportError> {
         match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
             Outcome::Session(id) => {
                 Ok(Self { context, job, id, next_block: AtomicU64::new(0), tiered: Mutex::default() })
@@ -82,7 +82,7 @@ impl<'a> Session<'a> {
     }
 
     /// Stores blocks on a quorum of replicas, and returns their extents in order.
-    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>, RecoveryError> {
+    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>, ImportError> {
         if blocks.is_empty() {
             return Ok(Vec::new());
         }
@@ -150,7 +150,7 @@ impl<'a> Session<'a> {
 
     /// Applies the steps of several inodes, in order. Returns for each inode the first rejection that retrying cannot
     /// overcome.
-    pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, RecoveryError> {
+    pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, ImportError> {
         self.context.host.check_growth()?;
         let mut rejections = vec![None; inodes.len()];
         let mut batch = Vec::new();

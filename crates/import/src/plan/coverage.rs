@@ -4,7 +4,7 @@ use exclude::Excludes;
 use repo::BackupInfo;
 use types::{ErrorKind, FileKind, SetDefinition};
 
-use crate::RecoveryError;
+use crate::ImportError;
 
 /// The paths that one backup's set selects (docs/protocols.md#set-membership).
 pub struct Coverage {
@@ -25,11 +25,11 @@ pub struct Candidate<'a> {
 
 impl Coverage {
     /// Without its definition, a backup counts as excluding nothing.
-    pub fn new(backup: &BackupInfo, definition: Option<SetDefinition>) -> Result<Self, RecoveryError> {
+    pub fn new(backup: &BackupInfo, definition: Option<SetDefinition>) -> Result<Self, ImportError> {
         let roots = backup.roots.iter().map(|root| root.path.strip_suffix(b"/").unwrap_or(&root.path).to_vec());
         let definition = definition.unwrap_or_default();
         let excludes = Excludes::new(&definition.excludes, &definition.paths);
-        let excludes = excludes.map_err(|error| RecoveryError::rejected(ErrorKind::Corrupt, error.to_string()))?;
+        let excludes = excludes.map_err(|error| ImportError::rejected(ErrorKind::Corrupt, error.to_string()))?;
         Ok(Self { roots: roots.collect(), definition, excludes })
     }
 

@@ -25,7 +25,7 @@ use self::newer::Newer;
 use self::walk::Walk;
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
-use crate::{RecoveryContext, RecoveryError};
+use crate::{ImportContext, ImportError};
 
 /// A unit is closed at this many bytes of data and metadata. A larger file is written in parts of this size.
 pub const UNIT_BYTES: u64 = 16 << 20;
@@ -53,12 +53,12 @@ impl Drop for StopOnDrop {
 impl Plan {
     /// Plans the job's source number `index`, with temporary files in `dir`.
     pub async fn build(
-        context: &RecoveryContext,
+        context: &ImportContext,
         dir: PathBuf,
         job: &Job,
         index: usize,
         repository: &Repository<Listed>,
-    ) -> Result<Self, RecoveryError> {
+    ) -> Result<Self, ImportError> {
         let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
         let backup = repository.at(source.set, source.epoch)?;
         let mut coverage = Vec::new();
@@ -75,7 +75,7 @@ impl Plan {
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
         let planned = blocking(move || {
-            let deleted = |error: namespace::Failure| RecoveryError::rejected(error.kind(), error.to_string());
+            let deleted = |error: namespace::Failure| ImportError::rejected(error.kind(), error.to_string());
             let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
             drop(view);
             files.create_dirs(&dir)?;
@@ -84,14 +84,14 @@ impl Plan {
             let newer = snapshot.map(|view| Newer { view, coverage, spare_lins, recreated: BTreeMap::new() });
             let units = UnitWriter::new(file, scope.clone());
             let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), units);
-            let cancelled = || Err(RecoveryError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
+            let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
         });
         Ok(Self { pruned: repository.manifest().pruned, ..planned.await? })
     }
 
-    pub async fn read(&self, unit: u64) -> Result<Vec<Item>, RecoveryError> {
-        let corrupt = move || RecoveryError::rejected(ErrorKind::Internal, format!("work unit {unit} is unreadable"));
+    pub async fn read(&self, unit: u64) -> Result<Vec<Item>, ImportError> {
+        let corrupt = move || ImportError::rejected(ErrorKind::Internal, format!("work unit {unit} is unreadable"));
         let range = usize::try_from(unit).ok().and_then(|unit| self.units.get(unit)).cloned().ok_or_else(corrupt)?;
         let file = self.file.clone();
         let length = usize::try_from(range.end - range.start).map_err(|_| corrupt())?;

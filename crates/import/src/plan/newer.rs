@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name};
 
 use super::coverage::{Candidate, Coverage};
-use crate::RecoveryError;
+use crate::ImportError;
 use crate::context::optional;
 
 /// The backups that were restored first, and the snapshot taken after the last of them.
@@ -56,16 +56,16 @@ impl Origin {
 
 impl Newer {
     /// Returns a directory's path without a trailing slash. One that is too long counts as outside every root but `/`.
-    pub fn path(&self, directory: Lin) -> Result<Vec<u8>, RecoveryError> {
+    pub fn path(&self, directory: Lin) -> Result<Vec<u8>, ImportError> {
         let path = self.view.directory_path(directory)?.unwrap_or_else(|| "/...".into());
         Ok(path.strip_suffix(b"/").unwrap_or(&path).to_vec())
     }
 
-    pub fn entry(&self, directory: Lin, name: &Name) -> Result<Option<(Lin, FileKind)>, RecoveryError> {
+    pub fn entry(&self, directory: Lin, name: &Name) -> Result<Option<(Lin, FileKind)>, ImportError> {
         Ok(optional(self.view.lookup(directory, name))?.map(|entry| (entry.lin, entry.kind)))
     }
 
-    pub fn has_inode(&self, lin: Lin) -> Result<bool, RecoveryError> {
+    pub fn has_inode(&self, lin: Lin) -> Result<bool, ImportError> {
         Ok(optional(self.view.attributes(lin))?.is_some())
     }
 

@@ -14,7 +14,7 @@ use super::coverage::Candidate;
 use super::newer::{Newer, Origin};
 use super::scan::Scan;
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
-use crate::RecoveryError;
+use crate::ImportError;
 use crate::job::Scope;
 
 /// Memory of each of the three sorters that exist at a time.
@@ -71,7 +71,7 @@ impl Walk {
         Self { backup, scope, newer, files: Sorter::new(&spill, SORT_BYTES), spill, units, count: 0, is_exact: true }
     }
 
-    pub async fn run(mut self) -> Result<Plan, RecoveryError> {
+    pub async fn run(mut self) -> Result<Plan, ImportError> {
         self.backup.prefetch().await?;
         let mut level = Sorter::new(&self.spill, SORT_BYTES);
         match self.top().await? {
@@ -96,7 +96,7 @@ impl Walk {
         Err(self.damaged("its directories form a cycle"))
     }
 
-    async fn top(&self) -> Result<(Link, FileKind), RecoveryError> {
+    async fn top(&self) -> Result<(Link, FileKind), ImportError> {
         let Scope::Path { path, name, .. } = &self.scope else {
             return Ok((Link { source: Lin::ROOT, entry: None, origin: None }, FileKind::Directory));
         };
@@ -104,7 +104,7 @@ impl Walk {
         Ok((Link { source: entry.lin, entry: Some((Item::DESTINATION, name.clone())), origin: None }, entry.kind))
     }
 
-    async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), RecoveryError> {
+    async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), ImportError> {
         let source = link.source;
         let (lin, origin, is_new) = match self.target(&link).await? {
             Target::Nowhere => return Ok(()),
@@ -141,7 +141,7 @@ impl Walk {
     }
 
     /// Returns whether a newer backup has replaced or deleted an entry of an existing directory.
-    async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool, RecoveryError> {
+    async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool, ImportError> {
         let Some(newer) = &self.newer else { return Ok(false) };
         let named = newer.entry(directory, name)?;
         // A directory is merged with one of its name, or else where it has moved to.
@@ -161,7 +161,7 @@ impl Walk {
     }
 
     /// Returns whether a superseded entry may have stayed behind when its directory moved.
-    async fn may_have_stayed(&self, origin: &Origin, name: &Name, entry: EntryRecord) -> Result<bool, RecoveryError> {
+    async fn may_have_stayed(&self, origin: &Origin, name: &Name, entry: EntryRecord) -> Result<bool, ImportError> {
         let Some(newer) = self.newer.as_ref().filter(|_| !origin.moved.is_empty()) else { return Ok(false) };
         if newer.has_inode(entry.lin)? {
             return Ok(false);
@@ -172,7 +172,7 @@ impl Walk {
     }
 
     /// Creates the missing directories of a former path, and returns the last.
-    async fn recreate(&mut self, origin: &Origin) -> Result<Lin, RecoveryError> {
+    async fn recreate(&mut self, origin: &Origin) -> Result<Lin, ImportError> {
         let mut parent = origin.anchor;
         for (source, name) in &origin.moved {
             let inode = self.inode(*source).await?;
@@ -181,7 +181,7 @@ impl Walk {
                 parent = *lin;
                 continue;
             }
-            let too_many = || RecoveryError::rejected(ErrorKind::Unsupported, "too many directories have moved");
+            let too_many = || ImportError::rejected(ErrorKind::Unsupported, "too many directories have moved");
             let lin = newer.spare_lins.next().map(Lin).ok_or_else(too_many)?;
             newer.recreated.insert(*source, lin);
             self.units.push(Item::new(lin, vec![(parent, name.clone())], inode))?;
@@ -190,12 +190,12 @@ impl Walk {
         Ok(parent)
     }
 
-    async fn inode(&self, lin: Lin) -> Result<InodeRecord, RecoveryError> {
+    async fn inode(&self, lin: Lin) -> Result<InodeRecord, ImportError> {
         self.backup.inode(lin).await?.and_then(|row| row.inode).ok_or_else(|| self.damaged("an entry has no inode"))
     }
 
     /// Finds a directory among those already restored: by name, or by LIN if it has been moved since.
-    async fn target(&mut self, link: &Link) -> Result<Target, RecoveryError> {
+    async fn target(&mut self, link: &Link) -> Result<Target, ImportError> {
         let Some(newer) = &self.newer else { return Ok(Target::New) };
         let named = match &link.entry {
             Some((parent, name)) => newer.entry(*parent, name)?.filter(|(_, kind)| *kind == FileKind::Directory),
@@ -219,7 +219,7 @@ impl Walk {
         Ok(if is_complete && newer.selects_all(&origin.path) { Target::Nowhere } else { Target::Existing(lin, origin) })
     }
 
-    async fn plan_files(&mut self) -> Result<(), RecoveryError> {
+    async fn plan_files(&mut self) -> Result<(), ImportError> {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
         let mut reader = links.read().await?;
         let mut items = Sorter::new(&self.spill, SORT_BYTES);
@@ -264,7 +264,7 @@ impl Walk {
         links: Vec<(Lin, Name)>,
         inode: InodeRecord,
         is_directory: bool,
-    ) -> Result<Item, RecoveryError> {
+    ) -> Result<Item, ImportError> {
         if (inode.kind == FileKind::Directory) != is_directory {
             return Err(self.damaged("an entry differs in type from its inode"));
         }
@@ -297,7 +297,7 @@ impl Walk {
         Ok(())
     }
 
-    fn damaged(&self, reason: &'static str) -> RecoveryError {
+    fn damaged(&self, reason: &'static str) -> ImportError {
         RepoError::Damaged { name: format!("backup {}", self.backup.info().epoch), reason }.into()
     }
 }

@@ -137,8 +137,8 @@ impl Member {
     }
 
     /// Returns the handles that restore jobs use.
-    pub fn recovery(&self) -> import::RecoveryContext {
-        import::RecoveryContext {
+    pub fn imports(&self) -> import::ImportContext {
+        import::ImportContext {
             cluster: self.identity.cluster,
             state: self.shared_state(),
             node: self.node(),

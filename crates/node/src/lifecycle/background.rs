@@ -36,7 +36,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
-    let restores = import::ImportTask::new(member.recovery(), &runner, scratch_dir.join("restore"));
+    let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
     let reads = Arc::clone(&member.reads);

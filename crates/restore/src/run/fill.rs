@@ -13,19 +13,19 @@ use super::Restore;
 use super::open_file::{OpenFile, OpenWindow, Sink};
 use crate::RestoreError;
 use crate::plan::{Piece, Range, Slot, ranges, ranges_of};
-use crate::report::Failure;
+use crate::report::PathFault;
 
 /// One attempt to read pieces of a window, from one repository.
 struct Pass {
     backup: Backup,
     sinks: Arc<Vec<Sink>>,
     /// The pieces whose blocks it could not read.
-    lost: Mutex<Vec<(Piece, Failure)>>,
+    lost: Mutex<Vec<(Piece, PathFault)>>,
 }
 
 impl Pass {
     fn lose<'a>(&self, pieces: impl IntoIterator<Item = &'a Piece>, error: &RepoError) {
-        let failure = Failure::repository(error);
+        let failure = PathFault::repository(error);
         self.lost.lock().extend(pieces.into_iter().map(|piece| (*piece, failure.clone())));
     }
 }
@@ -50,9 +50,9 @@ impl Restore {
     async fn recover(
         self: &Arc<Self>,
         fallback: &Fallback,
-        mut lost: Vec<(Piece, Failure)>,
+        mut lost: Vec<(Piece, PathFault)>,
         sinks: Arc<Vec<Sink>>,
-    ) -> Result<Vec<(Piece, Failure)>, RestoreError> {
+    ) -> Result<Vec<(Piece, PathFault)>, RestoreError> {
         let digests: BTreeSet<_> = lost.iter().map(|(piece, _)| piece.extent.digest).collect();
         // A fallback whose tables are unreadable is as good as one without the blocks.
         let found = fallback.locate(&self.keys, &digests).await.unwrap_or_default();
@@ -77,7 +77,7 @@ impl Restore {
         backup: Backup,
         ranges: Vec<Range>,
         sinks: Arc<Vec<Sink>>,
-    ) -> Result<Vec<(Piece, Failure)>, RestoreError> {
+    ) -> Result<Vec<(Piece, PathFault)>, RestoreError> {
         let pass = Arc::new(Pass { backup, sinks, lost: Mutex::default() });
         let reads = stream::iter(ranges).map(|range| (range, Arc::clone(&pass))).map(|(range, pass)| async move {
             let length = (range.end - range.start).min(self.options.read_bytes_max.into()) as u32;
@@ -183,7 +183,7 @@ impl Restore {
     fn write(&self, file: &Sink, piece: &Piece, block: &Bytes) -> Result<(), RestoreError> {
         let from = piece.extent.block_offset as usize;
         let Some(bytes) = block.get(from..from.saturating_add(piece.extent.length as usize)) else {
-            file.fail(Failure::tables("an extent ends past the end of its block"));
+            file.fail(PathFault::tables("an extent ends past the end of its block"));
             return Ok(());
         };
         self.write_extent(file, bytes, piece.offset)

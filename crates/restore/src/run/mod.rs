@@ -23,7 +23,7 @@ use types::ErrorKind;
 
 use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
-use crate::report::Failure;
+use crate::report::PathFault;
 use crate::{LocalTarget, Progress, RelativePath, Report, RestoreError, RestoreOptions, TargetError};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
@@ -130,7 +130,7 @@ impl Restore {
         if error.kind() == ErrorKind::NoSpace {
             return Err(error.into());
         }
-        self.report().fail(path, Failure::target(path, &error));
+        self.report().fail(path, PathFault::target(path, &error));
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use types::ErrorKind;
 
 use super::Restore;
 use crate::plan::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window};
-use crate::report::{Failure, Report};
+use crate::report::{PathFault, Report};
 use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
 
 /// A file that is being restored.
@@ -19,7 +19,7 @@ pub(super) struct OpenFile {
     /// Offset up to which the existing file has been compared, in bytes.
     position: u64,
     /// The first reason why the file cannot be restored.
-    failure: Arc<OnceLock<Failure>>,
+    failure: Arc<OnceLock<PathFault>>,
 }
 
 /// A window that is ready for its data.
@@ -38,11 +38,11 @@ pub(super) struct Sink {
     plan: Arc<PlannedFile>,
     /// `None` for a [single](Part::is_single) part, whose file is created only when its data arrives.
     handle: Option<Arc<LocalFile>>,
-    failure: Arc<OnceLock<Failure>>,
+    failure: Arc<OnceLock<PathFault>>,
 }
 
 impl Sink {
-    pub(super) fn fail(&self, failure: Failure) {
+    pub(super) fn fail(&self, failure: PathFault) {
         self.failure.get_or_init(|| failure);
     }
 }
@@ -57,7 +57,7 @@ impl OpenFile {
         Sink { plan: Arc::clone(&self.plan), handle, failure: Arc::clone(&self.failure) }
     }
 
-    fn fail(&self, failure: Failure) {
+    fn fail(&self, failure: PathFault) {
         self.failure.get_or_init(|| failure);
     }
 
@@ -90,7 +90,7 @@ impl Restore {
             self.report().skip_unreadable(path);
         }
         for (path, reason) in &window.failures {
-            self.report().fail(path, Failure::tables(reason));
+            self.report().fail(path, PathFault::tables(reason));
         }
         for symlink in &window.symlinks {
             self.create_symlink(symlink)?;
@@ -190,7 +190,7 @@ impl Restore {
                 report.warnings.add(warnings);
             }
             Err(error) => {
-                let failure = Failure::target(first, &abort_if_full(error)?);
+                let failure = PathFault::target(first, &abort_if_full(error)?);
                 paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
                 return Ok(());
             }
@@ -240,11 +240,11 @@ impl Restore {
             end(*offset, extent.length).is_some_and(|end| end <= file.plan.size)
         };
         if !part.extents.iter().all(fits) {
-            file.fail(Failure::tables("an extent ends past the end of the file"));
+            file.fail(PathFault::tables("an extent ends past the end of the file"));
             return Ok(());
         }
         if !part.extents.iter().all(|(_, extent)| extent.location.is_within_limits()) {
-            file.fail(Failure::tables("a block is larger than the format allows"));
+            file.fail(PathFault::tables("a block is larger than the format allows"));
             return Ok(());
         }
         let Some(old) = file.old.take() else { return Ok(()) };
@@ -320,16 +320,16 @@ impl Restore {
         &self,
         path: &RelativePath,
         outcome: Result<T, TargetError>,
-    ) -> Result<Result<T, Failure>, RestoreError> {
+    ) -> Result<Result<T, PathFault>, RestoreError> {
         outcome.map_or_else(
-            |error| abort_if_full(error).map(|error| Err(Failure::target(path, &error))),
+            |error| abort_if_full(error).map(|error| Err(PathFault::target(path, &error))),
             |value| Ok(Ok(value)),
         )
     }
 }
 
-fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<Failure, RestoreError> {
-    Ok(Failure::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
+fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFault, RestoreError> {
+    Ok(PathFault::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.

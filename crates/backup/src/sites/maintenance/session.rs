@@ -28,7 +28,7 @@ pub struct Claim {
 }
 
 /// An open site, claimed by one operation.
-pub struct Session {
+pub struct ClaimedSite {
     claim: Claim,
     pub record: types::Site,
     pub site: Site,
@@ -38,7 +38,7 @@ pub struct Session {
 
 /// The site's maintenance lock. If it is dropped without [`Lock::release`], the supervisor releases it.
 pub struct Lock<'a> {
-    pub session: &'a Session,
+    pub session: &'a ClaimedSite,
     fence: Fence,
     epoch: Epoch,
 }
@@ -105,7 +105,7 @@ impl Maintainer {
     }
 }
 
-impl Session {
+impl ClaimedSite {
     /// Waits for this node's other operations on the site, and opens it.
     pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
         let Maintainer { context, options, .. } = maintainer;
@@ -243,7 +243,7 @@ impl Lock<'_> {
         kind: CommitKind,
         change: impl Fn(&mut NewCommit<'_>, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
     ) -> Result<(), MaintenanceError> {
-        let Session { record, site, keys, .. } = self.session;
+        let ClaimedSite { record, site, keys, .. } = self.session;
         let maintainer = self.session.maintainer();
         loop {
             let (head, policies) = self.session.head().await?;

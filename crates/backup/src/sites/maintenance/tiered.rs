@@ -8,7 +8,7 @@ use repo::{BlockAddress, Inventory, ObjectNumber, Roots};
 use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Operation, Relocation, SiteId};
 
 use super::MaintenanceError;
-use super::session::Session;
+use super::session::ClaimedSite;
 use crate::sites::Verification;
 
 /// Blocks read per page, and relocated per operation.
@@ -18,7 +18,7 @@ const LOOKUPS_MAX: usize = 1 << 16;
 
 /// Returns all tiered blocks. Those of other sites count, because this one may have their only other copy. While its
 /// lock is held, no block can be tiered to this site.
-pub async fn roots(session: &Session) -> Result<Roots, MaintenanceError> {
+pub async fn roots(session: &ClaimedSite) -> Result<Roots, MaintenanceError> {
     let mut roots = Roots::new(session.resources()).await?;
     let mut blocks = TieredBlocks::of(session.view().await?, None).await?;
     while let Some(page) = blocks.next().await? {
@@ -54,7 +54,7 @@ pub(crate) async fn tiered_in(
     Ok((objects, bytes))
 }
 
-async fn lost_objects(session: &Session) -> Result<BTreeSet<ObjectNumber>, StateError> {
+async fn lost_objects(session: &ClaimedSite) -> Result<BTreeSet<ObjectNumber>, StateError> {
     let view = session.view().await?;
     let site = session.record.clone();
     Ok(runtime::blocking(move || Verification::of(&view, &site)).await?.lost)
@@ -62,13 +62,13 @@ async fn lost_objects(session: &Session) -> Result<BTreeSet<ObjectNumber>, State
 
 /// Updates the addresses of the tiered blocks that were repacked, or whose object is lost. If that fails, their reads need a lookup until the
 /// next prune.
-pub async fn update_addresses(session: &Session, state: &dyn State) {
+pub async fn update_addresses(session: &ClaimedSite, state: &dyn State) {
     if let Err(error) = try_update_addresses(session, state).await {
         tracing::warn!(site = %session.record.name, %error, "failed to update the addresses of tiered blocks");
     }
 }
 
-async fn try_update_addresses(session: &Session, state: &dyn State) -> Result<(), MaintenanceError> {
+async fn try_update_addresses(session: &ClaimedSite, state: &dyn State) -> Result<(), MaintenanceError> {
     let mut blocks = TieredBlocks::new(session).await?;
     if blocks.is_done {
         return Ok(());
@@ -95,7 +95,7 @@ async fn try_update_addresses(session: &Session, state: &dyn State) -> Result<()
 }
 
 async fn look_up(
-    session: &Session,
+    session: &ClaimedSite,
     state: &dyn State,
     moved: Vec<(BlockId, CloudCopy)>,
 ) -> Result<(), MaintenanceError> {
@@ -118,7 +118,7 @@ async fn look_up(
 }
 
 /// Opens the site's newest commit, and returns its number too.
-async fn head(session: &Session) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
+async fn head(session: &ClaimedSite) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
     let view = session.view().await?;
     let id = session.record.id;
     let Some(head) = runtime::blocking(move || view.site(id)).await?.state.head else { return Ok(None) };
@@ -136,7 +136,7 @@ struct TieredBlocks {
 }
 
 impl TieredBlocks {
-    async fn new(session: &Session) -> Result<Self, StateError> {
+    async fn new(session: &ClaimedSite) -> Result<Self, StateError> {
         Self::of(session.view().await?, Some(session.record.id)).await
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::jobs::{Verify, describe_backups};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobKind as _, Jobs as JobHandle};
-use import::RecoveryError;
+use import::ImportError;
 use namespace::View;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -85,7 +85,7 @@ impl Jobs for JobsService {
                 member.state.propose_for(principal, JobOperation::Cancel { job: JobId(name.number) }.into()).await?;
             }
             JobName::RESTORE => {
-                member.recovery().cancel(principal, name.number).await.map_err(RecoveryError::into_failure)?;
+                member.imports().cancel(principal, name.number).await.map_err(ImportError::into_failure)?;
             }
             _ => member.jobs().cancel(principal, name.clone()).await?,
         }
@@ -107,7 +107,7 @@ impl Jobs for JobsService {
                 return Err(invalid_setting("a backup cannot be dismissed: its policy needs one that succeeds").into());
             }
             JobName::RESTORE => {
-                member.recovery().dismiss(principal, name.number).await.map_err(RecoveryError::into_failure)?;
+                member.imports().dismiss(principal, name.number).await.map_err(ImportError::into_failure)?;
             }
             _ => member.jobs().dismiss(principal, name.clone()).await?,
         }

@@ -1,6 +1,6 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
-use import::RecoveryError;
+use import::ImportError;
 use tonic::{Request, Response, Status};
 use types::SnapshotId;
 use wire::v1;
@@ -22,8 +22,8 @@ impl Restores for RestoresService {
         let principal = principal(&request)?;
         member.require_formed().await?;
         member.state.flush_holders().await?;
-        let name = Box::pin(member.recovery().start(principal, request.into_inner())).await;
-        read_job(member, name.map_err(RecoveryError::into_failure)?).await.map(Response::new)
+        let name = Box::pin(member.imports().start(principal, request.into_inner())).await;
+        read_job(member, name.map_err(ImportError::into_failure)?).await.map(Response::new)
     }
 
     async fn start_from_snapshot(
