@@ -26,7 +26,7 @@ pub fn plain_length(stored: &[u8]) -> Result<u32, BlockError> {
 /// The block is corrupt or has an unknown version.
 pub fn check(stored: &[u8]) -> Result<(), BlockError> {
     let table = block_table(stored)?;
-    table.frames().iter().try_for_each(|frame| verified_frame(frame, stored, 0).map(drop))
+    table.frames(table.all_frames()).try_for_each(|frame| verified_frame(&frame, stored, 0).map(drop))
 }
 
 /// Decodes a complete block and verifies its digest.
@@ -35,7 +35,7 @@ pub fn check(stored: &[u8]) -> Result<(), BlockError> {
 /// The block is corrupt or its digest differs from `expected`.
 pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
     let table = block_table(stored)?;
-    let plain = read_frames(table.frames(), stored, 0)?;
+    let plain = read_frames(table.frames(table.all_frames()), stored, 0)?;
     let found = digest(&plain);
     if found == *expected { Ok(plain.into()) } else { Err(BlockError::WrongDigest { expected: *expected, found }) }
 }
@@ -43,8 +43,8 @@ pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
 /// Like [`decode()`], but returns a slice of `stored` instead of a copy if no frame is compressed.
 pub fn decode_shared(stored: &Bytes, expected: &Digest) -> Result<Bytes, BlockError> {
     let table = block_table(stored)?;
-    if table.frames().iter().all(Frame::is_raw) {
-        let plain = stored.slice(FrameTable::head_length(table.plain_length())..);
+    if table.is_raw() {
+        let plain = stored.slice(table.head_length()..);
         // The digest is stronger than the CRC-32s, which are needed only to locate damage.
         if digest(&plain) == *expected {
             return Ok(plain);
@@ -78,20 +78,22 @@ pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes,
 /// The range is out of bounds, or the head is corrupt.
 pub fn excerpt(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
     let table = block_table(stored)?;
-    let parts = [0..FrameTable::head_length(table.plain_length()), table.stored_range(offset, length)?];
+    let parts = [0..table.head_length(), table.stored_range(offset, length)?];
     Ok(parts.map(|part| stored.get(part).unwrap_or_default()).concat().into())
 }
 
 /// Verifies the CRC-32s of an excerpt without decompressing it.
 pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<(), BlockError> {
     let (table, omitted) = excerpt_table(excerpt, offset, length)?;
-    table.frames_of(offset, length)?.iter().try_for_each(|frame| verified_frame(frame, excerpt, omitted).map(drop))
+    table
+        .frames(table.frames_of(offset, length)?)
+        .try_for_each(|frame| verified_frame(&frame, excerpt, omitted).map(drop))
 }
 
 /// Checks the excerpt's length and returns its table and the number of bytes omitted after the head.
 fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable, usize), BlockError> {
     let table = FrameTable::parse(excerpt)?;
-    let head = FrameTable::head_length(table.plain_length());
+    let head = table.head_length();
     let frames = table.stored_range(offset, length)?;
     let expected = head + frames.len();
     let found = excerpt.len();
@@ -114,28 +116,26 @@ fn decode_frames(
     part: &[u8],
     omitted: usize,
 ) -> Result<Bytes, BlockError> {
-    let frames = table.frames_of(offset, length)?;
-    let skipped = frames.first().map_or(0, |first| offset as usize - first.plain_offset);
+    let frames = table.frames(table.frames_of(offset, length)?);
+    let skipped = frames.clone().next().map_or(0, |first| offset as usize - first.plain_offset);
     let wanted = skipped..skipped + length as usize;
-    if let [only] = frames
-        && only.is_raw()
-        && let Some(plain) = verified_frame(only, part, omitted)?.get(wanted.clone())
-    {
-        return Ok(Bytes::copy_from_slice(plain));
-    }
     Ok(Bytes::from(read_frames(frames, part, omitted)?).slice(wanted))
 }
 
 /// Verifies and decompresses consecutive frames into one buffer.
-fn read_frames(frames: &[Frame], part: &[u8], omitted: usize) -> Result<Vec<u8>, BlockError> {
-    let mut plain = Vec::with_capacity(frames.iter().map(|frame| frame.plain_length).sum());
+fn read_frames(
+    frames: impl Iterator<Item = Frame> + Clone,
+    part: &[u8],
+    omitted: usize,
+) -> Result<Vec<u8>, BlockError> {
+    let mut plain = Vec::with_capacity(frames.clone().map(|frame| frame.plain_length).sum());
     let mut decompressor = None;
     for frame in frames {
-        let stored = verified_frame(frame, part, omitted)?;
+        let stored = verified_frame(&frame, part, omitted)?;
         if frame.is_raw() {
             plain.extend_from_slice(stored);
         } else {
-            plain.extend_from_slice(&decompress(&mut decompressor, frame, stored)?);
+            plain.extend_from_slice(&decompress(&mut decompressor, &frame, stored)?);
         }
     }
     Ok(plain)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use types::Digest;
 use zstd::bulk::Compressor;
 
-use crate::table::{FRAME_LENGTH, PLAIN_LENGTH_MAX, write_head};
+use crate::table::{FRAME_LENGTH, Layout, PLAIN_LENGTH_MAX, assemble};
 use crate::{BlockError, digest};
 
 /// Higher zstd levels would become the bottleneck and gain little on 64 KiB frames.
@@ -43,9 +43,12 @@ pub fn encode(plain: &[u8]) -> Result<Encoded, BlockError> {
         let compressed = if is_promising { compress(compressor.as_mut(), frame) } else { None };
         frames.push(compressed.map_or(Cow::Borrowed(frame), Cow::Owned));
     }
-    let mut stored = write_head(plain.len(), &frames);
-    stored.reserve_exact(frames.iter().map(|frame| frame.len()).sum());
-    frames.iter().for_each(|frame| stored.extend_from_slice(frame));
+    // A block of one frame is always read whole.
+    let stored = if frames.len() > 1 && frames.iter().all(|frame| matches!(frame, Cow::Borrowed(_))) {
+        assemble(Layout::Raw, plain.len(), plain.chunks(Layout::Raw.frame_length()))
+    } else {
+        assemble(Layout::Compressible, plain.len(), frames.iter().map(AsRef::as_ref))
+    };
     Ok(Encoded { stored: stored.into(), digest: digest(plain), plain_length })
 }
 

@@ -27,4 +27,4 @@ pub use error::BlockError;
 pub use table::{FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX};
 
 /// The names and versions of this crate's formats, as shown by `--version`.
-pub const FORMATS: [(&str, u32); 1] = [("stored block", table::VERSION as u32)];
+pub const FORMATS: [(&str, u32); 1] = [("stored block", table::Layout::Raw as u32)];

@@ -31,7 +31,7 @@ proptest! {
         prop_assert_eq!(plain_length(&encoded.stored).unwrap() as usize, plain.len());
         prop_assert_eq!(encoded.plain_length as usize, plain.len());
         prop_assert!(check(&encoded.stored).is_ok());
-        prop_assert!(encoded.stored.len() <= FrameTable::head_length(encoded.plain_length) + plain.len());
+        prop_assert!(encoded.stored.len() <= FrameTable::head_length_max(encoded.plain_length) + plain.len());
     }
 
     #[test]
@@ -75,7 +75,7 @@ proptest! {
         prop_assert_eq!(&decode_range(&encoded.stored, offset, length).unwrap(), &plain[begin..end]);
         let table = FrameTable::parse(&encoded.stored).unwrap();
         let part = &encoded.stored[table.stored_range(offset, length).unwrap()];
-        let mut excerpt = [&encoded.stored[..FrameTable::head_length(table.plain_length())], part].concat();
+        let mut excerpt = [&encoded.stored[..table.head_length()], part].concat();
         prop_assert_eq!(&decode_excerpt(&excerpt, offset, length).unwrap(), &plain[begin..end]);
         prop_assert!(check_excerpt(&excerpt, offset, length).is_ok());
         prop_assert!(check_excerpt(&[&excerpt[..], &[0]].concat(), offset, length).is_err());
@@ -134,14 +134,25 @@ fn range_decode_ignores_other_frames() {
     *stored.last_mut().unwrap() ^= 1;
     let begin = u32::try_from(FRAME_LENGTH).unwrap();
     assert_eq!(decode_range(&stored, begin, 10).unwrap(), plain[FRAME_LENGTH..FRAME_LENGTH + 10]);
-    assert!(matches!(decode_range(&stored, 3 * begin, 10), Err(BlockError::FrameDamaged { frame: 3, .. })));
+    assert!(matches!(decode_range(&stored, 4 * begin - 10, 10), Err(BlockError::FrameDamaged { frame: 63, .. })));
+}
+
+#[test]
+fn small_read_of_incompressible_block_needs_two_pages_at_most() {
+    let plain = noise(1, (1 << 20) + 100);
+    let stored = encode(&plain).unwrap().stored;
+    assert_eq!(stored[..5], [2, 100, 0, 16, 0]);
+    assert_eq!(stored[5..9], crc32fast::hash(&plain[..4096]).to_le_bytes());
+    let excerpt = block::excerpt(&stored, 70_000, 4096).unwrap();
+    assert_eq!(excerpt.len(), 9 + 4 * 257 + 2 * 4096);
+    assert_eq!(decode_excerpt(&excerpt, 70_000, 4096).unwrap(), plain[70_000..74_096]);
 }
 
 #[test]
 fn only_compressible_frames_are_compressed() {
     let noise = noise(2, FRAME_LENGTH);
     let stored = encode(&noise).unwrap().stored;
-    assert_eq!(&stored[FrameTable::head_length(65_536)..], noise);
+    assert_eq!(&stored[FrameTable::parse(&stored).unwrap().head_length()..], noise);
     assert!(encode(&vec![7; FRAME_LENGTH]).unwrap().stored.len() < 200);
 }
 
@@ -164,9 +175,9 @@ fn rejects_wrong_digest() {
 #[test]
 fn rejects_unknown_version() {
     let mut stored = encode(b"later").unwrap().stored.to_vec();
-    stored[0] = 2;
+    stored[0] = 3;
     let error = check(&stored).unwrap_err();
-    assert!(matches!(error, BlockError::UnknownVersion { version: 2 }) && error.kind() == ErrorKind::Unsupported);
+    assert!(matches!(error, BlockError::UnknownVersion { version: 3 }) && error.kind() == ErrorKind::Unsupported);
 }
 
 /// The checksums are valid, so only decompression reveals the mismatch.
@@ -201,7 +212,7 @@ fn incompressible_block_decodes_without_a_copy_unless_damaged() {
     assert_eq!(plain.as_ptr_range().end, encoded.stored.as_ptr_range().end);
     let mut damaged = encoded.stored.to_vec();
     damaged[FRAME_LENGTH / 2] ^= 1;
-    assert!(matches!(decode_shared(&damaged.into(), &encoded.digest), Err(BlockError::FrameDamaged { frame: 0, .. })));
+    assert!(matches!(decode_shared(&damaged.into(), &encoded.digest), Err(BlockError::FrameDamaged { frame: 7, .. })));
 }
 
 #[test]

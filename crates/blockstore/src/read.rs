@@ -19,6 +19,10 @@ use crate::segments::{Segment, SegmentFiles, SuspectRecords};
 use crate::writer::Command;
 use crate::{BlockStoreError, Damage};
 
+/// Reads of at least this size bypass the page cache. Clients cache such blocks themselves, and a backup or a scrub would
+/// only evict the small ones.
+const DIRECT_BYTES_MIN: usize = 256 << 10;
+
 /// How thoroughly a block is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScrubDepth {
@@ -225,7 +229,7 @@ pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<
 
 fn excerpt(segment: &Segment, id: BlockId, row: &Row, range: BlockRange) -> Result<Bytes, ReadFailure> {
     let BlockRange { offset, length } = range;
-    let head_length = FrameTable::head_length(row.plain_length).min(row.payload_length as usize);
+    let head_length = FrameTable::head_length_max(row.plain_length).min(row.payload_length as usize);
     let (_, head) = read_prefix(segment, id, row, head_length)?;
     let table = FrameTable::parse(&head)?;
     let stored = table.stored_range(offset, length).map_err(|error| match error.kind() {
@@ -233,14 +237,18 @@ fn excerpt(segment: &Segment, id: BlockId, row: &Row, range: BlockRange) -> Resu
         _ => error.into(),
     })?;
     let begin = row.offset + (RECORD_HEADER_LENGTH + stored.start) as u64;
-    let excerpt = [head.as_ref(), &segment.file.read_exact_at(begin, stored.len())?].concat();
+    let excerpt =
+        [head.slice(..table.head_length()).as_ref(), &segment.file.read_exact_at(begin, stored.len())?].concat();
     block::check_excerpt(&excerpt, offset, length)?;
     Ok(excerpt.into())
 }
 
 /// Reads a record's header and the first `length` bytes of its payload.
 fn read_prefix(segment: &Segment, id: BlockId, row: &Row, length: usize) -> Result<(RecordHeader, Bytes), ReadFailure> {
-    let record = Bytes::from(segment.file.read_exact_at(row.offset, RECORD_HEADER_LENGTH + length)?);
+    let record = match RECORD_HEADER_LENGTH + length {
+        length @ ..DIRECT_BYTES_MIN => segment.file.read_exact_at(row.offset, length)?.into(),
+        length => segment.file.read_direct_at(row.offset, length)?,
+    };
     let header = RecordHeader::parse(&record, segment.location(row.offset)).ok_or(Damage::Header)?;
     if header.id != id || header.kind != RecordKind::Block {
         return Err(Damage::OtherBlock { found: header.id }.into());

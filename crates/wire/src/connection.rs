@@ -1,9 +1,12 @@
 //! A channel to one peer, and the gRPC clients that use it.
 
+use std::sync::Arc;
+
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use crate::request_id::{RequestIdChannel, with_request_ids};
-use crate::{Handler, Transport, peer, v1};
+use crate::{Endpoint, Handler, Transport, data, peer, v1};
 
 /// The maximum message size in either direction, in bytes. Raft sends several log entries per message.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 20;
@@ -17,6 +20,8 @@ pub const REQUEST_LENGTH_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Connection {
     channel: RequestIdChannel,
+    /// Only for a peer that is reached through TLS.
+    data: Option<Arc<data::Pool>>,
 }
 
 macro_rules! clients {
@@ -104,12 +109,27 @@ clients! {
 }
 
 impl Connection {
-    pub(crate) fn new(channel: Channel) -> Self {
-        Self { channel: with_request_ids(Transport::Channel(channel)) }
+    pub(crate) fn new(channel: Channel, endpoint: &Endpoint) -> Self {
+        let data = match endpoint {
+            Endpoint::Tcp { address, tls } => Some(Arc::new(data::Pool::new(address.clone(), tls.clone()))),
+            Endpoint::Unix(_) | Endpoint::InProcess(_) => None,
+        };
+        Self { channel: with_request_ids(Transport::Channel(channel)), data }
     }
 
     /// Returns a connection that passes each request to `handler`, without a socket.
     pub fn in_process(handler: Handler) -> Self {
-        Self { channel: with_request_ids(Transport::InProcess(handler)) }
+        Self { channel: with_request_ids(Transport::InProcess(handler)), data: None }
+    }
+
+    /// Calls a method of the data path, over a [`data`] connection if one is available and otherwise over gRPC. The caller
+    /// must set a timeout.
+    pub async fn call<M: data::Method>(&self, request: M) -> Result<Response<M::Response>, Status> {
+        if let Some(pool) = self.data.as_ref().filter(|_| request.encoded_len() <= data::BODY_LENGTH_MAX)
+            && let Some(connection) = pool.take().await
+        {
+            return connection.call(request).await.map(Response::new);
+        }
+        request.over_grpc(self).await
     }
 }

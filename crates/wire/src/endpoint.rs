@@ -113,7 +113,7 @@ impl Endpoint {
             }
             Self::InProcess(connection) => return Ok(connection),
         };
-        channel.map(Connection::new).map_err(|error| self.unreachable(&error))
+        channel.map(|channel| Connection::new(channel, self)).map_err(|error| self.unreachable(&error))
     }
 
     /// Creates a channel that connects on first use and reconnects as needed.
@@ -129,7 +129,7 @@ impl Endpoint {
             }
             Self::InProcess(connection) => return Ok(connection),
         };
-        Ok(Connection::new(channel))
+        Ok(Connection::new(channel, self))
     }
 
     fn prepare(&self) -> Result<TonicEndpoint, ConnectError> {

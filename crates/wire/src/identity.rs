@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity};
 use zeroize::Zeroizing;
 
@@ -50,6 +53,23 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
+    /// Returns the configuration for connections that speak `protocol`, or `None` without a usable client certificate.
+    pub(crate) fn to_rustls(&self, protocol: &[u8]) -> Option<ClientConfig> {
+        let identity = self.identity.as_ref()?;
+        let certificates = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(&self.authority.0).ok()?);
+        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).ok()?;
+        let mut config = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .ok()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(certificates(&identity.certificate_pem).ok()?, key)
+            .ok()?;
+        config.alpn_protocols.push(protocol.to_vec());
+        Some(config)
+    }
+
     pub(crate) fn to_tonic(&self) -> ClientTlsConfig {
         let config = ClientTlsConfig::new()
             .domain_name(&self.server_name)

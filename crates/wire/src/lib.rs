@@ -1,6 +1,7 @@
 //! The gRPC protocol: code generated from `proto/`, conversions to and from the `types` crate, errors and channels.
 //!
-//! The transport is HTTP/2 over mutual TLS, or over a Unix socket with mode 0600 on the node itself. Received messages
+//! The transport is HTTP/2 over mutual TLS, or over a Unix socket with mode 0600 on the node itself. The frequent calls of the
+//! data path can also use a lighter one, [`data`]. Received messages
 //! are untrusted: every conversion is a `TryFrom` that names the invalid field and never panics.
 //!
 //! A message is at most [`MESSAGE_LENGTH_MAX`] bytes long, an RPC lasts at most [`REQUEST_TIMEOUT_MAX`], and
@@ -9,6 +10,7 @@
 mod codec;
 mod connection;
 mod convert;
+pub mod data;
 mod endpoint;
 mod failure;
 mod identity;

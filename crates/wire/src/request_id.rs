@@ -85,7 +85,7 @@ pub(crate) fn with_request_ids(transport: Transport) -> RequestIdChannel {
     InterceptedService::new(transport, attach_metadata)
 }
 
-fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {
+pub(crate) fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {
     let id = RequestId::current().and_then(|current| MetadataValue::try_from(current.as_str()).ok());
     if let Some(mut id) = id {
         // IDs never repeat, so keep them out of the HPACK table (RFC 7541, section 7.1.3).

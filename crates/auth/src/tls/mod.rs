@@ -62,6 +62,7 @@ pub struct ConnectionQueues {
 /// Accepts TLS connections on one port.
 pub struct Acceptor {
     tls: RwLock<TlsAcceptor>,
+    other_protocol: Option<&'static [u8]>,
     limits: AcceptorLimits,
     clock: Clock,
     handshakes: Arc<Semaphore>,
@@ -69,23 +70,25 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Creates an acceptor that presents `credentials` and trusts client certificates issued by `authority`.
+    /// Creates an acceptor that presents `credentials` and trusts client certificates issued by `authority`. Besides HTTP/2, it
+    /// offers the protocol with the ALPN identifier `other_protocol`.
     pub fn new(
         credentials: &Credentials,
         authority: &AuthorityCertificate,
+        other_protocol: Option<&'static [u8]>,
         limits: AcceptorLimits,
         clock: Clock,
     ) -> Result<Self, PkiError> {
-        let tls = RwLock::new(TlsAcceptor::from(Arc::new(server_config(credentials, authority)?)));
+        let tls = RwLock::new(TlsAcceptor::from(Arc::new(server_config(credentials, authority, other_protocol)?)));
         let semaphore = |count| Arc::new(Semaphore::new(count));
         let handshakes = semaphore(limits.handshakes_max);
         let unauthenticated = semaphore(limits.unauthenticated_max);
-        Ok(Self { tls, limits, clock, handshakes, unauthenticated })
+        Ok(Self { tls, other_protocol, limits, clock, handshakes, unauthenticated })
     }
 
     /// Presents `credentials` in all later handshakes.
     pub fn set_credentials(&self, credentials: &Credentials, authority: &AuthorityCertificate) -> Result<(), PkiError> {
-        *self.tls.write() = TlsAcceptor::from(Arc::new(server_config(credentials, authority)?));
+        *self.tls.write() = TlsAcceptor::from(Arc::new(server_config(credentials, authority, self.other_protocol)?));
         Ok(())
     }
 
@@ -148,7 +151,11 @@ fn is_authenticated(stream: &TlsStream<BufferedStream>) -> bool {
     stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty())
 }
 
-fn server_config(credentials: &Credentials, authority: &AuthorityCertificate) -> Result<ServerConfig, PkiError> {
+fn server_config(
+    credentials: &Credentials,
+    authority: &AuthorityCertificate,
+    other_protocol: Option<&[u8]>,
+) -> Result<ServerConfig, PkiError> {
     let unusable = |reason: String| PkiError::Malformed { what: "the node's TLS identity", reason };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
@@ -167,6 +174,7 @@ fn server_config(credentials: &Credentials, authority: &AuthorityCertificate) ->
         .and_then(|builder| builder.with_single_cert(chain, key))
         .map_err(|error| unusable(error.to_string()))?;
     config.alpn_protocols.push(ALPN_HTTP2.to_vec());
+    config.alpn_protocols.extend(other_protocol.map(<[u8]>::to_vec));
     Ok(config)
 }
 
@@ -185,6 +193,16 @@ struct Lease {
 }
 
 impl TlsConnection {
+    /// Returns whether the client has presented a certificate from the cluster's CA.
+    pub const fn is_authenticated(&self) -> bool {
+        self.lease.is_none()
+    }
+
+    /// Returns the ALPN identifier that the handshake selected, if any.
+    pub fn protocol(&self) -> Option<&[u8]> {
+        self.stream.get_ref().1.alpn_protocol()
+    }
+
     /// Fails if the lease has expired; otherwise registers the task to be woken at expiry.
     fn check_lease(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(lease) = &mut self.lease else { return Ok(()) };

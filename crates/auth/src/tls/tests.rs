@@ -38,7 +38,7 @@ impl Fixture {
         let key = NodeKey::generate().unwrap();
         let certificate = authority.sign_node(&key.signing_request().unwrap(), NodeId(1), [1; 16], now()).unwrap();
         let credentials = Credentials::new(&certificate, authority.certificate(), &key).unwrap();
-        let acceptor = Acceptor::new(&credentials, authority.certificate(), limits, Clock::real()).unwrap();
+        let acceptor = Acceptor::new(&credentials, authority.certificate(), None, limits, Clock::real()).unwrap();
         let listener = net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (to_authenticated, authenticated) = mpsc::channel(8);

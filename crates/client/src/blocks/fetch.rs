@@ -61,7 +61,7 @@ impl Client {
             let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by: used_by.map(|file| file.message(parts)) };
             let send = |to: wire::Connection| {
                 let request = request.clone();
-                async move { to.blocks().fetch(request).await }
+                async move { to.call(request).await }
             };
             let response = match self.transfer_directly(pg, FETCH, &send).await {
                 Some(response) => response?,

@@ -152,7 +152,7 @@ impl PutBatch<'_> {
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
         let send = |to: wire::Connection| {
             let request = request.clone();
-            async move { to.blocks().replicate(request).await }
+            async move { to.call(request).await }
         };
         // The node that receives the change must probe the replicas of each block that did not pass through it, which
         // costs more than forwarding a small block.

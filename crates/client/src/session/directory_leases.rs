@@ -42,7 +42,7 @@ impl Session {
             v1::ApplyLogRequest { session: self.id().0, epoch: position.epoch, index: position.index, changes };
         let send = |to: Connection| {
             let request = request.clone();
-            async move { to.leases().apply_log(request).await }
+            async move { to.call(request).await }
         };
         let sent = self.shared.lease.now();
         let response = self.client().router().call(action, send).await.map_err(|error| self.or_expired(error))?;

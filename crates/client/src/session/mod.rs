@@ -245,7 +245,7 @@ impl Session {
         let request = numbered(shared.id, &numbers, changes);
         let send = |to: wire::Connection| {
             let request = request.clone();
-            async move { to.namespace().execute(request).await }
+            async move { to.call(request).await }
         };
         let sent = shared.lease.now();
         let response = shared.client.router().call(action, send).await?;

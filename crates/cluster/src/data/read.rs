@@ -227,10 +227,10 @@ impl BlockReader {
         timeout: Duration,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
-        let mut client = self.peers.connect(node, Traffic::Bulk)?.replicas();
+        let connection = self.peers.connect(node, Traffic::Bulk)?;
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
         let transfer = self.peers.links.start_read(node);
-        let response = self.peers.call(node, timeout, client.get(request)).await;
+        let response = self.peers.call(node, timeout, connection.call(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
         Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
     }

@@ -130,9 +130,9 @@ impl BlockWriter {
                 let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
                 return Ok(self.volumes.put(replica.volume, blocks).await?);
             }
-            let mut client = self.peers.connect(replica.node, Traffic::Bulk)?.replicas();
+            let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
             let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
-            client.put(peer::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
+            connection.call(peer::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
             Ok(())
         };
         self.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{MessageKind, Transport, TransportError};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use runtime::Clock;
 use tonic::Status;
 use types::NodeId;
+use wire::data::Method as _;
 use wire::{RequestId, peer};
 
 use super::{Channels, Registry, Traffic};
@@ -48,8 +49,12 @@ impl PeerTransport {
             self.channels.get(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
         let message =
             peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
-        let mut client = connection.raft();
-        let response = self.clock.timeout(deadline, client.exchange(message)).await;
+        let exchange = match kind {
+            // These must not wait for the handshake of a data connection.
+            MessageKind::Heartbeat => Either::Left(message.over_grpc(&connection)),
+            _ => Either::Right(connection.call(message)),
+        };
+        let response = self.clock.timeout(deadline, exchange).await;
         let no_response = |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
         match response {
             Ok(Ok(reply)) => Ok(reply.into_inner().payload),

@@ -4,6 +4,7 @@
 //! and the state machine decides what an operation does.
 
 mod admin;
+mod data;
 mod fs;
 mod limits;
 mod middleware;

@@ -4,6 +4,7 @@
 //! peers, which may only enrol and get small windows and a limited connection lifetime.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
     SchedulesService, SitesService, SnapshotsService, TieringService, UsersService, VerificationService,
 };
+use super::data::DataServer;
 use super::fs::{BlocksService, FilesService, LeasesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
@@ -90,7 +92,8 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
     let mut renewals = member.credentials.subscribe();
     let credentials = renewals.borrow_and_update().clone();
-    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
+    let clock = member.platform.clock.clone();
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), ACCEPT_LIMITS, clock)?);
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
     let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
     daemon.network.spawn("tls acceptor", OnError::Exit, accepting);
@@ -122,7 +125,7 @@ pub async fn serve_probes(
     let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
     // The receiver is dropped, which closes every connection without a certificate.
     let (unauthenticated, _) = mpsc::channel(1);
-    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, clock.clone())?);
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, None, ACCEPT_LIMITS, clock.clone())?);
     let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
     tasks.spawn("tls acceptor", OnError::Log, accepting);
     let membership = Arc::new(cluster::net::Registry::default());
@@ -140,7 +143,7 @@ pub async fn serve_probes(
 }
 
 async fn serve_connections(
-    daemon: &Daemon,
+    daemon: &Arc<Daemon>,
     member: &Member,
     server: Server,
     routes: Routes,
@@ -151,14 +154,15 @@ async fn serve_connections(
         membership: Arc::new(member.peers.registry.clone()),
         revocations: member.revocations.list.clone(),
     };
+    let tracking = TrackingLayer::new(daemon.requests.clone(), "network");
+    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone());
+    let data = DataServer::new(daemon, &tracking, &authorizer);
+    let connections = ReceiverStream::new(connections).filter_map(move |connection| ready(data.offer(connection)));
     server
-        .layer(TrackingLayer::new(daemon.requests.clone(), "network"))
-        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone()))
+        .layer(tracking)
+        .layer(authorizer)
         .add_routes(routes)
-        .serve_with_incoming_shutdown(
-            ReceiverStream::new(connections).map(Ok::<_, Infallible>),
-            daemon.network.shutdown().cancelled_owned(),
-        )
+        .serve_with_incoming_shutdown(connections.map(Ok::<_, Infallible>), daemon.network.shutdown().cancelled_owned())
         .await
         .map_err(|source| NodeError::Server { server: "network", source })
 }

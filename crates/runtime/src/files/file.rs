@@ -1,11 +1,12 @@
 //! An open file with positional reads and writes.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 
 use super::error::ErrorContext;
@@ -67,6 +68,27 @@ impl File {
         Ok(buffer)
     }
 
+    /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
+    /// CPU time of a read that misses the cache.
+    pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+        let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
+        let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
+        let mut buffer = vec![0; pages_length + Self::PAGE_LENGTH];
+        let padding = buffer.as_ptr().addr().wrapping_neg() % Self::PAGE_LENGTH;
+        let start = padding + skipped;
+        self.run(FileOperation::Read, |file| {
+            let pages = buffer.split_at_mut(padding).1.split_at_mut(pages_length).0;
+            match self.direct().map(|direct| direct.read_at(pages, offset - skipped as u64)) {
+                Some(Ok(read)) if read >= skipped + length => Ok(()),
+                Some(Err(error)) if !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => {
+                    Err(error)
+                }
+                _ => file.read_exact_at(pages.split_at_mut(skipped).1.split_at_mut(length).0, offset),
+            }
+        })?;
+        Ok(Bytes::from(buffer).slice(start..start + length))
+    }
+
     /// Writes all of `bytes` at `offset`. The data is not durable until synced.
     ///
     /// # Errors
@@ -91,9 +113,8 @@ impl File {
         self.change(FileChange::Wrote { path: self.path(), offset, bytes }, |file| {
             let pages_offset = offset + head.len() as u64;
             file.write_all_at(head, offset)?;
-            let direct = self.open.direct.get_or_init(|| reopen_direct(file));
-            match direct.as_ref().map(|direct| direct.write_all_at(pages, pages_offset)) {
-                Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => return Err(error),
+            match self.direct().map(|direct| direct.write_all_at(pages, pages_offset)) {
+                Some(Err(error)) if error.kind() != ErrorKind::InvalidInput => return Err(error),
                 Some(Ok(())) => {}
                 Some(Err(_)) | None => file.write_all_at(pages, pages_offset)?,
             }
@@ -129,6 +150,10 @@ impl File {
         self.change(change, |file| fallocate(file, flags, offset, length))
     }
 
+    fn direct(&self) -> Option<&std::fs::File> {
+        self.open.direct.get_or_init(|| reopen_direct(&self.open.inner)).as_ref()
+    }
+
     /// Runs a write or sync and reports it to the hook.
     fn change<E: Into<io::Error>>(
         &self,
@@ -152,7 +177,7 @@ impl File {
 
 /// Opens a file again by its descriptor, because its path may name another file by now.
 fn reopen_direct(file: &std::fs::File) -> Option<std::fs::File> {
-    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    let flags = (rustix::fs::fcntl_getfl(file).ok()? & OFlags::RWMODE) | OFlags::DIRECT | OFlags::CLOEXEC;
     rustix::fs::open(format!("/proc/self/fd/{}", file.as_raw_fd()), flags, Mode::empty()).ok().map(Into::into)
 }
 
@@ -162,7 +187,7 @@ fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> io::Resul
         match file.read_at(rest, offset + done as u64) {
             Ok(0) => break,
             Ok(read) => done += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
     }

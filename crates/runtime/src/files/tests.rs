@@ -163,3 +163,15 @@ fn direct_write_keeps_the_bytes_around_it() {
         assert!(Files::real().read(file.path()).unwrap() == expected, "{length} bytes at {offset}");
     }
 }
+
+#[test]
+fn direct_read_takes_any_range_and_sees_unsynced_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = Files::real().create(&dir.path().join("file")).unwrap();
+    let bytes: Vec<u8> = (0..20_000_u32).map(|number| (number % 251) as u8).collect();
+    file.write_all_at(0, &bytes).unwrap();
+    for range in [0..4096, 1..2, 4095..12_289, 9000..20_000, 0..0] {
+        assert_eq!(file.read_direct_at(range.start as u64, range.len()).unwrap(), bytes[range]);
+    }
+    assert!(file.read_direct_at(9000, 11_001).unwrap_err().is_unexpected_eof());
+}

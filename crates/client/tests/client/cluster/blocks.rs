@@ -1,6 +1,5 @@
 //! The fake `Blocks` service.
 
-use block::FrameTable;
 use tonic::{Request, Response, Status};
 use types::{BlockRange, ErrorKind, PgId, PgVersion};
 use wire::v1::blocks_server::Blocks;
@@ -14,10 +13,7 @@ const RESPONSE_BLOCKS: usize = 5;
 /// Returns the excerpt for a range request, or the whole block.
 fn part_of(whole: v1::StoredBlock, range: v1::BlockRange) -> v1::StoredBlock {
     let Some(BlockRange { offset, length }) = range.into() else { return whole };
-    let table = FrameTable::parse(&whole.stored).unwrap();
-    let head = whole.stored.slice(..FrameTable::head_length(table.plain_length()));
-    let frames = whole.stored.slice(table.stored_range(offset, length).unwrap());
-    v1::StoredBlock { stored: [head, frames].concat().into(), ..whole }
+    v1::StoredBlock { stored: block::excerpt(&whole.stored, offset, length).unwrap(), ..whole }
 }
 
 #[tonic::async_trait]

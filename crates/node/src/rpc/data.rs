@@ -1,0 +1,125 @@
+//! Serves data connections (see [`wire::data`]), through the same layers and handlers as gRPC.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use auth::{Authorizer, AuthorizerLayer, PeerCertificate, TlsConnection};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use runtime::OnError;
+use tonic::transport::server::Connected as _;
+use tonic::{Request, Response, Status};
+use tower::{Layer as _, Service};
+use wire::data::{ALPN, BODY_LENGTH_MAX, Body, Frame, Method};
+use wire::peer::raft_server::Raft;
+use wire::peer::replicas_server::Replicas;
+use wire::v1::blocks_server::Blocks;
+use wire::v1::leases_server::Leases;
+use wire::v1::namespace_server::Namespace;
+use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
+
+use super::fs::{BlocksService, LeasesService, NamespaceService};
+use super::middleware::{TrackingLayer, TrackingService};
+use super::peer::{RaftService, ReplicasService};
+use crate::daemon::Daemon;
+
+/// The server of one listener's data connections.
+#[derive(Clone)]
+pub struct DataServer {
+    daemon: Arc<Daemon>,
+    service: TrackingService<Authorizer<Dispatcher>>,
+}
+
+impl DataServer {
+    pub fn new(daemon: &Arc<Daemon>, tracking: &TrackingLayer, authorizer: &AuthorizerLayer) -> Self {
+        Self { daemon: Arc::clone(daemon), service: tracking.layer(authorizer.layer(Dispatcher(Arc::clone(daemon)))) }
+    }
+
+    /// Starts serving a connection if it is a data connection, and otherwise returns it.
+    pub fn offer(&self, connection: TlsConnection) -> Option<TlsConnection> {
+        if connection.protocol() != Some(ALPN) {
+            return Some(connection);
+        }
+        // An unauthenticated peer must not make the node buffer a request.
+        if connection.is_authenticated() {
+            self.daemon.network.spawn("data connection", OnError::Log, self.clone().serve(connection));
+        }
+        None
+    }
+
+    async fn serve(mut self, mut connection: TlsConnection) {
+        let certificate = connection.connect_info();
+        let shutdown = self.daemon.network.shutdown();
+        let clock = self.daemon.platform.clock.clone();
+        let exchanges = async {
+            loop {
+                let exchange = self.exchange(&mut connection, &certificate);
+                if let Err(error) =
+                    clock.timeout(REQUEST_TIMEOUT_MAX, exchange).await.map_err(io::Error::other).flatten()
+                {
+                    return tracing::debug!(%error, "data connection closed");
+                }
+            }
+        };
+        tokio::select! {
+            // A request that has just been drained still gets its response.
+            biased;
+            () = exchanges => {}
+            () = shutdown.cancelled() => {}
+        }
+    }
+
+    async fn exchange(&mut self, connection: &mut TlsConnection, certificate: &PeerCertificate) -> io::Result<()> {
+        let Frame { path, metadata, body } = Frame::read(connection, BODY_LENGTH_MAX).await?;
+        let mut request = http::Request::new(body);
+        *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
+        *request.headers_mut() = metadata;
+        request.extensions_mut().insert(certificate.clone());
+        let Ok(response) = self.service.call(request).await;
+        let (head, body) = response.into_parts();
+        Frame { path: String::new(), metadata: head.headers, body }.write(connection).await
+    }
+}
+
+/// Passes each request to the handler of its method.
+#[derive(Clone)]
+struct Dispatcher(Arc<Daemon>);
+
+impl Service<http::Request<Body>> for Dispatcher {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let respond = |result: Result<Body, Status>| Ok(result.map_or_else(Status::into_http, http::Response::new));
+        dispatch(Arc::clone(&self.0), request).map(respond).boxed()
+    }
+}
+
+async fn dispatch(daemon: Arc<Daemon>, request: http::Request<Body>) -> Result<Body, Status> {
+    match request.uri().path() {
+        v1::FetchRequest::PATH => BlocksService::new(daemon).fetch(decode(request)?).await.map(encode),
+        v1::ReplicateRequest::PATH => BlocksService::new(daemon).replicate(decode(request)?).await.map(encode),
+        v1::ExecuteRequest::PATH => NamespaceService::new(daemon).execute(decode(request)?).await.map(encode),
+        v1::ApplyLogRequest::PATH => LeasesService::new(daemon).apply_log(decode(request)?).await.map(encode),
+        peer::GetRequest::PATH => ReplicasService::new(daemon).get(decode(request)?).await.map(encode),
+        peer::PutRequest::PATH => ReplicasService::new(daemon).put(decode(request)?).await.map(encode),
+        peer::RaftMessage::PATH => RaftService::new(daemon).exchange(decode(request)?).await.map(encode),
+        path => Err(Status::unimplemented(format!("{path} is served only over gRPC"))),
+    }
+}
+
+fn decode<M: Method>(request: http::Request<Body>) -> Result<Request<M>, Status> {
+    let (head, body) = request.into_parts();
+    Ok(Request::from_http(http::Request::from_parts(head, body.decode()?)))
+}
+
+fn encode(response: Response<impl wire::data::Payload>) -> Body {
+    Body::encode(response.into_inner())
+}

@@ -1,0 +1,150 @@
+//! The client's data connections to one peer.
+//!
+//! A connection returns to the pool only after a complete response, so a call that is cancelled or fails closes it. A call is
+//! never repeated here: its caller knows whether that is safe.
+
+use std::fmt;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use runtime::Clock;
+use runtime::net::{self, BufferedStream};
+use rustls::pki_types::ServerName;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::{Request, Status};
+
+use super::{ALPN, Body, Frame, Method};
+use crate::request_id::attach_metadata;
+use crate::{ClientTls, MESSAGE_LENGTH_MAX};
+
+/// Calls beyond this many share the gRPC channel.
+const CONNECTIONS_MAX: usize = 16;
+/// A handshake pays off only if more calls follow, so this many use gRPC before each new connection.
+const MISSES_MAX: u32 = 3;
+/// Short, because the call can use gRPC instead.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that does not accept data connections delays one call in this time.
+const RECONNECT_DELAY: Duration = Duration::from_secs(10);
+/// Idle connections are not pinged, so an older one may lead to a peer that has lost power.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+type Stream = Box<TlsStream<BufferedStream>>;
+
+pub(crate) struct Pool {
+    address: String,
+    tls: ClientTls,
+    /// Created on first use; `None` without a client certificate.
+    connector: OnceLock<Option<TlsConnector>>,
+    in_use: Semaphore,
+    state: Mutex<State>,
+    clock: Clock,
+}
+
+#[derive(Default)]
+struct State {
+    /// The most recently used is last.
+    idle: Vec<Idle>,
+    misses: u32,
+    connect_after: Option<Instant>,
+}
+
+struct Idle {
+    stream: Stream,
+    since: Instant,
+}
+
+/// A connection that is reserved for one call.
+pub(crate) struct Reserved<'a> {
+    pool: &'a Pool,
+    stream: Stream,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Pool {
+    pub fn new(address: String, tls: ClientTls) -> Self {
+        let in_use = Semaphore::new(CONNECTIONS_MAX);
+        Self { address, tls, connector: OnceLock::new(), in_use, state: Mutex::default(), clock: Clock::real() }
+    }
+
+    /// Returns an idle or a new connection, or `None` if the call should use gRPC. That also reports an unreachable peer.
+    pub async fn take(&self) -> Option<Reserved<'_>> {
+        let permit = self.in_use.try_acquire().ok()?;
+        let stream = match self.take_idle() {
+            Some(stream) => stream,
+            None if self.should_connect() => Box::pin(self.connect()).await?,
+            None => return None,
+        };
+        Some(Reserved { pool: self, stream, _permit: permit })
+    }
+
+    fn take_idle(&self) -> Option<Stream> {
+        let now = self.clock.now();
+        let mut state = self.state.lock();
+        state.idle.retain(|idle| now < idle.since + IDLE_MAX);
+        let mut streams = std::iter::from_fn(|| state.idle.pop()).map(|idle| idle.stream);
+        // Nothing arrives between calls, unless the peer has closed the connection.
+        streams.find_map(|mut stream| stream.read_u8().now_or_never().is_none().then_some(stream))
+    }
+
+    fn should_connect(&self) -> bool {
+        let mut state = self.state.lock();
+        state.misses = (state.misses + 1) % (MISSES_MAX + 1);
+        state.misses == 0 && state.connect_after.is_none_or(|time| time <= self.clock.now())
+    }
+
+    async fn connect(&self) -> Option<Stream> {
+        let connector = self.connector.get_or_init(|| Some(Arc::new(self.tls.to_rustls(ALPN)?).into())).as_ref()?;
+        let handshake = async {
+            let name = ServerName::try_from(self.tls.server_name.clone()).map_err(io::Error::other)?;
+            let socket = net::connect(&self.address).await.map_err(|error| error.source)?;
+            connector.connect(name, net::buffered(socket)).await
+        };
+        let stream = self.clock.timeout(CONNECT_TIMEOUT, handshake).await.map_err(io::Error::other).flatten();
+        let stream = stream.inspect_err(|error| tracing::debug!(self.address, %error, "cannot open a data connection"));
+        let stream = stream.ok().filter(|stream| stream.get_ref().1.alpn_protocol() == Some(ALPN));
+        if stream.is_none() {
+            self.state.lock().connect_after = Some(self.clock.now() + RECONNECT_DELAY);
+        }
+        stream.map(Box::new)
+    }
+}
+
+impl Reserved<'_> {
+    pub async fn call<M: Method>(self, request: M) -> Result<M::Response, Status> {
+        self.exchange(M::PATH, Body::encode(request)).await?.decode()
+    }
+
+    async fn exchange(mut self, path: &str, body: Body) -> Result<Body, Status> {
+        let (metadata, ..) = attach_metadata(Request::new(()))?.into_parts();
+        let request = Frame { path: path.to_owned(), metadata: metadata.into_headers(), body };
+        let response = match request.write(&mut self.stream).await {
+            Ok(()) => Frame::read(&mut self.stream, MESSAGE_LENGTH_MAX).await,
+            Err(error) => Err(error),
+        };
+        let mut state = self.pool.state.lock();
+        match response {
+            Ok(response) => {
+                state.idle.push(Idle { stream: self.stream, since: self.pool.clock.now() });
+                Status::from_header_map(&response.metadata).map_or(Ok(response.body), Err)
+            }
+            Err(error) => {
+                // The others have probably broken too.
+                state.idle.clear();
+                Err(Status::unavailable(format!("the connection to {} broke: {error}", self.pool.address)))
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("address", &self.address).finish_non_exhaustive()
+    }
+}
