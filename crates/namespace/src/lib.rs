@@ -65,7 +65,7 @@ pub use schema::family::Family;
 pub use schema::rows::{HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{TIME_SLACK, TimeJump};
 pub use session::LEASE_TICKS;
-pub use storage::budget::is_quick;
+pub use storage::budget::{is_bounded_by_size, is_quick};
 #[doc(hidden)]
 pub use storage::damage;
 pub use storage::genesis::GENESIS;

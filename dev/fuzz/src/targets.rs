@@ -6,6 +6,7 @@ use runtime::{Files, Seed};
 use tempfile::TempDir;
 use tonic::{Code, Status};
 use types::{Batch, Change, Content, Extent, NewExtent, Outcome};
+use wire::data::{Body, Frame};
 use wire::v1;
 
 use crate::{certificates, node_files, samples, spools};
@@ -45,6 +46,7 @@ pub const TARGETS: &[Target] = &[
         examples: || consensus::fuzzing::message_examples(&samples::batch()),
     },
     Target { name: "wire-change", run: wire_change, examples: wire_changes },
+    Target { name: "wire-frame", run: wire_frame, examples: wire_frames },
     Target { name: "wire-record", run: wire_record, examples: wire_records },
     Target { name: "nfs-call", run: nfs::fuzzing::call, examples: nfs::fuzzing::call_examples },
     Target { name: "share-request", run: share::fuzzing::request, examples: share::fuzzing::request_examples },
@@ -119,6 +121,23 @@ fn wire_changes() -> Vec<Vec<u8>> {
 }
 
 /// Parses one of the other converted messages, selected by the first byte.
+fn wire_frame(mut bytes: &[u8]) {
+    if let Ok(frame) = futures::executor::block_on(Frame::read(&mut bytes, 1 << 20)) {
+        let _ = Status::from_header_map(&frame.metadata);
+        let _ = frame.body.decode::<v1::ReplicateRequest>();
+    }
+}
+
+fn wire_frames() -> Vec<Vec<u8>> {
+    let block = v1::StoredBlock { stored: vec![7; 20].into(), ..Default::default() };
+    let body = Body::encode(v1::ReplicateRequest { pg: 1, pg_version: 1, blocks: vec![block] });
+    let mut frame = Frame { path: "/Service/Method".to_owned(), body, ..Frame::default() };
+    Status::not_found("no block").add_header(&mut frame.metadata).expect("the status is valid");
+    let mut bytes = Vec::new();
+    futures::executor::block_on(frame.write(&mut bytes)).expect("a vector accepts every write");
+    vec![bytes]
+}
+
 fn wire_record(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind {

@@ -78,6 +78,14 @@ enum Chunking {
 }
 
 impl FileUpdate {
+    /// Returns how many of its bytes are stored in the namespace, until [`Session::defragment`] moves them.
+    pub fn patch_length(&self) -> usize {
+        match self.form_without_blocks() {
+            Some(Form::Patch) => self.ranges.iter().map(|range| range.bytes.len()).sum(),
+            _ => 0,
+        }
+    }
+
     fn form_without_blocks(&self) -> Option<Form> {
         let length: usize = self.ranges.iter().map(|range| range.bytes.len()).sum();
         match (&self.ranges[..], self.created_in) {

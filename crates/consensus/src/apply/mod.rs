@@ -234,11 +234,11 @@ fn bytes_of(entry: &Entry) -> usize {
     if let EntryPayload::Normal(payload) = &entry.payload { payload.0.len() } else { 0 }
 }
 
-/// Returns whether every operation in the entry is cheap to apply.
+/// Returns whether every operation in the entry is cheap to apply, given that the entry is small.
 fn is_quick(entry: &StoreEntry) -> bool {
     let is_audited = entry.membership.as_ref().is_some_and(|change| !change.events.is_empty());
     let requests = entry.batch.iter().flat_map(|batch| &batch.requests);
-    !is_audited && requests.map(|request| &request.operation).all(namespace::is_quick)
+    !is_audited && requests.map(|request| &request.operation).all(namespace::is_bounded_by_size)
 }
 
 /// Converts log entries to store entries.

@@ -20,6 +20,12 @@ use super::segment::{Origin, Segment, SegmentState, number_of, path_of};
 use super::table::SegmentTable;
 use crate::raft::position::Position;
 
+/// A small write that extends a segment is followed by zeros up to a multiple of this length. The syncs of the next writes
+/// then change no file system metadata, which halves their time. PostgreSQL fills its log files for the same reason.
+const FILL_LENGTH: u64 = 256 << 10;
+/// Larger writes gain too little to write their bytes twice.
+const FILLING_WRITE_MAX: usize = 32 << 10;
+
 /// The sole writer of the segment files.
 pub(super) struct Journal {
     files: Files,
@@ -87,10 +93,10 @@ impl Journal {
     /// Writes as many records as fit into the active segment and returns the rest.
     fn append_to_active<'a>(&mut self, records: &'a [Record]) -> Result<&'a [Record], LogError> {
         self.buffer.clear();
-        let (file, start, synced) = {
+        let (file, start, synced, filled) = {
             let table = self.table.read();
             let active = table.segments.back().expect("a log has at least one segment");
-            (active.file.clone(), active.location(active.end), active.synced)
+            (active.file.clone(), active.location(active.end), active.synced, active.filled)
         };
         let durable = u32::try_from(synced).expect("segments are shorter than 4 GiB");
         let mut count = 0;
@@ -107,8 +113,15 @@ impl Journal {
         }
         let (fitting, rest) = records.split_at(count);
         self.check_consecutive(fitting)?;
+        let end = start.advanced_by(self.buffer.len()).offset;
+        if end > filled && self.buffer.len() <= FILLING_WRITE_MAX {
+            // Records fill a segment up to `segment_bytes`, so a sealed one has no zeros left.
+            let filled = end.next_multiple_of(FILL_LENGTH).min(self.segment_bytes).max(end);
+            self.buffer.resize((filled - start.offset) as usize, 0);
+        }
         file.write_all_at(start.offset, &self.buffer)?;
         let mut table = self.table.write();
+        table.active().filled = filled.max(start.advanced_by(self.buffer.len()).offset);
         for record in fitting {
             table.active().push(record.position, record.length());
         }

@@ -32,6 +32,8 @@ pub(super) struct Segment {
     pub end: u64,
     /// The synced length in bytes.
     pub synced: u64,
+    /// The length of the file, which holds zeros after `end`.
+    pub filled: u64,
     /// The index of the first entry; meaningless while the segment is empty.
     first: u64,
     /// The byte offset of each record.
@@ -80,7 +82,7 @@ impl Segment {
 
     fn empty(number: u64, node: NodeId, file: File, previous: Option<Position>, origin: Origin) -> Self {
         let end = SEGMENT_HEADER_LENGTH as u64;
-        Self { number, node, file, previous, origin, last: None, end, synced: end, first: 0, offsets: Vec::new() }
+        Self { number, node, file, previous, origin, last: None, end, synced: end, filled: end, first: 0, offsets: Vec::new() }
     }
 
     /// Opens a segment and verifies every record.
@@ -138,7 +140,9 @@ impl Segment {
         if state == SegmentState::Sealed || was_durable(rest, self.location(self.end)) {
             return Err(damaged);
         }
-        warn!(segment = %self.file.path().display(), kept = self.end, dropped = rest.len(), "truncating torn write");
+        if rest.iter().any(|byte| *byte != 0) {
+            warn!(segment = %self.file.path().display(), kept = self.end, dropped = rest.len(), "truncating torn write");
+        }
         self.file.set_len(self.end)?;
         Ok(self.file.sync_data()?)
     }
@@ -162,6 +166,7 @@ impl Segment {
         self.offsets.push(u32::try_from(self.end).expect("segments are shorter than 4 GiB"));
         self.last = Some(position);
         self.end += length as u64;
+        self.filled = self.filled.max(self.end);
     }
 
     /// Durably removes the records after `index`.
@@ -182,6 +187,7 @@ impl Segment {
         self.offsets.truncate(keep);
         self.end = u64::from(length);
         self.synced = self.end;
+        self.filled = self.end;
         self.last = last;
         Ok(())
     }

@@ -5,6 +5,9 @@
 //! number of messages. It is sent immediately when a follower requests a read index, because that follower is about to
 //! wait for the commit.
 //!
+//! Requests with entries likewise announce a new commit index only once in that time. A follower then applies the entries of
+//! a single writer in batches, which takes half the CPU time.
+//!
 //! Entries do not wait for the response to an empty request: reordering is harmless, since a follower never moves its
 //! log or commit index back for one. Requests with entries are sent one at a time, to keep them in order. At most
 //! [`COMMITS_MAX`] requests are in flight.
@@ -21,7 +24,7 @@ use openraft::entry::RaftEntry;
 use runtime::Clock;
 use tokio::sync::watch;
 
-use crate::raft::{AppendRequest, AppendResponse, RpcError, StreamAppendResult};
+use crate::raft::{AppendRequest, AppendResponse, LogId, RpcError, StreamAppendResult};
 
 /// Maximum requests in flight, so that they do not pile up for an unresponsive follower.
 const COMMITS_MAX: usize = 4;
@@ -47,6 +50,8 @@ struct Pipeline<'s, S, F> {
     /// A delayed commit notification.
     held: Option<AppendRequest>,
     delay: CommitDelay,
+    /// The commit index of the latest request.
+    announced: Option<LogId>,
     entries_in_flight: bool,
     ended: bool,
 }
@@ -63,6 +68,10 @@ pub(crate) struct CommitDelay {
 impl CommitDelay {
     pub fn new(clock: Clock, read_requested: watch::Receiver<()>) -> Self {
         Self { clock, read_requested, timer: None }
+    }
+
+    fn has_elapsed(&mut self) -> bool {
+        self.elapsed().now_or_never().is_some()
     }
 
     /// Waits for the timer or a read index request.
@@ -96,7 +105,7 @@ where
 {
     let calls = FuturesOrdered::new();
     let pipeline =
-        Pipeline { input, send, calls, accepted: 0, held: None, delay, entries_in_flight: false, ended: false };
+        Pipeline { input, send, calls, accepted: 0, held: None, delay, announced: None, entries_in_flight: false, ended: false };
     stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next().await?, pipeline)) })
 }
 
@@ -127,8 +136,13 @@ where
         self.accepted += u64::from(request.is_some());
         match request {
             Some(request) if request.entries.is_empty() => self.held = Some(request),
-            Some(request) => {
+            Some(mut request) => {
                 self.held = None;
+                // The commit of the last entry causes a further request, so a withheld index is never the final one.
+                let is_uncommitted = request.entries.last().map(RaftEntry::log_id) > request.leader_commit;
+                if is_uncommitted && self.announced.is_some() && !self.delay.has_elapsed() {
+                    request.leader_commit = self.announced;
+                }
                 self.send(request);
             }
             None => {
@@ -145,6 +159,7 @@ where
     }
 
     fn send(&mut self, request: AppendRequest) {
+        self.announced = request.leader_commit;
         let number = self.accepted;
         let carried_entries = !request.entries.is_empty();
         self.entries_in_flight |= carried_entries;
@@ -194,7 +209,7 @@ mod tests {
 
     use super::*;
     use crate::raft::position::Position;
-    use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Unreachable, Vote};
+    use crate::raft::{Entry, EntryPayload, LeaderId, Unreachable, Vote};
 
     fn id(index: u64) -> LogId {
         Position { term: 1, leader: 1, index }.into()
@@ -233,6 +248,23 @@ mod tests {
         });
         assert_eq!(collect(responses).await, [Some(9)]);
         assert_eq!(sent.load(Ordering::SeqCst), 1, "one message");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_announce_commits_once_per_delay_or_on_read() {
+        let announced = parking_lot::Mutex::new(Vec::new());
+        let (read_requests, delay) = delay();
+        let committed_already = AppendRequest { leader_commit: Some(id(12)), ..append(11, 1) };
+        let requests = stream::iter([append(7, 1), append(8, 1), append(9, 1), append(10, 1), committed_already]);
+        let responses = responses(requests, delay, |request| {
+            announced.lock().push(request.leader_commit.unwrap().index);
+            if request.prev_log_id == Some(id(9)) {
+                read_requests.send_replace(());
+            }
+            async { Ok(AppendResponse::Success) }.boxed()
+        });
+        collect(responses).await;
+        assert_eq!(*announced.lock(), [7, 7, 7, 10, 12]);
     }
 
     /// Measures the delay of a commit notification that no entries follow.

@@ -62,6 +62,17 @@ impl Budget {
     }
 }
 
+/// Returns whether an operation is [quick](is_quick) or a patch, for whomever it is made. A patch replaces no more rows than it
+/// has bytes, and usually one.
+pub fn is_bounded_by_size(operation: &Operation) -> bool {
+    let change = match operation {
+        Operation::Change(change) | Operation::ChangeAs { change, .. } => change,
+        Operation::Logged(logged) => &logged.change,
+        _ => return is_quick(operation),
+    };
+    matches!(change, Change::Patch { .. }) || is_quick_change(change)
+}
+
 /// Returns whether an operation touches few rows regardless of the state. Anything that replaces or truncates data is
 /// not quick (it drops extents), nor is creating or moving a directory (it walks all ancestors).
 ///
@@ -69,8 +80,15 @@ impl Budget {
 /// expire sessions, cannot overtake them.
 pub fn is_quick(operation: &Operation) -> bool {
     match operation {
-        Operation::Change(Change::Create(Create { inode: NewInode { kind: FileKind::Directory, .. }, .. })) => false,
-        Operation::Change(change) => matches!(
+        Operation::Change(change) => is_quick_change(change),
+        operation => matches!(operation, Operation::Tick { .. } | Operation::RaiseBlockMark { .. }),
+    }
+}
+
+fn is_quick_change(change: &Change) -> bool {
+    match change {
+        Change::Create(Create { inode: NewInode { kind: FileKind::Directory, .. }, .. }) => false,
+        change => matches!(
             change,
             Change::Create(Create { replace: false, .. })
                 | Change::Link { .. }
@@ -79,6 +97,5 @@ pub fn is_quick(operation: &Operation) -> bool {
                 | Change::RemoveXattr { .. }
                 | Change::Append(Append { content: Content::Empty, .. })
         ),
-        operation => matches!(operation, Operation::Tick { .. } | Operation::RaiseBlockMark { .. }),
     }
 }

@@ -24,6 +24,7 @@ struct Shared {
     gauges: Family<Labels, Gauge>,
     /// Only for the methods of the protocol, since anyone can send any path.
     counters: BTreeMap<&'static str, Counter>,
+    data_requests: Counter,
 }
 
 #[derive(Default)]
@@ -53,6 +54,7 @@ impl RequestTracker {
             state: watch::Sender::default(),
             gauges,
             counters,
+            data_requests: metrics.counter("data_requests", "Requests that arrived on data connections"),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -60,6 +62,11 @@ impl RequestTracker {
     /// Returns the in-flight gauge of a listener.
     pub fn gauge(&self, listener: &str) -> Gauge {
         self.shared.gauges.get_or_create(&vec![("listener", listener.to_owned())]).clone()
+    }
+
+    /// Counts a request that has arrived on a data connection.
+    pub fn count_data_request(&self) {
+        self.shared.data_requests.inc();
     }
 
     /// Allocates a request number and the ID derived from it.

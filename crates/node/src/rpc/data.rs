@@ -73,6 +73,7 @@ impl DataServer {
 
     async fn exchange(&mut self, connection: &mut TlsConnection, certificate: &PeerCertificate) -> io::Result<()> {
         let Frame { path, metadata, body } = Frame::read(connection, BODY_LENGTH_MAX).await?;
+        self.daemon.requests.count_data_request();
         let mut request = http::Request::new(body);
         *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
         *request.headers_mut() = metadata;

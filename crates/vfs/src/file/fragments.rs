@@ -14,8 +14,10 @@ use wire::Requester;
 
 use crate::Vfs;
 
-/// A file is defragmented after this many writes, or once it has not been written for this long.
-const WRITES_DUE: usize = 128;
+/// A file is defragmented after this many writes or bytes, or once it has not been written for this long. Each time costs a
+/// listing of its extents, but must free the room for patches before that runs out.
+const WRITES_DUE: usize = 512;
+const BYTES_DUE: u64 = types::FILE_TAILS_LENGTH_MAX / 2;
 const QUIET_TIME: Duration = Duration::from_secs(2);
 /// Writes beyond these bounds are not tracked. A later write to the same part of the file catches up.
 const WRITES_MAX: usize = 16_384;
@@ -30,7 +32,15 @@ pub struct Fragments {
 struct Written {
     ranges: Vec<Range<u64>>,
     requester: Option<Requester>,
+    /// The bytes that were written as patches.
+    bytes: u64,
     last: Instant,
+}
+
+impl Written {
+    const fn is_large(&self) -> bool {
+        self.ranges.len() >= WRITES_DUE || self.bytes >= BYTES_DUE
+    }
 }
 
 impl Fragments {
@@ -41,12 +51,13 @@ impl Fragments {
         if update.created_in.is_some() || (files.len() >= FILES_MAX && !files.contains_key(&update.lin)) {
             return;
         }
-        let new = || Written { ranges: Vec::new(), requester: requester.cloned(), last: now };
+        let new = || Written { ranges: Vec::new(), requester: requester.cloned(), bytes: 0, last: now };
         let file = files.entry(update.lin).or_insert_with(new);
         file.last = now;
         let room = WRITES_MAX - file.ranges.len();
         file.ranges.extend(update.ranges.iter().take(room).map(client::Piece::range));
-        if file.ranges.len() >= WRITES_DUE {
+        file.bytes += update.patch_length() as u64;
+        if file.is_large() {
             self.is_due.notify_one();
         }
     }
@@ -54,7 +65,7 @@ impl Fragments {
     fn take_due(&self, now: Instant) -> Vec<(Lin, Written)> {
         self.files
             .lock()
-            .extract_if(|_, file| file.ranges.len() >= WRITES_DUE || file.last + QUIET_TIME <= now)
+            .extract_if(|_, file| file.is_large() || file.last + QUIET_TIME <= now)
             .collect()
     }
 }
