@@ -46,7 +46,7 @@ pub(crate) struct Reader {
 impl Reader {
     /// Reads a block's stored bytes and verifies the record's CRC-32.
     pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
-        let found = self.read_with_retry(id, |segment, row| read_payload(segment, id, row))?;
+        let found = self.read_with_retry(id, self.index.row(id)?, |segment, row| read_payload(segment, id, row))?;
         if let Some((row, _)) = &found {
             self.suspects.remove(row);
         }
@@ -98,23 +98,28 @@ impl Reader {
 
     /// Reads only the frames that cover `range`, and verifies their CRC-32s.
     pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
-        self.read_with_retry(id, |segment, row| excerpt(segment, id, row, range))
+        self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| excerpt(segment, id, row, range))
     }
 
-    /// Runs `read`, retrying if the block was concurrently relocated or removed.
+    /// Runs `read` on the block's `current` row, retrying if the block was concurrently relocated or removed.
     fn read_with_retry<T>(
         &self,
         id: BlockId,
+        mut current: Option<Row>,
         read: impl Fn(&Segment, &Row) -> Result<T, ReadFailure>,
     ) -> Result<Option<(Row, T)>, BlockStoreError> {
-        while let Some(row) = self.index.row(id)? {
+        while let Some(row) = current {
             let result = self.read_row(id, &row, &read);
             self.completed_reads.fetch_add(1, Ordering::Relaxed);
             match result {
                 Ok(value) => return Ok(Some((row, value))),
                 Err(ReadFailure::InvalidRange(source)) => return Err(BlockStoreError::Range { id, source }),
-                Err(failure) if self.index.row(id)? == Some(row) => return Err(self.failed(id, row, failure)),
-                Err(_) => {}
+                Err(failure) => {
+                    current = self.index.row(id)?;
+                    if current == Some(row) {
+                        return Err(self.failed(id, row, failure));
+                    }
+                }
             }
         }
         Ok(None)
@@ -270,7 +275,7 @@ mod tests {
     use crate::{BlockStore, BlockStoreMetrics, Context, NewBlock, Options};
 
     #[tokio::test]
-    async fn removed_record_does_not_become_suspect() {
+    async fn removed_record_is_neither_cached_nor_suspect() {
         let dir = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
         let context = Context { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
@@ -290,7 +295,10 @@ mod tests {
 
         fail().await.unwrap();
         assert_eq!(store.suspect_blocks(None, 2), [id]);
+        let cached = || store.read(move |reader| reader.index.cached_row(id));
+        assert_eq!(cached().await.unwrap(), Some(row));
         store.remove(vec![id]).await.unwrap();
+        assert_eq!(cached().await.unwrap(), None);
         fail().await.unwrap();
         assert_eq!(store.suspect_blocks(None, 2), []);
         store.close().await;

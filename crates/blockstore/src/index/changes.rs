@@ -172,7 +172,9 @@ impl<'a> Changes<'a> {
             Some(Closed::No) => batch.delete(keys::CLOSED),
             None => {}
         }
-        self.index.write(batch)
+        let written = self.index.write(batch);
+        self.index.invalidate(|cached| self.rows.keys().for_each(|id| _ = cached.remove(id)));
+        written
     }
 
     /// Replaces a block's row and returns the previous one.

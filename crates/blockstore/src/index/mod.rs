@@ -25,9 +25,10 @@ mod keys;
 mod reconciliation;
 pub(crate) mod row;
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{BlockBasedOptions, DB, DBCompressionType, IteratorMode, ReadOptions, WriteBatch};
 use runtime::Files;
 use types::{BlockId, PgId};
@@ -47,19 +48,36 @@ const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 type KeyValue = (Box<[u8]>, Box<[u8]>);
 
+/// About 2 MiB, for 16 GiB of blocks.
+const RECENT_ROWS_MAX: usize = 16_384;
+
 #[derive(Debug)]
 pub(crate) struct Index {
     /// `None` after a failed [`Index::replace`].
     db: RwLock<Option<DB>>,
     path: PathBuf,
     damage: FaultLatch,
+    recent: Mutex<RecentRows>,
+}
+
+/// The rows of recent reads. A lookup in RocksDB takes as long as reading a page from a fast disk.
+#[derive(Debug, Default)]
+struct RecentRows {
+    rows: HashMap<BlockId, Row>,
+    /// Counts invalidations, so that a lookup which overlapped one is not cached.
+    generation: u64,
 }
 
 impl Index {
     /// Opens the index, creating an empty one if necessary.
     pub(crate) fn open(path: &Path) -> Result<Self, BlockStoreError> {
         let db = DB::open(&options(), path).map_err(|source| index_error(path, "open", source))?;
-        Ok(Self { db: RwLock::new(Some(db)), path: path.to_owned(), damage: FaultLatch::default() })
+        Ok(Self {
+            db: RwLock::new(Some(db)),
+            path: path.to_owned(),
+            damage: FaultLatch::default(),
+            recent: Mutex::default(),
+        })
     }
 
     /// Deletes the index and returns an empty one.
@@ -85,6 +103,7 @@ impl Index {
     ) -> Result<T, BlockStoreError> {
         let mut db = self.db.write();
         *db = None;
+        self.invalidate(HashMap::clear);
         let (new, found) = open()?;
         *db = new.db.into_inner();
         self.damage.clear();
@@ -93,6 +112,33 @@ impl Index {
 
     pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
         self.get(&keys::block(id))?.map(|bytes| Row::parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
+    }
+
+    /// Like [`Index::row`], for a block that is likely to be read again.
+    pub(crate) fn cached_row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
+        let generation = {
+            let recent = self.recent.lock();
+            if let Some(row) = recent.rows.get(&id) {
+                return Ok(Some(*row));
+            }
+            recent.generation
+        };
+        let row = self.row(id)?;
+        let mut recent = self.recent.lock();
+        if recent.rows.len() >= RECENT_ROWS_MAX {
+            recent.rows.clear();
+        }
+        if recent.generation == generation {
+            recent.rows.extend(row.map(|row| (id, row)));
+        }
+        Ok(row)
+    }
+
+    /// Removes cached rows after the database has changed.
+    fn invalidate(&self, remove: impl FnOnce(&mut HashMap<BlockId, Row>)) {
+        let mut recent = self.recent.lock();
+        recent.generation += 1;
+        remove(&mut recent.rows);
     }
 
     /// Returns whether the index was written in a different format version.

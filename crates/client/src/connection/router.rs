@@ -5,12 +5,13 @@
 //! deduplicates administrative requests. Requests to initialize or join a cluster cannot be deduplicated: they are sent
 //! once, and a lost response is reported as an unknown outcome.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _, select_ok};
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
 use tokio::sync::watch;
@@ -41,6 +42,8 @@ const LONG_MAX: Duration = Duration::from_secs(180);
 const LEASE_WAITS_MAX: u32 = 10;
 /// How long blocks take the detour through the current node after a direct transfer has failed.
 const DETOUR: Duration = Duration::from_secs(60);
+
+type AnyMessage = Box<dyn Any + Send>;
 
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,8 +218,9 @@ impl Router {
     /// Sends a request that is safe to retry, until it succeeds, fails permanently or the retry timeout expires.
     pub async fn call<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T, ClientError>
     where
-        F: Fn(Connection) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Fn(Connection) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send,
     {
         self.call_within(TimeoutClass::Call, action, send).await
     }
@@ -229,13 +233,26 @@ impl Router {
         send: F,
     ) -> Result<T, ClientError>
     where
-        F: Fn(Connection) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Fn(Connection) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send,
     {
+        let erase = |response: Response<T>| response.map(|message| Box::new(message) as AnyMessage);
+        let response = self.call_erased(class, action, &|to| send(to).map_ok(erase).boxed()).await?;
+        Ok(*response.downcast().expect("`send` returns this type"))
+    }
+
+    /// Not generic, because the code for retries and timeouts would be compiled again for each of a hundred callers.
+    fn call_erased<'a, 'b: 'a>(
+        &'a self,
+        class: TimeoutClass,
+        action: &'static str,
+        send: &'a (dyn Fn(Connection) -> BoxFuture<'b, Result<Response<AnyMessage>, Status>> + Sync),
+    ) -> BoxFuture<'a, Result<AnyMessage, ClientError>> {
         // All attempts share one request ID, for log correlation and deduplication.
         let id = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
-        let retries = Box::pin(self.retry(action, |_| self.attempt_within(class, action, &send)));
-        id.scope(retries).await
+        let attempt = move |_| self.attempt_within(class, action, send);
+        Box::pin(id.scope(self.retry(action, attempt)))
     }
 
     /// Retries `attempt` on transient errors until the retry timeout expires. It receives the attempt number, starting

@@ -82,7 +82,19 @@ impl Segment {
 
     fn empty(number: u64, node: NodeId, file: File, previous: Option<Position>, origin: Origin) -> Self {
         let end = SEGMENT_HEADER_LENGTH as u64;
-        Self { number, node, file, previous, origin, last: None, end, synced: end, filled: end, first: 0, offsets: Vec::new() }
+        Self {
+            number,
+            node,
+            file,
+            previous,
+            origin,
+            last: None,
+            end,
+            synced: end,
+            filled: end,
+            first: 0,
+            offsets: Vec::new(),
+        }
     }
 
     /// Opens a segment and verifies every record.

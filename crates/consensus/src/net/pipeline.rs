@@ -104,8 +104,17 @@ where
     F: Fn(AppendRequest) -> BoxFuture<'s, Result<AppendResponse, RpcError>> + Send + 's,
 {
     let calls = FuturesOrdered::new();
-    let pipeline =
-        Pipeline { input, send, calls, accepted: 0, held: None, delay, announced: None, entries_in_flight: false, ended: false };
+    let pipeline = Pipeline {
+        input,
+        send,
+        calls,
+        accepted: 0,
+        held: None,
+        delay,
+        announced: None,
+        entries_in_flight: false,
+        ended: false,
+    };
     stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next().await?, pipeline)) })
 }
 

@@ -69,10 +69,14 @@ impl RequestTracker {
         self.shared.data_requests.inc();
     }
 
-    /// Allocates a request number and the ID derived from it.
-    pub fn next_id(&self) -> (u64, RequestId) {
-        let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
-        (number, RequestId::new(self.shared.prefix, number))
+    /// Allocates a request number.
+    pub fn next_number(&self) -> u64 {
+        self.shared.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the ID of a request that has not brought its own.
+    pub fn id_of(&self, number: u64) -> RequestId {
+        RequestId::new(self.shared.prefix, number)
     }
 
     /// Starts tracking a request, or returns `None` after [`Self::close`].

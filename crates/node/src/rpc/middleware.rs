@@ -99,8 +99,8 @@ where
         let TrackingLayer { tracker, gauge } = &self.layer;
         let method = request.uri().path();
         let is_raft = method.starts_with(RAFT_PREFIX);
-        let (number, new_id) = tracker.next_id();
-        let id = forwarded_id(&request).or((!is_raft).then_some(new_id));
+        let number = tracker.next_number();
+        let id = forwarded_id(&request).or_else(|| (!is_raft).then(|| tracker.id_of(number)));
         let span = match &id {
             Some(id) => tracing::info_span!("rpc", request = %id, method),
             None => tracing::debug_span!("rpc", method),

@@ -1,25 +1,33 @@
 //! Runs blocking work off the async executor threads.
 
+use std::any::Any;
+
+use tokio::task::JoinHandle;
 use tracing::Span;
 
 /// Runs blocking work (disk I/O, compression, hashing) on the blocking pool, in the caller's tracing span.
 ///
 /// A panic propagates to the caller. Dropping the future does not cancel work that has started.
-#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn blocking<T, F>(work: F) -> T
 where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
-    let span = Span::current();
-    match tokio::task::spawn_blocking(move || span.in_scope(work)).await {
-        Ok(value) => value,
+    match spawn(Box::new(move || Box::new(work()))).await {
+        Ok(value) => *value.downcast().expect("the work returns this type"),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The runtime is shutting down and will drop this future.
             Err(_) => std::future::pending().await,
         },
     }
+}
+
+/// Not generic, because Tokio's task code would be compiled again for each of several hundred callers.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
+fn spawn(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
+    let span = Span::current();
+    tokio::task::spawn_blocking(move || span.in_scope(work))
 }
 
 #[cfg(test)]

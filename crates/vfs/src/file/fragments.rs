@@ -63,10 +63,7 @@ impl Fragments {
     }
 
     fn take_due(&self, now: Instant) -> Vec<(Lin, Written)> {
-        self.files
-            .lock()
-            .extract_if(|_, file| file.is_large() || file.last + QUIET_TIME <= now)
-            .collect()
+        self.files.lock().extract_if(|_, file| file.is_large() || file.last + QUIET_TIME <= now).collect()
     }
 }
 

@@ -9,8 +9,8 @@ use types::{Credentials, ErrorKind};
 use wire::data::{ALPN, Body, Frame, Method as _};
 use wire::{Connection, Failure, Requester, code, peer, v1};
 
+use super::listeners::{admin, endpoint_at};
 use crate::harness::{Daemons, content, get, put};
-use crate::listeners::{admin, endpoint_at};
 
 /// Enough for a client to open a data connection and use it several times.
 const CALLS: u64 = 10;
@@ -28,7 +28,7 @@ async fn fetch_unknown_block(connection: &Connection) -> Failure {
 async fn blocks_and_log_entries_travel_on_data_connections() {
     let daemons = Daemons::start(3);
     let cluster = daemons.form().await;
-    let client = daemons.connect(vec![endpoint_at(daemons.ports(0).network, &cluster, Some(admin(&cluster)))]).await;
+    let client = daemons.connect(vec![endpoint_at(daemons.node(0).port(), &cluster, Some(admin(&cluster)))]).await;
     let session = client.open_session("test").await.unwrap();
     for number in 0..CALLS {
         let bytes = content(number, 1 << 20);
@@ -44,7 +44,7 @@ async fn blocks_and_log_entries_travel_on_data_connections() {
 async fn roles_exports_and_errors_apply_as_with_grpc() {
     let mut daemons = Daemons::start(1);
     let cluster = daemons.form().await;
-    let connection = endpoint_at(daemons.ports(0).network, &cluster, Some(admin(&cluster))).connect().await.unwrap();
+    let connection = endpoint_at(daemons.node(0).port(), &cluster, Some(admin(&cluster))).connect().await.unwrap();
     let confined = Requester { export: "missing".to_owned(), credentials: Credentials::NOBODY };
     for _ in 0..CALLS {
         let denied = Failure::from(connection.call(peer::RaftMessage::default()).await.unwrap_err());
@@ -70,12 +70,13 @@ async fn peer_without_certificate_is_disconnected() {
     roots.add(CertificateDer::from_pem_slice(cluster.authority_pem.as_bytes()).unwrap()).unwrap();
     let mut config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols.push(ALPN.to_vec());
-    let socket = runtime::net::connect(&format!("127.0.0.1:{}", daemons.ports(0).network)).await.unwrap();
+    let socket = runtime::net::connect(&format!("127.0.0.1:{}", daemons.node(0).port())).await.unwrap();
     let name = format!("{}.holdfast", cluster.cluster).try_into().unwrap();
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await.unwrap();
 
     let body = Body::encode(v1::FetchRequest::default());
-    let _may_be_closed = Frame { path: v1::FetchRequest::PATH.to_owned(), body, ..Frame::default() }.write(&mut stream).await;
+    let _may_be_closed =
+        Frame { path: v1::FetchRequest::PATH.to_owned(), body, ..Frame::default() }.write(&mut stream).await;
     assert!(Frame::read(&mut stream, 1 << 20).await.is_err());
     assert_eq!(data_requests(&daemons, 0).await, 0);
 }
