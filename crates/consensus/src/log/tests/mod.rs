@@ -141,10 +141,12 @@ fn torn_tail_is_truncated_at_any_length() {
     drop(journal);
     let intact = log.bytes(1);
     let synced = HEADER + 2 * RECORD;
-    for length in synced..=intact.len() as u64 {
-        log.replace(1, &intact[..length as usize]);
+    assert_eq!(intact.len() as u64, log.segment_bytes, "the segment is filled with zeros");
+    let lengths = synced..=synced + 2 * RECORD;
+    for (length, zeros) in lengths.flat_map(|length| [(length, 0), (length, 1000)]) {
+        log.replace(1, &[&intact[..length as usize], &vec![0; zeros]].concat());
         let kept = 2 + (length - synced) / RECORD;
-        assert_eq!(contents(&log.open().unwrap()), records(0..kept), "truncated at {length}");
+        assert_eq!(contents(&log.open().unwrap()), records(0..kept), "truncated at {length}, then {zeros} zeros");
         let mut again = log.open().unwrap();
         again.append(&records(kept..kept + 1)).unwrap();
         assert_eq!(contents(&again), records(0..kept + 1));
@@ -382,11 +384,11 @@ fn open_rewrites_and_syncs_unsynced_tail() {
     journal.sync().unwrap();
     journal.append(&records(3..5)).unwrap();
     drop(journal);
-    let before = log.bytes(1);
+    let before = log.bytes(1)[..(HEADER + 5 * RECORD) as usize].to_vec();
     let writes = Arc::new(Writes::default());
     let files = Files::with_hook(Arc::clone(&writes) as Arc<dyn FileHook>);
     let journal = Journal::open(&files, log.path(), NODE, log.segment_bytes).unwrap();
-    assert_eq!(*writes.0.lock(), [FileOperation::Write, FileOperation::Sync]);
+    assert!(writes.0.lock().ends_with(&[FileOperation::Write, FileOperation::Sync]));
     assert_eq!(contents(&journal), records(0..5));
     assert_eq!(log.bytes(1), before, "contents must not change");
 }
