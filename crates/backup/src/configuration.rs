@@ -5,7 +5,7 @@
 
 use namespace::{Failure, View};
 use serde::{Deserialize, Serialize};
-use types::{Account, Export, Job, Limits, Policy, Quota, Record as _, Revision, SnapshotSchedule};
+use types::{Account, Export, Job, Limits, Policy, Quota, Record as _, Revision, SnapshotSchedule, Target};
 
 use crate::sites::Verification;
 
@@ -35,6 +35,7 @@ pub struct Configuration {
     /// All sites.
     pub sites: Vec<types::Site>,
     /// All policies, as they are once the backup is committed.
+    #[serde(with = "saved_policies")]
     pub policies: Vec<Policy>,
     /// All snapshot schedules.
     pub snapshot_schedules: Vec<SnapshotSchedule>,
@@ -73,12 +74,13 @@ impl Configuration {
     pub(crate) fn of(view: &View, job: &Job) -> Result<Self, Failure> {
         let (quotas, quotas_left_out) = quotas(view)?;
         let mut policies = view.policies()?;
-        for policy in policies.iter_mut().filter(|policy| policy.id == job.policy) {
-            *policy = Policy {
+        let policy = policies.iter_mut().find(|policy| policy.id == job.policy);
+        if let Some(target) = policy.and_then(|policy| policy.target_mut(job.site)) {
+            *target = Target {
                 base: Some(job.epoch),
                 base_definition: Some(job.definition.clone()),
                 base_lins: job.totals.lins_in_set,
-                ..Policy::new(policy.id, job.set, policy.spec.clone())
+                ..Target::new(job.site, job.set)
             };
         }
         Ok(Self {
@@ -91,6 +93,61 @@ impl Configuration {
             quotas,
             quotas_left_out,
         })
+    }
+}
+
+/// The released format of policies: an object for each target, with the policy's ID and a copy of its settings. The
+/// settings name the target's site in `site`, and all sites in `copies.sites` if there are several.
+mod saved_policies {
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use serde_json::{Value, json};
+    use types::{Policy, PolicyId, PolicySpec, SiteId, Target};
+
+    pub fn serialize<S: Serializer>(policies: &[Policy], serializer: S) -> Result<S::Ok, S::Error> {
+        let objects = policies.iter().flat_map(|Policy { id, spec, targets, .. }| {
+            targets.iter().map(move |target| {
+                let sites = if spec.sites.len() > 1 { spec.sites.as_slice() } else { &[] };
+                let copies = with(json!(spec.copies), "sites", json!(sites));
+                let settings = with(with(json!(spec), "copies", copies), "site", json!(target.site));
+                with(with(json!(target), "id", json!(id)), "spec", settings)
+            })
+        });
+        serializer.collect_seq(objects)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Policy>, D::Error> {
+        let mut policies = Vec::<Policy>::new();
+        for object in Vec::<Value>::deserialize(deserializer)? {
+            let (id, spec, target) = parse(&object).map_err(D::Error::custom)?;
+            if policies.iter().all(|policy| policy.spec.name != spec.name) {
+                policies.push(Policy::new(id, spec.clone()));
+            }
+            let policy = policies.iter_mut().find(|policy| policy.spec.name == spec.name);
+            if let Some(saved) = policy.and_then(|policy| policy.target_mut(target.site)) {
+                *saved = target;
+            }
+        }
+        Ok(policies)
+    }
+
+    fn parse(object: &Value) -> Result<(PolicyId, PolicySpec, Target), serde_json::Error> {
+        let field = |pointer| object.pointer(pointer).unwrap_or(&Value::Null);
+        let site = SiteId::deserialize(field("/spec/site"))?;
+        let mut sites = Vec::<SiteId>::deserialize(field("/spec/copies/sites"))?;
+        if sites.is_empty() {
+            sites.push(site);
+        }
+        let spec = serde_json::from_value(with(field("/spec").clone(), "sites", json!(sites)))?;
+        let target = serde_json::from_value(with(object.clone(), "site", json!(site)))?;
+        Ok((PolicyId::deserialize(field("/id"))?, spec, target))
+    }
+
+    fn with(mut object: Value, key: &str, value: Value) -> Value {
+        if let Some(fields) = object.as_object_mut() {
+            fields.insert(key.to_owned(), value);
+        }
+        object
     }
 }
 
@@ -136,5 +193,41 @@ impl SavedQuota {
         let to_text =
             |path: bytes::Bytes| String::from_utf8(path.to_vec()).unwrap_or_else(|_| path.escape_ascii().to_string());
         Ok(Self { account: quota.account, path: path.map(to_text), limits: quota.limits })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use types::{Epoch, SiteId};
+
+    use super::*;
+
+    /// A policy at one of two sites, as release 0.1.0 saved it.
+    fn released(site: u64, base: u64) -> Value {
+        json!({
+            "id": 20 + site, "set": 30, "base": base, "base_snapshot": 40, "base_definition": null, "base_lins": 5,
+            "base_unreadable": [], "needs_full": false,
+            "spec": {
+                "name": "daily", "site": site,
+                "copies": { "sites": [8, 7], "count": 1, "distinct": { "organization": true, "location": false } },
+                "definition": { "paths": ["/"], "excludes": [], "exclude_larger_than": null, "exclude_caches": false },
+                "schedule": { "expression": null, "timezone": null, "paused": false, "webhook": null },
+                "retention": { "last": 3, "hourly": 0, "daily": 0, "weekly": 0, "monthly": 0, "yearly": 0 },
+            },
+        })
+    }
+
+    #[test]
+    fn the_objects_of_a_released_policy_become_its_targets() {
+        let policies = saved_policies::deserialize(json!([released(7, 1), released(8, 2)])).unwrap();
+        let [policy] = policies.as_slice() else { panic!("{policies:?}") };
+        let bases: Vec<_> = policy.targets.iter().map(|target| (target.site, target.base)).collect();
+        assert_eq!(bases, [(SiteId(8), Some(Epoch(2))), (SiteId(7), Some(Epoch(1)))]);
+        let saved = saved_policies::serialize(&policies, serde_json::value::Serializer).unwrap();
+        for pointer in ["/spec/site", "/spec/copies", "/base"] {
+            assert_eq!(saved[0].pointer(pointer), released(8, 2).pointer(pointer));
+        }
+        assert_eq!(saved_policies::deserialize(saved).unwrap(), policies);
     }
 }

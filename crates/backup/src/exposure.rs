@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use namespace::{Failure, View};
 use runtime::Shutdown;
-use types::{FileKind, Lin, Policy, Timestamp};
+use types::{FileKind, Lin, PolicyTarget, Timestamp};
 use wire::v1;
 
 use crate::continuous::{Journal, Point, active_policies};
@@ -28,14 +28,19 @@ const EXPORT_PAUSE_FACTOR: u32 = 50;
 /// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
 pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
     let mut policies = active_policies(view)?;
-    policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.id));
+    policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
     policies.iter().map(|policy| exposure(view, policy, Lin::ROOT, now)).collect()
 }
 
 /// Returns the exposure of the part of a set that is at or below `top`. Blocks.
-pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin, now: Timestamp) -> Result<v1::Exposure, PlanError> {
-    let journal = Journal::of(view, policy.id)?;
-    let site = view.site(policy.spec.site)?;
+pub(crate) fn exposure(
+    view: &View,
+    policy: &PolicyTarget,
+    top: Lin,
+    now: Timestamp,
+) -> Result<v1::Exposure, PlanError> {
+    let journal = Journal::of(view, policy.target_id())?;
+    let site = view.site(policy.target.site)?;
     let position = journal.ahead_of_base(view, policy);
     let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
     let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
@@ -94,7 +99,7 @@ struct Changes {
 }
 
 impl Changes {
-    fn since(view: &View, policy: &Policy, point: Option<&Point>, top: Lin) -> Result<Self, PlanError> {
+    fn since(view: &View, policy: &PolicyTarget, point: Option<&Point>, top: Lin) -> Result<Self, PlanError> {
         let base = point.map(|point| view.at(point.snapshot)).transpose()?;
         let before = base.clone().zip(point).map(|(base, point)| Membership::new(base, &point.definition));
         let mut differ = Differ::new(Membership::new(view.clone(), &policy.spec.definition)?, before.transpose()?, &[]);

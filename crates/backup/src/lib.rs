@@ -36,18 +36,17 @@ pub mod verify;
 pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
-pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;
-pub use run::coordinator::{Dispatcher, Dispatchers};
 pub use metrics::BackupMetrics;
 pub use options::Options;
+pub use plan::{
+    Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
+};
 pub use prune::{Edit, Pruned};
 pub use rebuild::RebuildEvent;
 pub use retention::{Decision, Reason};
+pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
+pub use run::coordinator::{Dispatcher, Dispatchers};
 pub use run::dedup::{IndexCache, IndexError, IndexFile};
-pub use sites::maintenance::{Maintainer, MaintenanceError};
-pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members};
-pub use rpc::{
-    PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId,
-};
 pub use runner::Runner;
+pub use sites::maintenance::{Maintainer, MaintenanceError};

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use policy::schedule;
 use repo::{BackupInfo, Manifest};
-use types::{Epoch, Policy, Timestamp};
+use types::{Epoch, PolicyTarget, Timestamp};
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -80,12 +81,12 @@ impl fmt::Display for Reason {
 }
 
 /// Removes the expired backups and journals of `policies` from a manifest, and returns the decisions for all backups.
-pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decision> {
+pub(crate) fn apply(manifest: &mut Manifest, policies: &[PolicyTarget]) -> Vec<Decision> {
     let decisions = decide(&manifest.backups, policies);
     for policy in policies {
         // A rebuild gives old backups new epochs.
         if let Some(oldest) =
-            anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.base).min()
+            anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.target.base).min()
         {
             let from = manifest.journals_from.entry(policy.spec.name.clone()).or_default();
             *from = (*from).max(oldest);
@@ -97,7 +98,7 @@ pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decisio
 }
 
 /// Decides on each backup, given oldest first. Backups belong to policies by name, since a full backup starts a new set.
-pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decision> {
+pub(super) fn decide(backups: &[BackupInfo], policies: &[PolicyTarget]) -> Vec<Decision> {
     let mut reasons = BTreeMap::<Epoch, Vec<Reason>>::new();
     for policy in policies {
         for (epoch, reason) in kept_by(policy, &newest_first(backups, policy)) {
@@ -116,13 +117,13 @@ pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decisio
     backups.iter().map(decision).collect()
 }
 
-fn newest_first<'a>(backups: &'a [BackupInfo], policy: &Policy) -> Vec<&'a BackupInfo> {
+fn newest_first<'a>(backups: &'a [BackupInfo], policy: &PolicyTarget) -> Vec<&'a BackupInfo> {
     backups.iter().rev().filter(|backup| backup.policy == policy.spec.name).collect()
 }
 
 /// Returns the backups whose journals reach into the retention window, newest first. The window ends at the newest
 /// backup rather than now, so that nothing expires while backups fail (docs/protocols.md#cluster-time).
-fn anchors(policy: &Policy, all: &[&BackupInfo]) -> Vec<Epoch> {
+fn anchors(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<Epoch> {
     let Some(newest) = all.first() else { return Vec::new() };
     let window = policy.spec.keep_journal.unwrap_or(KEEP_JOURNAL_DEFAULT);
     let recent = all.iter().take_while(|backup| backup.snapshot_time.plus(window) > newest.snapshot_time).count();
@@ -130,7 +131,7 @@ fn anchors(policy: &Policy, all: &[&BackupInfo]) -> Vec<Epoch> {
     all.iter().take(recent.max(1) + 1).map(|backup| backup.epoch).collect()
 }
 
-fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
+fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) =
         all.iter().partition(|backup| !backup.unreadable.is_empty());
     let mut kept = Vec::new();
@@ -156,13 +157,13 @@ fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     }
     let last_good = complete.first().map(|backup| backup.epoch);
     kept.extend(last_good.map(|epoch| (epoch, Reason::LastGood)));
-    kept.extend(policy.base.filter(|base| Some(*base) != last_good).map(|epoch| (epoch, Reason::Base)));
+    kept.extend(policy.target.base.filter(|base| Some(*base) != last_good).map(|epoch| (epoch, Reason::Base)));
     kept
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{Lin, PolicyId, PolicySpec, Retention, SetId, SiteId};
+    use types::{Lin, PolicyId, PolicySpec, Retention, SiteId, Target};
 
     use super::*;
 
@@ -178,7 +179,8 @@ mod tests {
         };
         let backups: Vec<_> = (1..).zip(history.chars()).map(backup).collect();
         let spec = PolicySpec { retention, ..PolicySpec::new("nightly", SiteId(1), &["/"]) };
-        let policy = Policy { base: backups.last().map(|last| last.epoch), ..Policy::new(PolicyId(1), SetId(1), spec) };
+        let target = Target { base: backups.last().map(|last| last.epoch), ..Target::default() };
+        let policy = PolicyTarget { id: PolicyId(1), spec, target };
         let decisions = decide(&backups, &[policy]);
         history.chars().zip(decisions).map(|(letter, decision)| if decision.is_kept() { letter } else { '.' }).collect()
     }

@@ -16,14 +16,14 @@ use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
 use crate::jobs::{Prune, Verify};
-use crate::sites::maintenance::{Maintainer, runnable_jobs};
+use crate::rpc::{Work, WorkerId};
 use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
 use crate::run::dedup::IndexCache;
-use crate::rpc::{Work, WorkerId};
 use crate::run::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::sites::OpenError;
+use crate::sites::maintenance::{Maintainer, runnable_jobs};
 use crate::verify::Verifier;
 use crate::{BackupContext, Options, continuous, exposure};
 
@@ -192,7 +192,9 @@ impl Runner {
             let coordinate = async {
                 match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
                     Ok(coordinator) => coordinator.run(job.clone()).await,
-                    Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
+                    Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => {
+                        transfer_without_keys(&context, &job).await
+                    }
                     Err(error) => handle_start_failure(&context, &job, error).await,
                 }
             };

@@ -38,7 +38,13 @@ pub struct Keyring {
 
 impl Keyring {
     /// Creates a keyring backed by `keystore`.
-    pub fn new(state: ReplicatedState, peers: Peers, keystore: Keystore, sites: Arc<dyn SiteSecrets>, cluster: ClusterId) -> Self {
+    pub fn new(
+        state: ReplicatedState,
+        peers: Peers,
+        keystore: Keystore,
+        sites: Arc<dyn SiteSecrets>,
+        cluster: ClusterId,
+    ) -> Self {
         Self { state, peers, keystore, sites, cluster }
     }
 

@@ -9,6 +9,7 @@ use maud::{Markup, PreEscaped, html};
 use plotters::prelude::{
     BindKeyPoints as _, ChartBuilder, Color as _, IntoDrawingArea as _, IntoFont as _, LineSeries, RGBColor, SVGBackend,
 };
+use policy::schedule;
 use types::Timestamp;
 
 use crate::ui::{self, Tone};

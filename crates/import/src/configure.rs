@@ -2,17 +2,17 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
-use tiering::AccessesReset;
+use backup::sites::ReadKey;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
-use backup::sites::ReadKey;
 use control::secrets::SharedSecret;
 use repo::{Listed, Repository};
 use site::Credentials;
+use tiering::AccessesReset;
 use types::{
     Action, Change, Condition, ErrorKind, Export, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
     QuotaOperation, Record as _, RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId,
-    SiteSettings, SiteState,
+    SiteSettings, SiteState, Target,
 };
 
 use crate::context::{import, optional};
@@ -77,10 +77,10 @@ pub async fn run(
     let site = configurer.attach_site(old_site, grant).await?;
     let old_id = old_site.map(|old| old.id);
     for policy in &saved.policies {
-        if old_id == Some(policy.spec.site) {
+        if let Some(target) = old_id.and_then(|id| policy.target(id)) {
             let sites = configurer.attach_other_sites(policy, &saved, &site).await?;
-            configurer.add_policy(policy, &site, sites).await?;
-        } else if policy.is_primary() && old_id.is_none_or(|id| !policy.spec.sites().contains(&id)) {
+            configurer.add_policy(PolicySpec { sites, ..policy.spec.clone() }, target, &site).await?;
+        } else {
             configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
         }
     }
@@ -134,7 +134,7 @@ impl Configurer<'_> {
     ) -> Result<Vec<SiteId>, RecoveryError> {
         let state = &self.context.state;
         let mut ids = Vec::new();
-        for id in policy.spec.sites() {
+        for &id in &policy.spec.sites {
             let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
             if old.repository != adopted.repository {
                 let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
@@ -150,16 +150,13 @@ impl Configurer<'_> {
     }
 
     /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
-    async fn add_policy(&mut self, saved: &Policy, site: &Site, sites: Vec<SiteId>) -> Result<(), RecoveryError> {
+    async fn add_policy(&mut self, mut spec: PolicySpec, saved: &Target, site: &Site) -> Result<(), RecoveryError> {
         let state = &self.context.state;
-        let name = saved.spec.name.clone();
-        let mut spec = PolicySpec { site: site.id, ..saved.spec.clone() };
-        spec.set_sites(sites);
+        let name = spec.name.clone();
         spec.schedule.paused |= site.is_read_only();
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
-        let is_created = |created: &Policy| created.spec.name == name && created.spec.site == site.id;
         let policies = state.read(|view| view.policies()).await?;
-        let Some(created) = policies.into_iter().find(is_created) else { return Ok(()) };
+        let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };
         let is_base = |source: &&Source| {
             source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
         };
@@ -172,16 +169,15 @@ impl Configurer<'_> {
         else {
             if saved.base.is_some() {
                 self.job.warn(format!(
-                    "the next backup of policy {:?} is a full one, because its files differ from its last backup",
-                    saved.spec.name
+                    "the next backup of policy {name:?} is a full one, because its files differ from its last backup"
                 ));
             }
             return Ok(());
         };
         let taken = self.repository.at(source.set, source.epoch)?.info().snapshot_time;
-        let policy = Box::new(Policy { id: created.id, base_snapshot: source.snapshot, ..saved.clone() });
-        let set_base = import(self.job, ImportStep::SetBase { policy, taken });
-        self.add(format!("the base of policy {:?}", saved.spec.name), set_base).await
+        let target = Box::new(Target { site: site.id, base_snapshot: source.snapshot, ..saved.clone() });
+        let set_base = import(self.job, ImportStep::SetBase { policy: created.id, target, taken });
+        self.add(format!("the base of policy {name:?}"), set_base).await
     }
 
     async fn add_settings(&mut self, saved: &Configuration) -> Result<(), RecoveryError> {

@@ -12,7 +12,7 @@ use repo::{
     BackupInfo, Chain, CoalesceContext, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError,
     Repository, RunReference,
 };
-use types::{Epoch, Policy};
+use types::{Epoch, Policy, SiteId};
 
 use crate::RecoveryContext;
 use crate::job::{Job, PathFailure, Source};
@@ -99,7 +99,13 @@ impl Extension<'_> {
         let repository = self.repository;
         let options = options(self.context, self.scratch);
         let anchor = self.journals.anchor(interval.journal).cloned().unwrap_or_default();
-        let is_base = |policy: &Policy| (policy.set, policy.base) == (anchor.set, Some(anchor.epoch));
+        let saved_site = self.configuration.sites.iter().find(|site| site.repository == repository.id());
+        let saved_site = saved_site.map(|site| site.id).unwrap_or_default();
+        let is_base = |policy: &Policy| {
+            policy
+                .target(saved_site)
+                .is_some_and(|target| target.set == anchor.set && target.base == Some(anchor.epoch))
+        };
         let saved = self.configuration.policies.iter().position(is_base);
         let (source, Chain { last, .. }) = match saved.filter(|_| self.may_promote()) {
             Some(index) => {
@@ -111,7 +117,7 @@ impl Extension<'_> {
                 let writer = writer(self.context, &self.job.site);
                 let (backup, runs, chain) = Box::pin(self.journals.promote(context, writer, interval)).await?;
                 if let Some(policy) = self.configuration.policies.get_mut(index) {
-                    rebase(policy, backup.epoch, &chain.last);
+                    rebase(policy, saved_site, backup.epoch, &chain.last);
                 }
                 let source = Source::of(&backup);
                 self.promoted.backups.push(backup);
@@ -134,11 +140,14 @@ impl Extension<'_> {
 }
 
 /// Makes a promoted interval the base of its policy, and applies the settings that changed after the last backup.
-fn rebase(policy: &mut Policy, epoch: Epoch, entry: &JournalEntry) {
-    if policy.base_definition.as_ref() == Some(&policy.spec.definition) {
+fn rebase(policy: &mut Policy, site: SiteId, epoch: Epoch, entry: &JournalEntry) {
+    let Some(target) = policy.target_mut(site) else { return };
+    let former = target.base_definition.replace(entry.definition.clone());
+    target.base = Some(epoch);
+    target.base_lins = entry.lins;
+    target.base_unreadable.clone_from(&entry.unreadable);
+    if former.as_ref() == Some(&policy.spec.definition) {
         policy.spec.definition = entry.definition.clone();
     }
     policy.spec.continuous.get_or_insert(entry.period);
-    (policy.base, policy.base_definition) = (Some(epoch), Some(entry.definition.clone()));
-    (policy.base_lins, policy.base_unreadable) = (entry.lins, entry.unreadable.clone());
 }

@@ -109,11 +109,12 @@ fn describe_sources(job: &mut Job, configuration: &Configuration) {
     let site = configuration.sites.iter().find(|site| site.repository == job.site.repository).map(|site| site.id);
     let mut warnings = Vec::new();
     for Source { policy, epoch, definition, .. } in &mut job.sources {
-        let records = configuration.policies.iter().filter(|saved| saved.spec.name == *policy);
-        match records.max_by_key(|saved| Some(saved.spec.site) == site) {
-            Some(saved) if saved.base == Some(*epoch) => definition.clone_from(&saved.base_definition),
-            Some(saved) => *definition = Some(saved.spec.definition.clone()),
-            None => {
+        let saved = configuration.policies.iter().find(|saved| saved.spec.name == *policy);
+        let target = saved.zip(site).and_then(|(saved, site)| saved.target(site));
+        match (saved, target) {
+            (_, Some(target)) if target.base == Some(*epoch) => definition.clone_from(&target.base_definition),
+            (Some(saved), _) => *definition = Some(saved.spec.definition.clone()),
+            (None, _) => {
                 warnings.push(format!("policy {policy:?} had been deleted: its files are as old as backup {epoch}"))
             }
         }

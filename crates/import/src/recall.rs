@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
 use tiering::Progress;
 use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site};

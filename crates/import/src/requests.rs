@@ -1,9 +1,9 @@
 //! Starts, lists and cancels jobs on behalf of clients.
 
-use bytes::Bytes;
 use backup::sites::{ReadKey, site_credentials};
-use control::secrets::SharedSecret;
+use bytes::Bytes;
 use control::By;
+use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};

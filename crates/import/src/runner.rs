@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use control::secrets::SharedSecret;
 use cluster::{ClusterError, Task};
+use control::secrets::SharedSecret;
 use futures::future::try_join_all;
 use namespace::{StoreError, View};
 use repo::{Backup, Listed, Repository};

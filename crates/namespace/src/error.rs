@@ -165,6 +165,12 @@ pub fn record_exists(what: RecordKind, name: &str) -> OperationError {
     OperationError::RecordExists { what, name: name.to_owned() }
 }
 
+/// Returns the rejection of an update that is based on outdated settings.
+pub fn record_modified(what: RecordKind, name: &str) -> OperationError {
+    let fault = types::ConditionFault::Modified;
+    OperationError::ConditionFailed { kind: what.to_string(), name: name.to_owned(), fault }
+}
+
 /// Returns the error for a value above its limit.
 pub const fn out_of_range(what: Quantity, value: usize, limit: usize) -> OperationError {
     OperationError::OutOfRange { what, value: value as u64, limit: limit as u64 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use backup::sites::Secrets;
 use backup::verify::Verifier;
 use backup::{
-    BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work,
-    WorkClient, WorkService,
+    BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work, WorkClient,
+    WorkService,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
 use cluster::net::Traffic;
-use control::secrets::SharedSecret;
 use cluster::{ClusterError, ReplicatedState};
+use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use repo::ObjectOptions;

@@ -1,6 +1,6 @@
 //! Errors that abort a restore.
 
-use exclude::ExcludeError;
+use policy::exclude::ExcludeError;
 use repo::RepoError;
 use runtime::FileError;
 use thiserror::Error;

@@ -1,6 +1,6 @@
 //! Include and exclude patterns, in the syntax of gitignore(5).
 
-use exclude::{ExcludeError, Excludes};
+use policy::exclude::{self, ExcludeError, Excludes};
 
 use crate::RelativePath;
 

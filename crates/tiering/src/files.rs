@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
 use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
 use wire::Failure;
@@ -68,7 +68,7 @@ impl Tiering {
 /// Returns the sites of all policies whose read keys are granted, preferred ones first.
 fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
     let mut sites = Vec::new();
-    for site in view.policies()?.iter().flat_map(|policy| policy.spec.sites()) {
+    for site in view.policies()?.into_iter().flat_map(|policy| policy.spec.sites) {
         if !sites.contains(&site) && ReadKey::is_granted(view, view.site(site)?.repository)? {
             sites.push(site);
         }

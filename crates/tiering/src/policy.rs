@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
-use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
+use types::{ErrorKind, Lin, Name, PolicySpec, SiteId, Target, Timestamp};
 use wire::{Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan, unless_deleted};
@@ -38,10 +38,10 @@ struct Scope {
 }
 
 impl Scope {
-    /// Returns `None` until the policy has its required number of copies. `records` are those of its sites.
-    fn of(view: &View, spec: &PolicySpec, records: &[Policy]) -> Result<Option<Self>, ClusterError> {
+    /// Returns `None` until the policy has its required number of copies.
+    fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>, ClusterError> {
         let mut sites = Vec::new();
-        for site in spec.sites() {
+        for &site in &spec.sites {
             sites.extend(ReadKey::is_granted(view, view.site(site)?.repository)?.then_some(site));
         }
         if sites.is_empty() {
@@ -49,7 +49,7 @@ impl Scope {
             return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
         }
         let mut backed_up = Vec::new();
-        for base in records.iter().filter_map(|policy| policy.base_snapshot) {
+        for base in targets.iter().filter_map(|target| target.base_snapshot) {
             backed_up.push(view.snapshot(base)?.created);
         }
         backed_up.sort_unstable();
@@ -123,9 +123,8 @@ impl Tiering {
     async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>, ClusterError> {
         let spec = spec.clone();
         let read = move |view: View| {
-            let mut records = view.policies()?;
-            records.retain(|policy| policy.spec.name == spec.name);
-            Scope::of(&view, &spec, &records)
+            let policy = view.policies()?.into_iter().find(|policy| policy.spec.name == spec.name);
+            Scope::of(&view, &spec, &policy.map(|policy| policy.targets).unwrap_or_default())
         };
         self.state.read(read).await
     }

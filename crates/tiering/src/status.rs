@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Record, RepositoryId, SnapshotId};

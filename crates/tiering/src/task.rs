@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::net::Survey;
 use backup::sites::ReadKey;
+use cluster::net::Survey;
 use cluster::{ClusterError, Task};
 use namespace::View;
 use runtime::Clock;
@@ -259,7 +259,7 @@ fn age_interval(age: Duration) -> Duration {
 }
 
 fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
-    let specs = view.policies()?.into_iter().filter(types::Policy::is_primary).map(|policy| policy.spec);
+    let specs = view.policies()?.into_iter().map(|policy| policy.spec);
     Ok(specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some()).collect())
 }
 
@@ -272,7 +272,7 @@ fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, C
     let mut unneeded = Vec::new();
     for key in view.records::<ReadKey>()? {
         match sites.iter().find(|site| site.repository.to_string() == key.name) {
-            Some(site) if is_reading || policies.iter().any(|spec| spec.sites().contains(&site.id)) => {}
+            Some(site) if is_reading || policies.iter().any(|spec| spec.sites.contains(&site.id)) => {}
             site => {
                 let name = site.map_or_else(|| key.name.clone(), |site| site.name.clone());
                 unneeded.push((key, name));

@@ -191,7 +191,12 @@ pub enum Registration {
     CreatePolicy(PolicySpec),
     /// Replaces the settings of the policy with the same name. Returns [`Outcome::Done`]. A change of site starts a new
     /// backup set, and is rejected while a job is running.
-    UpdatePolicy(PolicySpec),
+    UpdatePolicy {
+        /// The new settings.
+        spec: PolicySpec,
+        /// The [`Policy::modified`] of the settings that they replace. The update is rejected if that has changed.
+        modified: crate::Revision,
+    },
     /// Deletes a policy that has no running job and unpins its base snapshot. Its backups are kept. Returns
     /// [`Outcome::Done`].
     DeletePolicy {

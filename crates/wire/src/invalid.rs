@@ -1,5 +1,7 @@
 //! Validation of received messages.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use thiserror::Error;
 use types::{ErrorKind, NameError, Timestamp};
@@ -57,6 +59,18 @@ pub enum InvalidMessage {
         field: &'static str,
         /// The value received.
         text: String,
+    },
+    /// A page token or an etag is not one that the server has returned.
+    #[error("field {field} must be empty, or a value from an earlier response")]
+    Token {
+        /// The field.
+        field: &'static str,
+    },
+    /// A field mask names something that cannot be updated.
+    #[error("update_mask names the unknown field {path:?}")]
+    MaskPath {
+        /// The path in the mask.
+        path: String,
     },
     /// The value has no representation in this message.
     #[error("{what} cannot be sent in this message")]
@@ -130,6 +144,14 @@ where
     T: TryInto<Timestamp, Error = InvalidMessage>,
 {
     value.map(T::try_into).transpose()
+}
+
+/// Converts an optional duration. Fails if it is negative.
+pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Result<Option<Duration>, InvalidMessage> {
+    let convert = |value: prost_types::Duration| {
+        Duration::try_from(value).map_err(|_| InvalidMessage::Range { field, value: value.seconds.unsigned_abs() })
+    };
+    value.map(convert).transpose()
 }
 
 /// Converts each element of a repeated field.

@@ -14,6 +14,7 @@ mod failure;
 mod identity;
 mod invalid;
 mod job;
+mod page;
 pub mod peer;
 mod pool;
 mod reading_session;
@@ -22,21 +23,25 @@ mod requester;
 mod status;
 mod system_status;
 mod transport;
+mod update;
 pub mod v1;
 
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
+pub use convert::time::duration_message;
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use failure::{Failure, code};
 pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
-pub use invalid::{InvalidMessage, each, time, uuid};
+pub use invalid::{InvalidMessage, duration, each, time, uuid};
 pub use job::{JobDetails, JobName, JobNameError};
+pub use page::{PAGE_SIZE_MAX, Page};
 pub use pool::ChannelPool;
 pub use reading_session::{read_as, reading_session};
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
 pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
 pub use system_status::{Alert, SystemStatus};
 pub use transport::{Handler, Transport};
+pub use update::{apply_mask, etag_revision, mask};
 
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.
 pub const FILE_DESCRIPTOR_SETS: [&[u8]; 2] =

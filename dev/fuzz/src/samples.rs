@@ -218,7 +218,8 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(update_site(site));
     operations.push(Operation::Register(Registration::RemoveSite { site }));
     let policy = create_policy(operations, "once");
-    operations.push(Operation::Register(Registration::UpdatePolicy(PolicySpec::new("once", SITE, &["/other"]))));
+    let spec = PolicySpec::new("once", SITE, &["/other"]);
+    operations.push(Operation::Register(Registration::UpdatePolicy { spec, modified: Revision(policy.0) }));
     let hourly = SnapshotSchedule { name: "hourly".to_owned(), ..SnapshotSchedule::default() };
     operations.push(Operation::Schedule(ScheduleOperation::Create(hourly)));
     let schedule = ScheduleId(last(operations));
@@ -473,7 +474,7 @@ mod tests {
         Operation::Register(Registration::RemoveSite { .. }),
         Operation::Register(Registration::KitExported { .. }),
         Operation::Register(Registration::CreatePolicy(_)),
-        Operation::Register(Registration::UpdatePolicy(_)),
+        Operation::Register(Registration::UpdatePolicy { .. }),
         Operation::Register(Registration::DeletePolicy { .. }),
         Operation::Job(JobOperation::Start { .. }),
         Operation::Job(JobOperation::TakeOver { .. }),

@@ -15,7 +15,8 @@ const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/*
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
-const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
+const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List \
+    Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";

@@ -26,7 +26,7 @@ use std::sync::atomic::AtomicU64;
 use control::StateError;
 use namespace::{StoreError, View};
 use runtime::{OnError, Shutdown, Tasks};
-use types::{Change, Condition, Operation, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
+use types::{Change, Condition, Operation, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
 
 use self::writer::Writer;
 use crate::{BackupContext, Options};
@@ -34,7 +34,7 @@ use crate::{BackupContext, Options};
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
 pub(crate) async fn supervise(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, tasks: Tasks) {
     let shutdown = tasks.shutdown();
-    let mut writers = BTreeMap::<PolicyId, Shutdown>::new();
+    let mut writers = BTreeMap::<TargetId, Shutdown>::new();
     while shutdown.unless_cancelled(context.clock.sleep(options.poll)).await.is_some() {
         let wanted = match shutdown.unless_cancelled(Box::pin(wanted_writers(&context))).await {
             Some(Ok(wanted)) => wanted,
@@ -59,8 +59,8 @@ pub(crate) async fn supervise(context: BackupContext, options: Options, sequence
     }
 }
 
-/// Returns the policies for which this node should run a writer, after cleaning up behind all others.
-async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateError> {
+/// Returns the targets for which this node should run a writer, after cleaning up behind all others.
+async fn wanted_writers(context: &BackupContext) -> Result<Vec<TargetId>, StateError> {
     if !context.state.is_leader() {
         return Ok(Vec::new());
     }
@@ -68,12 +68,12 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateE
     let (wanted, records) = runtime::blocking(move || {
         let mut policies = active_policies(&view)?;
         policies.retain(|policy| policy.spec.continuous.is_some());
-        let wanted: Vec<PolicyId> = policies.iter().map(|policy| policy.id).collect();
+        let wanted: Vec<TargetId> = policies.iter().map(PolicyTarget::target_id).collect();
         Ok::<_, StoreError>((wanted, view.records::<Journal>()?))
     })
     .await?;
     for record in records {
-        let Some(id) = record.name.parse::<PolicyId>().ok().filter(|id| !wanted.contains(id)) else { continue };
+        let Some(id) = record.name.parse::<TargetId>().ok().filter(|id| !wanted.contains(id)) else { continue };
         // The record goes last: it exists for as long as any snapshot of the journal does.
         delete_snapshots(context, id, None).await?;
         let delete = RecordUpdate::default().delete::<Journal>(&record.name, Condition::Unchanged(record.modified));
@@ -82,32 +82,30 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateE
     Ok(wanted)
 }
 
-/// Returns the records of each policy at the sites that it currently uses, which leaves out its spare sites.
-pub(crate) fn active_policies(view: &View) -> Result<Vec<Policy>, StoreError> {
-    let mut policies = view.policies()?;
-    policies.sort_by_key(|policy| (Reverse(policy.base_snapshot), policy.id));
-    let mut counts = BTreeMap::<String, usize>::new();
-    policies.retain(|policy| {
-        let count = counts.entry(policy.spec.name.clone()).or_default();
-        *count += 1;
-        *count <= policy.spec.required_copies()
-    });
-    Ok(policies)
+/// Returns each policy at the sites that it currently uses, which leaves out its spare sites.
+pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreError> {
+    let mut active = Vec::new();
+    for policy in view.policies()? {
+        let mut targets: Vec<_> = policy.spec.sites.iter().filter_map(|site| policy.at(*site)).collect();
+        targets.sort_by_key(|at| Reverse(at.target.base_snapshot));
+        active.extend(targets.into_iter().take(policy.spec.required_copies()));
+    }
+    Ok(active)
 }
 
 /// Returns the start of the names of a journal's snapshots.
-fn snapshot_prefix(policy: PolicyId) -> String {
-    format!("{}{policy}-", Snapshot::JOURNAL_PREFIX)
+fn snapshot_prefix(target: TargetId) -> String {
+    format!("{}{target}-", Snapshot::JOURNAL_PREFIX)
 }
 
 /// Deletes the snapshots of a journal, except `kept`. A writer whose snapshot is gone starts a new journal.
 async fn delete_snapshots(
     context: &BackupContext,
-    policy: PolicyId,
+    target: TargetId,
     kept: Option<SnapshotId>,
 ) -> Result<(), StateError> {
     let view = context.state.latest().await?;
-    let prefix = snapshot_prefix(policy);
+    let prefix = snapshot_prefix(target);
     for snapshot in runtime::blocking(move || view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
             match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {

@@ -12,12 +12,12 @@ use repo::{JournalId, JournalObject, RootRecord};
 use site::Retry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Lin, Policy, SetDefinition, SnapshotId};
+use types::{Lin, PolicyTarget, SetDefinition, SnapshotId};
 
 use super::record::Point;
 use super::writer::JournalError;
-use crate::run::bandwidth::{Pacer, object_length};
 use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
+use crate::run::bandwidth::{Pacer, object_length};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer, PackerOptions};
 use crate::run::worker::shared_blocks::SharedBlocks;
@@ -41,7 +41,7 @@ pub(super) struct Packing<'a> {
     pub context: &'a BackupContext,
     pub options: &'a Options,
     pub connection: &'a OpenRepository,
-    pub policy: &'a Policy,
+    pub policy: &'a PolicyTarget,
     pub journal: JournalId,
 }
 
@@ -59,7 +59,7 @@ impl Packing<'_> {
         let options = PackerOptions {
             repository: self.connection.record.repository,
             keys: self.connection.keys.clone(),
-            set: self.policy.set,
+            set: self.policy.target.set,
             epoch: self.journal.anchor,
             objects: self.options.objects,
         };

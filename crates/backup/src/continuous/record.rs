@@ -5,11 +5,11 @@ use control::{By, StateError};
 use namespace::{StoreError, View};
 use repo::{Interval, JournalId};
 use serde::{Deserialize, Serialize};
-use types::{Lin, Policy, PolicyId, Record, SetDefinition, SnapshotId, Timestamp};
+use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, TargetId, Timestamp};
 
 use crate::BackupContext;
 
-/// The state of a policy's journal at one site. The record's name is the policy's ID.
+/// The state of a policy's journal at one site. The record's name is the ID of that target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Journal {
@@ -61,29 +61,29 @@ impl Record for Journal {
 
 impl Point {
     /// Returns the point of a policy's newest backup.
-    pub fn of_base(policy: &Policy) -> Option<Self> {
+    pub fn of_base(policy: &PolicyTarget) -> Option<Self> {
         Some(Self {
-            snapshot: policy.base_snapshot?,
-            definition: policy.base_definition.clone()?,
-            lins: policy.base_lins,
-            unreadable: policy.base_unreadable.clone(),
+            snapshot: policy.target.base_snapshot?,
+            definition: policy.target.base_definition.clone()?,
+            lins: policy.target.base_lins,
+            unreadable: policy.target.base_unreadable.clone(),
         })
     }
 }
 
 impl Journal {
-    /// Reads a policy's record, or returns an empty one.
-    pub fn of(view: &View, policy: PolicyId) -> Result<Self, StoreError> {
-        Ok(view.record::<Self>(&policy.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    /// Reads a target's record, or returns an empty one.
+    pub fn of(view: &View, target: TargetId) -> Result<Self, StoreError> {
+        Ok(view.record::<Self>(&target.to_string())?.map(|stored| stored.value).unwrap_or_default())
     }
 
-    /// Changes a policy's record, repeating `change` if another node has changed it meanwhile.
+    /// Changes a target's record, repeating `change` if another node has changed it meanwhile.
     pub async fn update<T: Send>(
         context: &BackupContext,
-        policy: PolicyId,
+        target: TargetId,
         change: impl Fn(&mut Self) -> T + Send + Sync,
     ) -> Result<T, StateError> {
-        context.state.update(&policy.to_string(), By::NODE, change).await
+        context.state.update(&target.to_string(), By::NODE, change).await
     }
 
     /// Records that the site holds everything up to `position`.
@@ -92,15 +92,15 @@ impl Journal {
     }
 
     /// Returns the position, if it is a later recovery point than the policy's newest backup.
-    pub fn ahead_of_base(&self, view: &View, policy: &Policy) -> Option<&Position> {
-        let base = policy.base_snapshot?;
+    pub fn ahead_of_base(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
+        let base = policy.target.base_snapshot?;
         self.position
             .as_ref()
             .filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
     }
 
     /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.
-    pub fn resumable(&self, view: &View, policy: &Policy) -> Option<&Position> {
-        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.base_snapshot)
+    pub fn resumable(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
+        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.target.base_snapshot)
     }
 }

@@ -11,7 +11,7 @@ use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError};
 use site::Retry;
 use thiserror::Error;
-use types::{Change, ErrorKind, Operation, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
+use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
 
 use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
@@ -63,7 +63,7 @@ pub(super) struct Writer {
     context: BackupContext,
     options: Options,
     sequence: Arc<AtomicU64>,
-    policy: PolicyId,
+    target: TargetId,
     /// The site, until a request fails.
     connection: Option<OpenRepository>,
     /// The packer, until an attempt fails. It knows the blocks that the journal already has.
@@ -74,7 +74,7 @@ pub(super) struct Writer {
 
 /// The replicated state at the start of an attempt.
 struct Observed {
-    policy: Policy,
+    policy: PolicyTarget,
     site: types::Site,
     record: Journal,
     /// See [`Journal::ahead_of_base`].
@@ -88,8 +88,8 @@ struct Observed {
 }
 
 impl Writer {
-    pub fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, policy: PolicyId) -> Self {
-        Self { context, options, sequence, policy, connection: None, packer: None, unchanged_at: Timestamp::default() }
+    pub fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, target: TargetId) -> Self {
+        Self { context, options, sequence, target, connection: None, packer: None, unchanged_at: Timestamp::default() }
     }
 
     /// Writes intervals until it is dropped.
@@ -115,8 +115,8 @@ impl Writer {
             let pause = if period.is_zero() { self.options.poll } else { remaining.min(self.options.poll * 5) };
             self.context.clock.sleep(pause).await;
             let state = Arc::clone(&self.context.state);
-            let id = self.policy;
-            let current = move || state.view().ok()?.policy(id).ok()?.spec.continuous;
+            let id = self.target;
+            let current = move || state.view().ok()?.policy_target(id).ok()?.spec.continuous;
             if pause >= remaining || runtime::blocking(current).await != Some(period) {
                 return;
             }
@@ -124,13 +124,13 @@ impl Writer {
     }
 
     async fn fail(&mut self, error: &JournalError) {
-        tracing::warn!(policy = %self.policy, %error, "cannot write the journal");
+        tracing::warn!(target = %self.target, %error, "cannot write the journal");
         (self.connection, self.packer) = (None, None);
         if !matches!(error, JournalError::Superseded | JournalError::State(StateError::Unavailable { .. })) {
             let failure = Some(error.to_string());
             let record = |journal: &mut Journal| journal.failure.clone_from(&failure);
             // If this fails too, the growing exposure still shows.
-            let _ = Journal::update(&self.context, self.policy, record).await;
+            let _ = Journal::update(&self.context, self.target, record).await;
         }
         let factor = if error.is_transient() { 1 } else { PERMANENT_PAUSE_FACTOR };
         self.context.clock.sleep(self.options.restart_pause * factor).await;
@@ -139,7 +139,7 @@ impl Writer {
     /// Deletes the snapshots that the record does not need.
     async fn clean_up(&self) -> Result<(), StateError> {
         let view = self.context.state.latest().await?;
-        let id = self.policy;
+        let id = self.target;
         let record = runtime::blocking(move || Journal::of(&view, id)).await?;
         if record.prepared.is_some() {
             return Ok(());
@@ -150,10 +150,10 @@ impl Writer {
     /// Writes an interval, if there is one. Returns how long after its start the next may begin, or `None` if idle.
     async fn step(&mut self) -> Result<Option<Duration>, JournalError> {
         let view = self.context.state.view()?;
-        let id = self.policy;
+        let id = self.target;
         let seen = runtime::blocking(move || observe(&view, id)).await.map_err(StateError::from)?;
         if let Some(prepared) = &seen.record.prepared
-            && Some(prepared.position.anchor) == seen.policy.base_snapshot
+            && Some(prepared.position.anchor) == seen.policy.target.base_snapshot
         {
             return Box::pin(self.complete(&seen.site, prepared)).await.map(|()| Some(Duration::ZERO));
         }
@@ -194,7 +194,7 @@ impl Writer {
         let connection = Box::pin(self.connect(&seen.site)).await?;
         let snapshot = self.take_snapshot().await?;
         let generation = seen.site.generation;
-        let anchor = seen.policy.base.unwrap_or_default();
+        let anchor = seen.policy.target.base.unwrap_or_default();
         let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
         let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
         let packing = Packing {
@@ -209,7 +209,7 @@ impl Writer {
             _ => packing.new_packer(Arc::clone(&self.sequence)),
         };
         let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
-        let anchor = seen.policy.base_snapshot.unwrap_or_default();
+        let anchor = seen.policy.target.base_snapshot.unwrap_or_default();
         self.packer = Some((journal, packer));
         if objects.is_empty() {
             return Ok((Position { journal, anchor, last, point }, None));
@@ -243,7 +243,7 @@ impl Writer {
             }
             is_current
         };
-        if !Journal::update(&self.context, self.policy, confirm).await? {
+        if !Journal::update(&self.context, self.target, confirm).await? {
             return Err(JournalError::Superseded);
         }
         self.context.metrics.journal_intervals.inc();
@@ -259,11 +259,11 @@ impl Writer {
             }
             is_current
         };
-        if Journal::update(&self.context, self.policy, replace).await? { Ok(()) } else { Err(JournalError::Superseded) }
+        if Journal::update(&self.context, self.target, replace).await? { Ok(()) } else { Err(JournalError::Superseded) }
     }
 
     async fn take_snapshot(&self) -> Result<Snapshot, JournalError> {
-        let name = format!("{}{:016x}", snapshot_prefix(self.policy), self.context.seed.u64());
+        let name = format!("{}{:016x}", snapshot_prefix(self.target), self.context.seed.u64());
         match self.context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
             Outcome::Snapshot(snapshot) => Ok(snapshot),
             _ => Err(JournalError::Superseded),
@@ -275,7 +275,8 @@ impl Writer {
         if let Some(open) = self.connection.clone().filter(is_same) {
             return Ok(open);
         }
-        let requests = (self.options.request_deadline, Retry::new(&self.context.clock, RETRIES, self.options.retry_first));
+        let requests =
+            (self.options.request_deadline, Retry::new(&self.context.clock, RETRIES, self.options.retry_first));
         let repositories = Repositories { requests, ..self.context.repositories(&self.options.without_retries()) };
         let open = repositories.open(record).await?;
         repo::check_owner(&open.site, record.repository, record.generation).await?;
@@ -296,8 +297,8 @@ impl Writer {
 }
 
 /// Reads the state of a policy's journal. Blocks.
-fn observe(view: &View, id: PolicyId) -> Result<Observed, Failure> {
-    let policy = view.policy(id)?;
+fn observe(view: &View, id: TargetId) -> Result<Observed, Failure> {
+    let policy = view.policy_target(id)?;
     let record = Journal::of(view, id)?;
     let ahead = record.ahead_of_base(view, &policy).cloned();
     let position = record.resumable(view, &policy).cloned();
@@ -306,7 +307,7 @@ fn observe(view: &View, id: PolicyId) -> Result<Observed, Failure> {
         Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
         None => false,
     };
-    let site = view.site(policy.spec.site)?;
+    let site = view.site(policy.target.site)?;
     let time = view.state_time();
     Ok(Observed { policy, site, record, ahead, position, from, has_changes, time })
 }

@@ -19,7 +19,7 @@ pub enum PlanError {
     },
     /// An exclude pattern is invalid.
     #[error(transparent)]
-    Excludes(#[from] crate::ExcludeError),
+    Excludes(#[from] policy::exclude::ExcludeError),
     /// The tree cannot be read.
     #[error("cannot read the tree: {0}")]
     Tree(#[from] Failure),

@@ -7,9 +7,9 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use exclude::Excludes;
 use namespace::{Failure, View};
-use types::{ErrorKind, FileKind, Job, Lin, Name, Policy, SetDefinition};
+use policy::exclude::Excludes;
+use types::{ErrorKind, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
 
 use super::{Item, Piece, Pieces, PlanError};
 
@@ -67,8 +67,8 @@ impl Membership {
     ///
     /// # Errors
     /// A snapshot no longer exists, or a pattern is invalid.
-    pub fn of_job(view: &View, job: &Job, policy: &Policy) -> Result<(Self, Option<Self>), PlanError> {
-        let base_definition = policy.base_definition.as_ref().unwrap_or(&job.definition);
+    pub fn of_job(view: &View, job: &Job, policy: &PolicyTarget) -> Result<(Self, Option<Self>), PlanError> {
+        let base_definition = policy.target.base_definition.as_ref().unwrap_or(&job.definition);
         let base = job.base_snapshot.map(|base| Self::new(view.at(base)?, base_definition));
         Ok((Self::new(view.at(job.snapshot)?, &job.definition)?, base.transpose()?))
     }

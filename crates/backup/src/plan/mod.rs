@@ -16,8 +16,8 @@ mod unit_builder;
 mod walk;
 
 pub use error::PlanError;
-pub use membership::{Membership, members};
 pub(crate) use membership::optional;
+pub use membership::{Membership, members};
 pub use pieces::{Piece, Pieces};
 pub use planner::{Comparison, PlanTotals, Planner};
 use replica_map::ReplicaMap;

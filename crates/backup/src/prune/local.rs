@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use namespace::View;
 use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
-use types::{Lin, Policy, SnapshotId};
+use types::{Lin, PolicyTarget, SnapshotId};
 
 use crate::BackupContext;
 use crate::plan::{Item, Piece, Pieces};
@@ -16,8 +16,8 @@ pub struct ClusterBlocks {
 }
 
 impl ClusterBlocks {
-    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[Policy]) -> Self {
-        Self { context, keys, bases: policies.iter().filter_map(|policy| policy.base_snapshot).collect() }
+    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[PolicyTarget]) -> Self {
+        Self { context, keys, bases: policies.iter().filter_map(|policy| policy.target.base_snapshot).collect() }
     }
 }
 

@@ -15,7 +15,7 @@ use namespace::View;
 use repo::{
     CommitKind, Head, Manifest, ObjectNumber, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
 };
-use types::{Epoch, Policy, PolicyId, PolicySpec, SetId, SiteId};
+use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, SiteId};
 
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
@@ -91,27 +91,28 @@ impl Maintainer {
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = retention::apply(&mut manifest, &policies);
         let roots = Box::pin(tiered::roots(&session)).await?;
-        let objects =
-            Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
+        let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options()))
+            .await?
+            .report()
+            .clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
     }
 
-    /// Returns what retention would decide for the backups of `spec.name` at `spec.site`, oldest first, if the policy
+    /// Returns what retention would decide for the backups of `spec.name` at the site `id`, oldest first, if the policy
     /// had these settings. Someone is waiting for it, so it neither retries nor waits for a prune.
     ///
     /// # Errors
     /// The site is unusable, or the cluster is unavailable.
-    pub async fn preview_retention(&self, spec: PolicySpec) -> Result<Vec<Decision>, MaintenanceError> {
-        let id = spec.site;
-        let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies()?))).await?;
+    pub async fn preview_retention(&self, spec: PolicySpec, id: SiteId) -> Result<Vec<Decision>, MaintenanceError> {
+        let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies_at(id)?))).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
         let open = self.context.repositories(&self.options.without_retries()).open(&record).await?;
         let head = Box::pin(Head::read(&open.site, &head.name, record.repository, &open.keys)).await?;
-        let stored = policies.iter().find(|policy| policy.spec.name == spec.name && policy.spec.site == id);
-        let base = stored.and_then(|policy| policy.base);
+        let stored = policies.iter().find(|policy| policy.spec.name == spec.name);
+        let target = stored.map(|policy| policy.target.clone()).unwrap_or_default();
         let mut backups = head.manifest.backups;
         backups.retain(|backup| backup.policy == spec.name);
-        let policy = Policy { base, ..Policy::new(PolicyId::default(), SetId::default(), spec) };
+        let policy = PolicyTarget { id: PolicyId::default(), spec, target };
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
 
@@ -142,7 +143,7 @@ impl Maintainer {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
         let name = &session.record.name;
-        let change = |manifest: &mut Manifest, policies: &[Policy]| edit.apply(manifest, policies, name, backup);
+        let change = |manifest: &mut Manifest, policies: &[PolicyTarget]| edit.apply(manifest, policies, name, backup);
         let result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
         lock.release(false).await?;
         result
@@ -183,7 +184,7 @@ impl Maintainer {
         if purpose == Purpose::Healing && pruned == manifest {
             return Ok((decisions, report));
         }
-        let replace = |manifest: &mut Manifest, _: &[Policy]| {
+        let replace = |manifest: &mut Manifest, _: &[PolicyTarget]| {
             manifest.clone_from(&pruned);
             Ok(())
         };
@@ -209,7 +210,7 @@ impl Edit {
     fn apply(
         self,
         manifest: &mut Manifest,
-        policies: &[Policy],
+        policies: &[PolicyTarget],
         site: &str,
         epoch: Epoch,
     ) -> Result<(), MaintenanceError> {

@@ -100,7 +100,7 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), Ma
         let expires =
             |policy: &Policy| policy.spec.retention != Retention::default() || policy.spec.continuous.is_some();
         due.retain(|site| {
-            policies.iter().any(|policy| policy.spec.site == *site && expires(policy))
+            policies.iter().any(|policy| policy.spec.sites.contains(site) && expires(policy))
                 && jobs.iter().all(|job| job.site != *site)
         });
     }

@@ -19,7 +19,7 @@ use repo::{
     mirror,
 };
 use tokio::sync::mpsc;
-use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
+use types::{Epoch, MaintenanceStep, PolicyTarget, SetId, SiteId};
 
 use crate::sites::maintenance::session::{Lock, Session};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
@@ -146,8 +146,9 @@ impl Maintainer {
         let has_commits = Box::pin(repo::newest_commit(&site, id, &keys)).await?.is_some();
         let is_lost = !has_commits && (record.state.head.is_some() || !has_bootstrap);
         if is_lost {
-            let mut policies = self.read(|view: &View| Ok(view.policies()?)).await?;
-            policies.retain(|policy| policy.spec.site == record.id && policy.base.is_some());
+            let target = record.id;
+            let mut policies = self.read(move |view: &View| Ok(view.policies_at(target)?)).await?;
+            policies.retain(|policy| policy.target.base.is_some());
             let note = |known: &mut Verification| {
                 known.lost_policies.extend(policies.iter().map(|policy| policy.spec.name.clone()));
             };
@@ -177,7 +178,7 @@ impl Rebuild<'_> {
         self.lost.extend(Box::pin(inventory.list_objects(u64::MAX)).await?.lost.into_keys());
         let damaged = Box::pin(self.damaged_backups()).await?;
         let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;
-        let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.base == Some(*epoch));
+        let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.target.base == Some(*epoch));
         if damaged.iter().any(is_base) && !missing.is_empty() {
             self.maintainer.step(site, MaintenanceStep::DropBases).await?;
         }
@@ -243,7 +244,7 @@ impl Rebuild<'_> {
         }
     }
 
-    async fn inventory(&self) -> Result<(Inventory, Vec<Policy>), MaintenanceError> {
+    async fn inventory(&self) -> Result<(Inventory, Vec<PolicyTarget>), MaintenanceError> {
         let Session { record, site, keys, .. } = self.lock.session;
         let (head, policies) = self.lock.session.head().await?;
         let name = head.map(|head| head.commit.name().to_string());
@@ -281,7 +282,7 @@ impl Rebuild<'_> {
         let compact = repo::compact(context, self.lock.writer(), existing.runs().to_vec(), RunOptions::default());
         let runs = [Box::pin(compact).await?, copied.runs].concat();
         let copy = BackupInfo { epoch, set, base, totals: copied.totals, state, ..source.info().clone() };
-        let add = |commit: &mut NewCommit<'_>, policies: &[Policy]| {
+        let add = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
             commit.manifest.runs.clone_from(&runs);
             add_in_order(commit, copy.clone(), policies);
             Ok(())
@@ -308,7 +309,7 @@ fn missing_backups(
     sources: &[Source],
     present: &[BackupInfo],
     damaged: &BTreeSet<Epoch>,
-    policies: &[Policy],
+    policies: &[PolicyTarget],
 ) -> Result<Vec<Vec<Candidate>>, RepoError> {
     let mut own = BTreeMap::<_, Vec<&BackupInfo>>::new();
     for backup in present {
@@ -333,10 +334,12 @@ fn missing_backups(
 }
 
 /// Adds a backup at the place of its snapshot's time. It replaces a damaged copy, unless a job may build on that.
-fn add_in_order(commit: &mut NewCommit<'_>, mut backup: BackupInfo, policies: &[Policy]) {
+fn add_in_order(commit: &mut NewCommit<'_>, mut backup: BackupInfo, policies: &[PolicyTarget]) {
     let backups = &mut commit.manifest.backups;
     backup.held |= backups.iter().any(|old| old.held && old.has_same_origin(&backup));
-    backups.retain(|old| !old.has_same_origin(&backup) || policies.iter().any(|policy| policy.base == Some(old.epoch)));
+    backups.retain(|old| {
+        !old.has_same_origin(&backup) || policies.iter().any(|policy| policy.target.base == Some(old.epoch))
+    });
     let later = backups.iter().position(|old| old.snapshot_time > backup.snapshot_time);
     commit.add_backup(backup);
     if let Some(later) = later.and_then(|index| commit.manifest.backups.get_mut(index..)) {

@@ -16,14 +16,14 @@ pub(crate) mod dedup;
 pub(crate) mod worker;
 
 use control::StateError;
-use types::{Job, Policy, Site};
+use types::{Job, PolicyTarget, Site};
 
 use crate::BackupContext;
 
 /// Reads the records that a job refers to.
-pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Result<(Policy, Site), StateError> {
+pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Result<(PolicyTarget, Site), StateError> {
     let view = context.state.view()?;
-    let policy = job.policy;
+    let target = job.target();
     let site = job.site;
-    runtime::blocking(move || Ok((view.policy(policy)?, view.site(site)?))).await
+    runtime::blocking(move || Ok((view.policy_target(target)?, view.site(site)?))).await
 }

@@ -57,15 +57,15 @@ pub struct SiteUpdate {
 impl SiteAdmin {
     /// Assembles a repository's write keys and verifies them against the record's fingerprint.
     pub fn writer_keys(record: &types::Site, metadata: &[u8], digest: &[u8]) -> Result<WriterKeys, Failure> {
-    let key = |field, bytes: &[u8]| {
-        let invalid = || InvalidMessage::Length { field, found: bytes.len(), expected: 32 };
-        <[u8; 32]>::try_from(bytes).map(Secret::new).map_err(|_| invalid())
-    };
-    let keys = WriterKeys {
-        data_public: record.data_key_public,
-        metadata: key("metadata_key", metadata)?,
-        digest: key("digest_key", digest)?,
-    };
+        let key = |field, bytes: &[u8]| {
+            let invalid = || InvalidMessage::Length { field, found: bytes.len(), expected: 32 };
+            <[u8; 32]>::try_from(bytes).map(Secret::new).map_err(|_| invalid())
+        };
+        let keys = WriterKeys {
+            data_public: record.data_key_public,
+            metadata: key("metadata_key", metadata)?,
+            digest: key("digest_key", digest)?,
+        };
         if keys.fingerprint() != record.keys_fingerprint {
             let message = "the keys do not match the site's fingerprint";
             return Err(Failure::new(ErrorKind::InvalidRequest, "wrong_keys", message));
@@ -132,7 +132,8 @@ impl SiteAdmin {
         if let Some(problem) = context.site_problem(&record, &self.maintainer.options).await {
             return Ok(v1::SiteTest { problem, ..test });
         }
-        let probing = async { Ok::<_, OpenError>(self.probe(&self.repositories().open_unchecked(&record).await?).await?) };
+        let probing =
+            async { Ok::<_, OpenError>(self.probe(&self.repositories().open_unchecked(&record).await?).await?) };
         Ok(match context.clock.timeout(PROBE_TIMEOUT, Box::pin(probing)).await {
             Ok(Ok(site::ProbeReport { conditional_create, can_overwrite, can_delete })) => {
                 let problem = if has_keys { "" } else { "the node lacks the repository's keys" }.to_owned();

@@ -6,7 +6,8 @@
 use repo::{CommitKind, Manifest, RepoError, Repository, WriterKeys};
 use site::Credentials;
 use types::{
-    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, Policy, RecordUpdate, SiteId,
+    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, PolicyTarget, RecordUpdate,
+    SiteId,
 };
 use wire::Failure;
 
@@ -56,29 +57,25 @@ impl SiteAdmin {
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
     }
 
-/// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
-async fn take_back(
-    &self,
-    record: &types::Site,
-    keys: &WriterKeys,
-) -> Result<Option<MaintenanceStep>, Failure> {
-    let site = self.open(record).await?;
-    match repo::check_owner(&site, record.repository, record.generation).await {
-        Err(RepoError::Fenced { .. }) => {}
-        owned => return owned.map(|()| None).map_err(failed),
+    /// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
+    async fn take_back(&self, record: &types::Site, keys: &WriterKeys) -> Result<Option<MaintenanceStep>, Failure> {
+        let site = self.open(record).await?;
+        match repo::check_owner(&site, record.repository, record.generation).await {
+            Err(RepoError::Fenced { .. }) => {}
+            owned => return owned.map(|()| None).map_err(failed),
+        }
+        let repository = Repository::with_keys(&site, record.repository, keys);
+        let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
+        let repository = repository.list().await.map_err(failed)?;
+        let policies = self.read(|view| Ok(view.policies()?)).await?;
+        let manifest = repository.manifest();
+        let known = record.state.head.as_ref().map(|head| head.number);
+        let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);
+        let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
+            && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
+        let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
+        Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
     }
-    let repository = Repository::with_keys(&site, record.repository, keys);
-    let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
-    let repository = repository.list().await.map_err(failed)?;
-    let policies = self.read(|view| Ok(view.policies()?)).await?;
-    let manifest = repository.manifest();
-    let known = record.state.head.as_ref().map(|head| head.number);
-    let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
-    let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
-        && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
-    let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
-    Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
-}
 }
 
 impl Maintainer {
@@ -86,7 +83,7 @@ impl Maintainer {
     pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[Policy]| Ok(()))).await;
+        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[PolicyTarget]| Ok(()))).await;
         lock.release(false).await?;
         result
     }

@@ -99,7 +99,9 @@ impl SiteSecrets for Secrets {
                 keystore.grant(job).map_err(failure)?.map(|grant| grant.expose().as_bytes().to_vec())
             }
             SharedSecret::ReadKey(id) => keystore.read_key(id).map_err(failure)?.map(|key| key.expose().to_vec()),
-            SharedSecret::Repository(id) => keystore.repository(id).map_err(failure)?.map(|keys| keys.expose().to_vec()),
+            SharedSecret::Repository(id) => {
+                keystore.repository(id).map_err(failure)?.map(|keys| keys.expose().to_vec())
+            }
         })
     }
 

@@ -24,17 +24,17 @@ use control::job::Progress;
 use repo::mirror::Damage;
 use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
-use types::{ErrorKind, PolicyId, SiteId};
+use types::{ErrorKind, SiteId, TargetId};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
-pub use self::protection::{describe_path, resolve};
 pub use self::job::Verify;
+pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::sites::{OpenError, OpenRepository};
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
+use crate::sites::{OpenError, OpenRepository};
 use crate::{BackupContext, Maintainer, Options};
 
 /// Damaged files and metadata objects that the record names.
@@ -85,7 +85,7 @@ struct Target {
     record: Verification,
     checkpoint: Checkpoint,
     /// The last confirmed interval of each policy's current journal.
-    tails: Vec<(PolicyId, Interval)>,
+    tails: Vec<(TargetId, Interval)>,
 }
 
 impl Verifier {
@@ -131,7 +131,8 @@ impl Verifier {
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
-        let (objects, lost_tiered_bytes) = crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        let (objects, lost_tiered_bytes) =
+            crate::sites::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
         lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
@@ -235,14 +236,15 @@ impl Verifier {
         let view = self.context.state.latest().await?;
         runtime::blocking(move || {
             let site = view.site(id)?;
-            let mut policies = view.policies()?;
+            let policies = view.policies_at(id)?;
             let mut tails = Vec::new();
-            policies.retain(|policy| policy.spec.site == id);
             for policy in &policies {
-                let last = Journal::of(&view, policy.id)?.resumable(&view, policy).and_then(|position| position.last);
-                tails.extend(last.map(|(interval, _)| (policy.id, interval)));
+                let last =
+                    Journal::of(&view, policy.target_id())?.resumable(&view, policy).and_then(|position| position.last);
+                tails.extend(last.map(|(interval, _)| (policy.target_id(), interval)));
             }
-            let backups = policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.base?))).collect();
+            let backups =
+                policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.target.base?))).collect();
             Ok(Target {
                 record: Verification::of(&view, &site)?,
                 site,

@@ -5,15 +5,15 @@
 
 use namespace::{Failure, View};
 use repo::DamagedFiles;
-use types::{FileKind, Lin, Name, Policy, Timestamp};
+use types::{FileKind, Lin, Name, PolicyTarget, Timestamp};
 use wire::v1;
 use wire::v1::path_protection::State;
 
-use crate::sites::verification::{Checkpoint, Verification};
 use crate::PlanError;
 use crate::continuous::Journal;
 use crate::exposure::exposure;
 use crate::plan::{Membership, is_within, optional};
+use crate::sites::verification::{Checkpoint, Verification};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;
@@ -22,7 +22,9 @@ const PAGE: usize = 1024;
 pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::DescribePathResponse, PlanError> {
     let mut policies = Vec::new();
     for policy in view.policies()? {
-        policies.extend(protection(view, &policy, path, time)?);
+        for at in policy.spec.sites.iter().filter_map(|site| policy.at(*site)) {
+            policies.extend(protection(view, &at, path, time)?);
+        }
     }
     Ok(v1::DescribePathResponse { exists: resolve(view, path)?.is_some(), policies })
 }
@@ -56,14 +58,14 @@ fn member(set: &mut Membership, path: &[Name]) -> Result<Option<Lin>, Failure> {
 
 fn protection(
     view: &View,
-    policy: &Policy,
+    policy: &PolicyTarget,
     path: &[Name],
     time: Timestamp,
 ) -> Result<Option<v1::PathProtection>, PlanError> {
     let mut now = Membership::new(view.clone(), &policy.spec.definition)?;
     let selected = member(&mut now, path)?;
     let saved = saved(view, policy, path)?;
-    let site = view.site(policy.spec.site)?;
+    let site = view.site(policy.target.site)?;
     let record = Verification::of(view, &site)?;
     let state = match (selected, saved) {
         (None, None) => return Ok(None),
@@ -74,7 +76,7 @@ fn protection(
         (Some(lin), Some((_, before))) if lin != before || has_changed(&mut now, policy, lin)? => State::Changed,
         (Some(_), Some(_)) => State::Current,
     };
-    let base = policy.base.zip(policy.base_snapshot).filter(|_| state != State::Pending);
+    let base = policy.target.base.zip(policy.target.base_snapshot).filter(|_| state != State::Pending);
     let exposure = selected.map(|lin| exposure(view, policy, lin, time)).transpose()?;
     let state = match state {
         State::Pending | State::Changed if is_journaled(view, policy, path, selected)? => {
@@ -109,8 +111,8 @@ fn protection(
 
 /// Returns whether the newest interval of the policy's journal has the inode `lin` at the path, and nothing below it is
 /// unreadable.
-fn is_journaled(view: &View, policy: &Policy, path: &[Name], lin: Option<Lin>) -> Result<bool, PlanError> {
-    let journal = Journal::of(view, policy.id)?;
+fn is_journaled(view: &View, policy: &PolicyTarget, path: &[Name], lin: Option<Lin>) -> Result<bool, PlanError> {
+    let journal = Journal::of(view, policy.target_id())?;
     let (Some(position), Some(lin)) = (journal.ahead_of_base(view, policy), lin) else { return Ok(false) };
     let mut set = Membership::new(view.at(position.point.snapshot)?, &position.point.definition)?;
     for (file, _) in &position.point.unreadable {
@@ -122,8 +124,8 @@ fn is_journaled(view: &View, policy: &Policy, path: &[Name], lin: Option<Lin>) -
 }
 
 /// Returns the snapshot of the policy's newest backup and the path's inode, if that backup contains the path.
-fn saved(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<(View, Lin)>, PlanError> {
-    let Some((snapshot, definition)) = policy.base_snapshot.zip(policy.base_definition.as_ref()) else {
+fn saved(view: &View, policy: &PolicyTarget, path: &[Name]) -> Result<Option<(View, Lin)>, PlanError> {
+    let Some((snapshot, definition)) = policy.target.base_snapshot.zip(policy.target.base_definition.as_ref()) else {
         return Ok(None);
     };
     let mut base = Membership::new(view.at(snapshot)?, definition)?;
@@ -131,13 +133,13 @@ fn saved(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<(View, Li
 }
 
 /// Returns whether the newest backup could not read, or has since lost, a file at or below `lin`.
-fn is_damaged(base: &View, policy: &Policy, record: &Verification, lin: Lin) -> Result<bool, Failure> {
+fn is_damaged(base: &View, policy: &PolicyTarget, record: &Verification, lin: Lin) -> Result<bool, Failure> {
     if record.damaged_inodes.len() >= DamagedFiles::CURRENT_MAX {
         // The list is incomplete, so no path is known to be intact.
         return Ok(true);
     }
-    let lost = record.damaged_inodes.iter().filter(|(set, _)| *set == policy.set).map(|(_, file)| *file);
-    for file in policy.base_unreadable.iter().map(|(file, _)| *file).chain(lost) {
+    let lost = record.damaged_inodes.iter().filter(|(set, _)| *set == policy.target.set).map(|(_, file)| *file);
+    for file in policy.target.base_unreadable.iter().map(|(file, _)| *file).chain(lost) {
         if is_within(base, file, lin)? {
             return Ok(true);
         }
@@ -146,8 +148,8 @@ fn is_damaged(base: &View, policy: &Policy, record: &Verification, lin: Lin) -> 
 }
 
 /// Returns whether an inode of the set, or one below it, has changed since the policy's newest backup.
-fn has_changed(now: &mut Membership, policy: &Policy, lin: Lin) -> Result<bool, Failure> {
-    let (view, Some(base)) = (now.view().clone(), policy.base_snapshot) else { return Ok(true) };
+fn has_changed(now: &mut Membership, policy: &PolicyTarget, lin: Lin) -> Result<bool, Failure> {
+    let (view, Some(base)) = (now.view().clone(), policy.target.base_snapshot) else { return Ok(true) };
     let file = view.file(lin)?;
     let is_newer = file.changed != view.at(base)?.file(lin)?.changed;
     if is_newer || file.attributes.kind != FileKind::Directory {
@@ -164,7 +166,7 @@ fn has_changed(now: &mut Membership, policy: &Policy, lin: Lin) -> Result<bool, 
         }
         after = page.next;
         if after.is_none() {
-            return Ok(policy.base_definition.as_ref() != Some(&policy.spec.definition));
+            return Ok(policy.target.base_definition.as_ref() != Some(&policy.spec.definition));
         }
     }
 }

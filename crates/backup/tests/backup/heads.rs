@@ -112,9 +112,9 @@ async fn fenced_cluster_abandons_its_prepared_commit() {
     }
     let reason = cluster.fail(&job).await;
     assert!(reason.contains("this cluster is fenced"), "{reason}");
-    let pruned = cluster.maintainer(NodeId(1)).prune(policy.spec.site, std::time::Duration::ZERO).await;
+    let pruned = cluster.maintainer(NodeId(1)).prune(policy.spec.sites[0], std::time::Duration::ZERO).await;
     assert!(pruned.unwrap_err().to_string().contains("this cluster is fenced"));
-    assert_eq!(cluster.view().site(policy.spec.site).unwrap().state.pending, None);
+    assert_eq!(cluster.view().site(policy.spec.sites[0]).unwrap().state.pending, None);
     only_commit(&cluster);
     cluster.stop().await;
 }

@@ -106,7 +106,7 @@ async fn leader_prunes_sites_with_retention_rules() {
     for _ in 0..3 {
         cluster.back_up(&policy).await;
     }
-    assert_eq!(cluster.view().site(policy.spec.site).unwrap().state.head.unwrap().number, 3, "no rules, no prune");
+    assert_eq!(cluster.view().site(policy.spec.sites[0]).unwrap().state.head.unwrap().number, 3, "no rules, no prune");
     cluster.update_policy(&policy, |spec| spec.retention.last = 1);
     let site = cluster.repository().await.site().clone();
     while site.list("commits/", None, 10).await.unwrap().len() > 1 {

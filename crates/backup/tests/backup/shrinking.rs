@@ -26,7 +26,7 @@ async fn backed_up(files: usize) -> (Cluster, Lin, types::Policy, Job) {
 async fn shrunk_set_fails_until_accepted() {
     let (cluster, data, policy, first) = backed_up(60).await;
     assert_eq!(first.totals.lins_in_set, 124);
-    assert_eq!(cluster.view().policy(policy.id).unwrap().base_lins, 124);
+    assert_eq!(cluster.view().policy(policy.id).unwrap().targets[0].base_lins, 124);
     // Move one directory out of the set, and remove two files from the other.
     rename(&cluster, (data, "a"), (Lin::ROOT, "a"));
     let b = cluster.view().lookup(data, &name("b")).unwrap().lin;

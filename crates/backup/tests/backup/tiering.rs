@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tiering::TierError;
 use bytes::Bytes;
 use namespace::View;
 use runtime::{Files, Seed};
+use tiering::TierError;
 use types::{
     BlockLocation, Change, CloudCopy, Extent, FileExtent, FileKind, JobOperation, Lin, MaintenanceStep, NewLocation,
     Operation, Outcome, Relocation, SnapshotId,

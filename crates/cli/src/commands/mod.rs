@@ -43,7 +43,7 @@ use std::sync::LazyLock;
 use clap::builder::Styles;
 use clap::{Parser, Subcommand};
 use client::Client;
-use types::{Policy, Site};
+use types::Site;
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use crate::config::ClusterOptions;
@@ -267,12 +267,6 @@ fn examples(lines: &[&str]) -> String {
 async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
     let found = client.sites().await?.into_iter().find(|site| site.name == name);
     found.ok_or_else(|| CliError::NotFound { what: "site", name: name.to_owned() })
-}
-
-/// Finds a policy by name.
-async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
-    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name && policy.is_primary());
-    found.ok_or_else(|| CliError::NotFound { what: "policy", name: name.to_owned() })
 }
 
 #[cfg(test)]

@@ -2,20 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink};
+use policy::{Name, Pattern, PolicyPatch};
 use serde_json::{Value, json};
-use types::{Distinct, PolicySpec, Retention, Site, SiteId};
+use types::{Policy, PolicySpec, Site, SiteId};
 
 use super::read_key::ReadKeyOptions;
-use super::settings::{
-    self, Label, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size,
-};
-use super::{examples, find_policy, find_site, status};
+use super::{examples, find_site, settings, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};
-use crate::ui::text;
 
 /// Policy commands.
 #[derive(Debug, Subcommand)]
@@ -43,7 +40,8 @@ pub enum Command {
         flags: Flags,
         /// Reset settings to their defaults
         #[arg(long, value_name = "SETTING", value_delimiter = ',')]
-        clear: Vec<Setting>,
+        #[arg(value_parser = settings::clearable(PolicyPatch::SETTINGS, "paths"))]
+        clear: Vec<String>,
     },
     /// Pause scheduled backups; a running job continues
     #[command(after_help = examples(&["holdfast policy pause nightly"]))]
@@ -79,100 +77,41 @@ pub enum Command {
 pub struct Flags {
     /// Policy name
     name: Name,
-    /// Directories or files in the cluster to back up
-    paths: Vec<RootPath>,
     /// Store the backups at this site; repeat it for several, in order of preference
     #[arg(long)]
     site: Vec<String>,
-    /// Make this many copies of each backup; the remaining sites take over from those that fail [default: all sites]
-    #[arg(long, value_name = "N")]
-    copies: Option<u8>,
-    /// Use only sites that differ in these labels from the cluster and from each other
-    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
-    distinct: Vec<Label>,
     #[command(flatten)]
-    schedule: ScheduleFlags,
-    #[command(flatten)]
-    retention: RetentionFlags,
-    /// Exclude paths that match a gitignore pattern (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    exclude: Vec<Pattern>,
+    patch: PolicyPatch,
     /// Read exclude patterns from a local file, once (repeatable)
     #[arg(long, value_name = "FILE")]
     exclude_file: Vec<PathBuf>,
-    /// Exclude files larger than this, such as 2GiB
-    #[arg(long, value_name = "SIZE")]
-    exclude_larger_than: Option<Size>,
-    /// Exclude the contents of directories that have a CACHEDIR.TAG
-    #[arg(long)]
-    exclude_caches: bool,
-    /// Limit the combined upload rate of all nodes, such as 10MiB/s; 0 is unlimited
-    #[arg(long, value_name = "RATE")]
-    bandwidth_limit: Option<Rate>,
-    /// Between backups, send changes to the site at this interval, such as 5s
-    #[arg(long, value_name = "INTERVAL")]
-    continuous: Option<Period>,
-    /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
-    #[arg(long, value_name = "DURATION")]
-    keep_journal: Option<Period>,
-    /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
-    #[arg(long, value_name = "DURATION")]
-    tier_after: Option<Period>,
-    /// Free the local replicas of backed-up data while the cluster is fuller than this, such as 80%
-    #[arg(long, value_name = "PERCENT")]
-    tier_watermark: Option<Percent>,
     #[command(flatten)]
     read_key: ReadKeyOptions,
-}
-
-/// A setting that `--clear` resets.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Setting {
-    Schedule,
-    Timezone,
-    Webhook,
-    Exclude,
-    ExcludeLargerThan,
-    ExcludeCaches,
-    BandwidthLimit,
-    Retention,
-    Copies,
-    Distinct,
-    Continuous,
-    KeepJournal,
-    TierAfter,
-    TierWatermark,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = &invocation.connect().await?;
     let output = &mut invocation.output;
-    let name = match command {
+    let policy = match command {
         Command::Create(flags) => {
-            let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
-            client.create_policy(flags.apply_to(empty, client, output.format()).await?).await?.spec.name
+            let empty = PolicySpec { name: flags.name.0.clone(), ..PolicySpec::default() };
+            client.create_policy(flags.apply_to(empty, client, output.format()).await?).await?
         }
         Command::Update { flags, clear } => {
-            let name = flags.name.0.clone();
-            let mut spec = find_policy(client, &name).await?.spec;
+            let Policy { mut spec, modified, .. } = client.policy(&flags.name.0).await?;
             let paths = spec.definition.paths.clone();
-            clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            let spec = flags.apply_to(spec, client, output.format()).await?;
-            client.update_policy(spec.clone()).await?;
-            warn_about_removed_paths(&paths, &spec, output);
-            name
+            settings::clear(PolicyPatch::SETTINGS, &clear, &mut spec)?;
+            let policy = client.update_policy(flags.apply_to(spec, client, output.format()).await?, modified).await?;
+            warn_about_removed_paths(&paths, &policy.spec, output);
+            policy
         }
-        Command::Pause { ref name } | Command::Resume { ref name } => {
-            let mut spec = find_policy(client, name).await?.spec;
-            spec.schedule.paused = matches!(command, Command::Pause { .. });
-            client.update_policy(spec).await?;
-            name.clone()
-        }
+        Command::Pause { name } => client.pause_policy(&name, true).await?,
+        Command::Resume { name } => client.pause_policy(&name, false).await?,
         Command::List => return list(client, None, output).await,
         Command::Show { name } => return show(client, &name, output).await,
-        Command::Delete { name } => return Ok(client.delete_policy(find_policy(client, &name).await?.id).await?),
+        Command::Delete { name } => return Ok(client.delete_policy(client.policy(&name).await?.id).await?),
     };
-    list(client, Some(&name), output).await
+    list(client, Some(&policy.spec.name), output).await
 }
 
 fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
@@ -184,58 +123,21 @@ fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Outpu
 
 impl Flags {
     /// Returns `spec` with the given flags applied, after granting the keys that its tiering needs.
-    async fn apply_to(self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec, CliError> {
+    async fn apply_to(mut self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec, CliError> {
         if !self.site.is_empty() {
-            spec.set_sites(site_ids(client, &self.site).await?);
+            spec.sites = site_ids(client, &self.site).await?;
         }
-        spec.copies.count = self.copies.or(spec.copies.count);
-        if !self.distinct.is_empty() {
-            spec.copies.distinct = settings::distinct(&self.distinct);
+        for path in &self.patch.paths {
+            check_root(client, &path.0).await?;
         }
-        let set = &mut spec.definition;
-        if !self.paths.is_empty() {
-            for path in &self.paths {
-                check_root(client, &path.0).await?;
-            }
-            set.paths = self.paths.into_iter().map(|path| path.0).collect();
-        }
-        if !self.exclude.is_empty() || !self.exclude_file.is_empty() {
+        if !self.exclude_file.is_empty() {
             let files = self.exclude_file.iter().map(|file| read_patterns(file)).collect::<Result<Vec<_>, _>>()?;
-            set.excludes = files.into_iter().flatten().chain(self.exclude).map(|pattern| pattern.0).collect();
+            self.patch.exclude = [files.concat(), self.patch.exclude].concat();
+            spec.definition.excludes.clear();
         }
-        set.exclude_larger_than = self.exclude_larger_than.map(|size| size.0).or(set.exclude_larger_than);
-        set.exclude_caches |= self.exclude_caches;
-        spec.bandwidth_limit =
-            self.bandwidth_limit.map(|rate| rate.0).or(spec.bandwidth_limit).filter(|&rate| rate > 0);
-        spec.schedule = self.schedule.apply_to(spec.schedule);
-        spec.retention = self.retention.apply_to(spec.retention);
-        spec.continuous = self.continuous.map(|period| period.0).or(spec.continuous);
-        spec.keep_journal = self.keep_journal.map(|period| period.0).or(spec.keep_journal);
-        spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
-        spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
+        self.patch.apply(&mut spec);
         Box::pin(self.read_key.grant_for(&spec, client, format)).await?;
         Ok(spec)
-    }
-}
-
-impl Setting {
-    fn clear(self, spec: &mut PolicySpec) {
-        match self {
-            Self::Schedule => spec.schedule.expression = None,
-            Self::Timezone => spec.schedule.timezone = None,
-            Self::Webhook => spec.schedule.webhook = None,
-            Self::Exclude => spec.definition.excludes.clear(),
-            Self::ExcludeLargerThan => spec.definition.exclude_larger_than = None,
-            Self::ExcludeCaches => spec.definition.exclude_caches = false,
-            Self::BandwidthLimit => spec.bandwidth_limit = None,
-            Self::Retention => spec.retention = Retention::default(),
-            Self::Copies => spec.copies.count = None,
-            Self::Distinct => spec.copies.distinct = Distinct::default(),
-            Self::Continuous => spec.continuous = None,
-            Self::KeepJournal => spec.keep_journal = None,
-            Self::TierAfter => spec.tier_after = None,
-            Self::TierWatermark => spec.tier_watermark = None,
-        }
     }
 }
 
@@ -263,7 +165,7 @@ pub(super) async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<Si
 
 /// Returns the names of a policy's sites.
 pub(super) fn site_names(spec: &PolicySpec, sites: &[Site]) -> Vec<String> {
-    spec.sites().into_iter().map(|id| site_name(id, sites)).collect()
+    spec.sites.iter().map(|id| site_name(*id, sites)).collect()
 }
 
 /// Returns the name of a site, or its ID if it has just been removed.
@@ -285,18 +187,7 @@ async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Resul
 async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), CliError> {
     let missing = || CliError::NotFound { what: "policy", name: name.to_owned() };
     let (_, fields) = rows(client, Some(name)).await?.pop().ok_or_else(missing)?;
-    let line = |(name, value): &(&str, Value)| {
-        let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let value = match (*name, value.as_u64(), value.as_array()) {
-            ("exclude_larger_than", Some(bytes), _) => text::bytes(bytes),
-            ("bandwidth_limit", Some(bytes), _) => format!("{}/s", text::bytes(bytes)),
-            (.., Some(items)) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
-            _ => plain(value),
-        };
-        format!("{name:22}{}", client::printable(value.as_bytes()))
-    };
-    let lines: Vec<_> = fields.iter().filter(|(_, value)| settings::is_set(value)).map(line).collect();
-    output.result(lines.join("\n"), &Value::from_iter(fields))
+    settings::show(fields, output)
 }
 
 /// Returns the table cells and fields of each policy, or of the named one.
@@ -305,12 +196,12 @@ async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, s
     let sites = client.sites().await?;
     let statuses = client.schedule_status().await?.policies;
     let rows = statuses.iter().filter(|status| only.is_none_or(|name| name == status.name)).filter_map(|status| {
-        let policy = policies.iter().find(|policy| policy.spec.name == status.name && policy.is_primary())?;
+        let policy = policies.iter().find(|policy| policy.spec.name == status.name)?;
         let names = site_names(&policy.spec, &sites);
         let fields = [
             vec![("name", json!(status.name)), ("id", json!(policy.id))],
             settings::policy_fields(&policy.spec, &names),
-            vec![("last_backup", json!(policy.base))],
+            vec![("last_backup", json!(policy.targets.first().and_then(|target| target.base)))],
             status::fields(status),
         ];
         let paths = client::printable(policy.spec.definition.paths.join(" ").as_bytes());

@@ -35,7 +35,7 @@ impl ReadKeyOptions {
         if spec.tier_after.is_none() && spec.tier_watermark.is_none() {
             return Ok(());
         }
-        self.grant(&spec.sites(), client, format).await
+        self.grant(&spec.sites, client, format).await
     }
 
     /// Returns the sites that the given kits are for.

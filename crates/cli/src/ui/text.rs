@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+pub use policy::{exact_duration, parse_bytes, parse_duration};
 use serde_json::{Value, json};
-pub use settings::{exact_duration, parse_bytes, parse_duration};
 use types::{Attributes, Device, FileKind, Timestamp};
 
 /// Formats a time as RFC 3339 in UTC, truncated to the second.

@@ -6,6 +6,7 @@ mod billing;
 mod jobs;
 mod nodes;
 mod placement;
+mod policies;
 mod pools;
 pub(crate) mod quotas;
 mod repositories;
@@ -15,13 +16,33 @@ mod shares;
 mod tiering;
 pub(crate) mod verification;
 
-use types::{ErrorKind, Job, Policy, PolicyId, PolicySpec, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
+use types::{ErrorKind, Job, PolicyId, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
 use wire::{Connection, Failure, InvalidMessage, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 const JOBS_PER_CALL: u32 = 1024;
+
+/// Calls a `List` method for every page, and returns the last response with the items of all.
+macro_rules! all_pages {
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident).$items:ident) => {{
+        let mut request = v1::$request { page_size: wire::PAGE_SIZE_MAX, ..Default::default() };
+        let mut items = Vec::new();
+        loop {
+            let current = &request;
+            let send = |to: Connection| async move { to.$service().$method(current.clone()).await };
+            let mut page = $client.router().call($action, send).await?;
+            items.append(&mut page.$items);
+            if page.next_page_token.is_empty() {
+                page.$items = items;
+                break page;
+            }
+            request.page_token = page.next_page_token;
+        }
+    }};
+}
+use all_pages;
 
 impl Client {
     /// Creates a cluster on the node at the other end of the admin socket.
@@ -204,43 +225,6 @@ impl Client {
         let request = v1::KitExportedRequest { site: site.0 };
         let send = |to: Connection| async move { to.sites().kit_exported(request).await };
         self.router().call("record the export of the recovery kit", send).await.map(drop)
-    }
-
-    /// Creates a policy.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the name is in use.
-    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
-        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
-        let send = |to: Connection| async move { to.policies().create(request.clone()).await };
-        self.router().call("create the policy", send).await.map(Into::into)
-    }
-
-    /// Replaces all settings of the policy with the same name.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such policy; `Conflict` if the site changes while a job is running.
-    pub async fn update_policy(&self, spec: PolicySpec) -> Result<(), ClientError> {
-        let request = &v1::UpdatePolicyRequest { spec: Some(spec.into()) };
-        let send = |to: Connection| async move { to.policies().update(request.clone()).await };
-        self.router().call("update the policy", send).await.map(drop)
-    }
-
-    /// Lists all policies.
-    pub async fn policies(&self) -> Result<Vec<Policy>, ClientError> {
-        let send = |to: Connection| async move { to.policies().list(v1::ListPoliciesRequest {}).await };
-        let policies = self.router().call("list the policies", send).await?.policies;
-        Ok(policies.into_iter().map(Into::into).collect())
-    }
-
-    /// Deletes a policy and keeps its backups.
-    ///
-    /// # Errors
-    /// `Conflict` if it has a running job.
-    pub async fn delete_policy(&self, policy: PolicyId) -> Result<(), ClientError> {
-        let request = v1::DeletePolicyRequest { policy: policy.0 };
-        let send = |to: Connection| async move { to.policies().delete(request).await };
-        self.router().call("delete the policy", send).await.map(drop)
     }
 
     /// Starts a backup. A `full` one uploads everything again and depends on no earlier backup.

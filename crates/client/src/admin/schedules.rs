@@ -3,6 +3,7 @@
 use types::SnapshotSchedule;
 use wire::{Connection, v1};
 
+use super::{all_pages, checked};
 use crate::{Client, ClientError};
 
 impl Client {
@@ -16,21 +17,30 @@ impl Client {
         self.router().call("create the snapshot schedule", send).await.map(drop)
     }
 
+    /// Returns a snapshot schedule by name.
+    pub async fn snapshot_schedule(&self, name: &str) -> Result<SnapshotSchedule, ClientError> {
+        let action = "get the snapshot schedule";
+        let send =
+            |to: Connection| async move { to.schedules().get(v1::GetScheduleRequest { name: name.into() }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
+    }
+
     /// Replaces all settings of the snapshot schedule with the same name.
     ///
     /// # Errors
-    /// `NotFound` if there is no such schedule; `InvalidRequest` for a bad expression, time zone or webhook.
+    /// `Conflict` if it has been changed since [`SnapshotSchedule::modified`].
     pub async fn update_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
-        let request = &v1::UpdateScheduleRequest { schedule: Some(schedule.into()) };
+        let request =
+            &v1::UpdateScheduleRequest { schedule: Some(schedule.into()), update_mask: Some(wire::mask(&["*"])) };
         let send = |to: Connection| async move { to.schedules().update(request.clone()).await };
         self.router().call("update the snapshot schedule", send).await.map(drop)
     }
 
-    /// Lists the snapshot schedules in order of creation.
+    /// Lists the snapshot schedules by name.
     pub async fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, ClientError> {
-        let send = |to: Connection| async move { to.schedules().list(v1::ListSchedulesRequest {}).await };
-        let response = self.router().call("list the snapshot schedules", send).await?;
-        Ok(response.schedules.into_iter().map(Into::into).collect())
+        let action = "list the snapshot schedules";
+        let response = all_pages!(self, action, schedules.list(ListSchedulesRequest).schedules);
+        checked(action, wire::each(response.schedules))
     }
 
     /// Deletes a snapshot schedule and keeps its snapshots.

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use namespace::{TIME_SLACK, View};
+use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics, OnError, Tasks, blocking};
-use schedule::Timing;
 use types::{
     ClusterId, NodeId, Operation, Request, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask,
     Timestamp,

@@ -1,8 +1,8 @@
 //! The one assessment of a schedule that `holdfast status`, metrics and webhooks all report.
 
 use namespace::{Destination, Destinations, View};
-use schedule::{Timing, utc};
-use types::{Health, Job, JobPhase, Schedule, ScheduledTask, Timestamp};
+use policy::schedule::{Timing, utc};
+use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp};
 use wire::v1;
 
 use crate::ClusterError;
@@ -40,8 +40,10 @@ impl ScheduleStatus {
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
-            let newest = destinations.newest();
-            last_backup = view.last_job(newest.id, |job| Some(job.snapshot) == newest.base_snapshot)?;
+            if let Some(newest) = destinations.policy.newest() {
+                let target = TargetId { policy, site: newest.site };
+                last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.base_snapshot)?;
+            }
             warnings = last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
             if schedule.state.failure.is_none() {
                 warnings.extend(failed_sites(view, &destinations)?);
@@ -108,8 +110,8 @@ pub fn blocker(destinations: &Destinations) -> Option<String> {
 /// Describes the sites whose last job failed, although others made up for it.
 fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, ClusterError> {
     let mut warnings = Vec::new();
-    for Destination { policy, site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
-        let last = view.last_job(policy.id, Job::is_finished)?.filter(|job| job.site == site.id);
+    for Destination { site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
+        let last = view.last_job(TargetId { policy: destinations.policy.id, site: site.id }, Job::is_finished)?;
         if let Some(Job { phase: JobPhase::Failed(reason), .. }) = last {
             warnings.push(format!("site {} did not take its last copy: {reason}", site.name));
         }

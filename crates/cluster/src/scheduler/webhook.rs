@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use policy::schedule::utc;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect;
-use schedule::utc;
 use serde_json::{Value, json};
 use types::{Health, ScheduleOperation, Timestamp};
 

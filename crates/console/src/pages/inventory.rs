@@ -3,35 +3,29 @@
 use maud::{Markup, html};
 use types::{Policy, PolicyId, Site, SiteId};
 use wire::v1;
-use wire::v1::policies_client::PoliciesClient;
-use wire::v1::sites_client::SitesClient;
 
 use crate::{Page, PageError, ui};
 
 /// All policies and sites.
 pub struct Inventory {
-    /// One record for each site of each policy.
     pub policies: Vec<Policy>,
     pub sites: Vec<Site>,
 }
 
 impl Inventory {
     pub async fn fetch(page: &Page) -> Result<Self, PageError> {
-        let policies = PoliciesClient::new(page.api()).list(v1::ListPoliciesRequest {}).await?.into_inner().policies;
-        let sites = SitesClient::new(page.api()).list(v1::ListSitesRequest {}).await?.into_inner().sites;
-        Ok(Self { policies: policies.into_iter().map(Into::into).collect(), sites: wire::each(sites)? })
+        let client = page.client().await?;
+        Ok(Self { policies: client.policies().await?, sites: client.sites().await? })
     }
 
-    /// Returns the primary record of the policy that has a record with this ID.
+    /// Returns a policy, or the error page for a missing one.
     pub fn policy(&self, id: PolicyId) -> Result<&Policy, PageError> {
-        let record = self.policies.iter().find(|policy| policy.id == id);
         let missing = || PageError::not_found(format!("There is no policy {id}. It may have been deleted."));
-        record.and_then(|record| self.policy_named(&record.spec.name)).ok_or_else(missing)
+        self.policies.iter().find(|policy| policy.id == id).ok_or_else(missing)
     }
 
-    /// Returns the primary record of a policy.
     pub fn policy_named(&self, name: &str) -> Option<&Policy> {
-        self.policies.iter().find(|policy| policy.spec.name == name && policy.is_primary())
+        self.policies.iter().find(|policy| policy.spec.name == name)
     }
 
     /// Returns a link to a policy's page.
@@ -53,7 +47,7 @@ impl Inventory {
 
     /// Returns the printable names of a policy's sites, the preferred one first.
     pub fn site_names(&self, policy: &Policy) -> String {
-        policy.spec.sites().into_iter().map(|id| self.site_name(id)).collect::<Vec<_>>().join(", ")
+        policy.spec.sites.iter().map(|id| self.site_name(*id)).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -1,6 +1,6 @@
 //! Decides whether a backup would have contained a path. If so, and it does not, the path had been deleted by then.
 
-use exclude::Excludes;
+use policy::exclude::Excludes;
 use repo::BackupInfo;
 use types::{ErrorKind, FileKind, SetDefinition};
 

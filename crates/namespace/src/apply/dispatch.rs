@@ -167,7 +167,7 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::RemoveSite { site } => site::remove(tx, *site),
         Registration::KitExported { site } => site::kit_exported(tx, *site),
         Registration::CreatePolicy(spec) => policy::create(tx, spec),
-        Registration::UpdatePolicy(spec) => policy::update(tx, spec),
+        Registration::UpdatePolicy { spec, modified } => policy::update(tx, spec, *modified),
         Registration::DeletePolicy { policy } => policy::delete(tx, *policy),
     }
 }

@@ -100,7 +100,7 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
         Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
         Registration::KitExported { site } => (Action::ExportKit, site_name(tx, *site)?),
         Registration::CreatePolicy(spec) => (Action::CreatePolicy, spec.name.clone()),
-        Registration::UpdatePolicy(spec) => (Action::UpdatePolicy, spec.name.clone()),
+        Registration::UpdatePolicy { spec, .. } => (Action::UpdatePolicy, spec.name.clone()),
         Registration::DeletePolicy { policy } => (Action::DeletePolicy, policy_name(tx, *policy)?),
     };
     Ok(Some(AuditEvent { action, resource }))
@@ -119,7 +119,7 @@ fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {
 }
 
 fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String, StoreError> {
-    Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |row| row.policy.spec.name))
+    Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |policy| policy.spec.name))
 }
 
 /// Leaves out the snapshots of journals, which come and go every few seconds.

@@ -46,7 +46,7 @@ pub fn result_of(
             (RecordKind::Site, tx.row::<Sites>(&SiteId(number))?.map(Outcome::Site))
         }
         Operation::Register(Registration::CreatePolicy(_)) => {
-            (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(|row| Outcome::Policy(row.policy)))
+            (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(Outcome::Policy))
         }
         Operation::Job(JobOperation::Start { policy, .. }) => {
             (RecordKind::Job, job_with_snapshot(tx, *policy, SnapshotId(number))?.map(Outcome::Job))
@@ -59,5 +59,6 @@ pub fn result_of(
 
 /// Finds the first job of a run by its snapshot, whose id is the revision that started the run.
 fn job_with_snapshot(tx: &Transaction<'_>, policy: PolicyId, snapshot: SnapshotId) -> Result<Option<Job>, StoreError> {
-    Ok(jobs_since(tx, policy, snapshot)?.into_iter().find(|job| job.snapshot == snapshot))
+    let Some(policy) = tx.row::<Policies>(&policy)? else { return Ok(None) };
+    Ok(jobs_since(tx, &policy, snapshot)?.into_iter().find(|job| job.snapshot == snapshot))
 }

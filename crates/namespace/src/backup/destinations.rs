@@ -1,32 +1,32 @@
 //! The sites of a policy, and the choice among them (docs/protocols.md#independent-copies).
 //!
-//! A policy has one record per site. A *run* is one snapshot and the jobs that copy it, at most one per site.
+//! A *run* is one snapshot and the jobs that copy it, at most one per site.
 
 use placement::{FailureDomain, SiteConflict, choose_sites};
-use types::{Job, JobId, JobPhase, Labels, Policy, PolicyId, Record as _, RecordKind, Site, SnapshotId};
+use types::{
+    Job, JobId, JobPhase, Labels, Policy, PolicyId, Record as _, RecordKind, Site, SnapshotId, Target, TargetId,
+};
 
+use super::policy;
 use crate::error::{Failure, StoreError, no_record};
-use crate::schema::keys::{Key as _, KeyRange, RecordKey};
-use crate::schema::rows::PolicyRow;
-use crate::schema::tables::{Jobs, Nodes, Policies, PolicyJobs, Records, Sites};
+use crate::schema::keys::{KeyRange, PolicyJobKey, RecordKey};
+use crate::schema::tables::{Jobs, Nodes, PolicyJobs, Records, Sites};
 use crate::storage::read::Read;
 
 /// One site of a policy.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    /// The policy's record for the site.
-    pub policy: Policy,
+    /// The policy's state there.
+    pub target: Target,
     /// The site.
     pub site: Site,
-    /// The policy's running job there.
-    pub open_job: Option<JobId>,
 }
 
 /// All sites of a policy.
 #[derive(Clone, Debug)]
 pub struct Destinations {
-    /// The record of the first site.
-    pub primary: Policy,
+    /// The policy.
+    pub policy: Policy,
     /// The sites, in order of preference.
     pub all: Vec<Destination>,
     /// The labels of the nodes, which hold the original.
@@ -40,17 +40,16 @@ impl Destination {
 }
 
 impl Destinations {
-    /// Loads the policy that has the record `id`.
+    /// Loads a policy and its sites.
     pub(crate) fn load(rows: &impl Read, id: PolicyId) -> Result<Self, Failure> {
+        let policy = policy::existing(rows, id)?;
         let mut all = Vec::new();
-        for PolicyRow { policy, open_job } in records(rows, id)? {
-            let site = rows.row::<Sites>(&policy.spec.site)?;
-            let site = site.ok_or_else(|| no_record(RecordKind::Site, policy.spec.site))?;
-            all.push(Destination { policy, site, open_job });
+        for target in &policy.targets {
+            let site = rows.row::<Sites>(&target.site)?.ok_or_else(|| no_record(RecordKind::Site, target.site))?;
+            all.push(Destination { target: target.clone(), site });
         }
-        let primary = all.first().ok_or_else(|| no_record(RecordKind::Policy, id))?.policy.clone();
-        let is_constrained = primary.spec.copies.distinct != types::Distinct::default();
-        Ok(Self { primary, all, origin: if is_constrained { node_labels(rows)? } else { Vec::new() } })
+        let is_constrained = policy.spec.copies.distinct != types::Distinct::default();
+        Ok(Self { policy, all, origin: if is_constrained { node_labels(rows)? } else { Vec::new() } })
     }
 
     /// Chooses among the `usable` sites for the copies that are required besides those at `taken`.
@@ -58,8 +57,8 @@ impl Destinations {
         let candidates: Vec<_> = self.all.iter().filter(|to| to.site.state.kit_exported && usable(to)).collect();
         let domains: Vec<_> = candidates.iter().map(|to| to.domain()).collect();
         let holders: Vec<_> = self.origin().into_iter().chain(taken.iter().map(|to| to.domain())).collect();
-        let wanted = self.primary.spec.required_copies().saturating_sub(taken.len());
-        let chosen = choose_sites(self.primary.spec.copies.distinct, &holders, &domains, wanted);
+        let wanted = self.policy.spec.required_copies().saturating_sub(taken.len());
+        let chosen = choose_sites(self.policy.spec.copies.distinct, &holders, &domains, wanted);
         chosen.into_iter().filter_map(|index| candidates.get(index).copied()).collect()
     }
 
@@ -71,15 +70,16 @@ impl Destinations {
     /// Returns a job that the next run must wait for. It need not wait once any copy has finished, so that a slow site
     /// delays no other.
     pub fn blocking_job(&self) -> Option<JobId> {
-        let open: Vec<_> = self.all.iter().filter_map(|to| to.open_job).collect();
-        let is_busy = open.len() >= self.eligible().len() || self.choose(&[], |to| to.open_job.is_none()).is_empty();
+        let open: Vec<_> = self.all.iter().filter_map(|to| to.target.open_job).collect();
+        let is_busy =
+            open.len() >= self.eligible().len() || self.choose(&[], |to| to.target.open_job.is_none()).is_empty();
         open.first().copied().filter(|_| is_busy)
     }
 
     /// Explains why fewer sites are eligible than the policy requires, if that is so.
     pub fn shortfall(&self) -> Option<String> {
         let eligible = self.eligible();
-        let required = self.primary.spec.required_copies();
+        let required = self.policy.spec.required_copies();
         let others = self.all.iter().filter(|to| eligible.iter().all(|chosen| chosen.site.id != to.site.id));
         let reasons: Vec<_> = others.filter_map(|to| self.objection(to, &eligible)).collect();
         (eligible.len() < required).then(|| {
@@ -91,7 +91,7 @@ impl Destinations {
     /// Explains why a site is not eligible besides those `chosen`.
     fn objection(&self, to: &Destination, chosen: &[&Destination]) -> Option<String> {
         let name = &to.site.name;
-        let distinct = self.primary.spec.copies.distinct;
+        let distinct = self.policy.spec.copies.distinct;
         if to.site.awaits_adoption() {
             return Some(format!("site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE`"));
         }
@@ -117,21 +117,15 @@ impl Destinations {
         let mut reasons = Vec::new();
         for to in &self.all {
             let name = &to.site.name;
-            match jobs.iter().find(|job| job.policy == to.policy.id).map(|job| &job.phase) {
+            match jobs.iter().find(|job| job.site == to.site.id).map(|job| &job.phase) {
                 Some(JobPhase::Failed(reason)) if self.all.len() == 1 => return reason.clone(),
                 Some(JobPhase::Failed(reason)) => reasons.push(format!("site {name}: {reason}")),
                 Some(_) => copies += 1,
                 None => reasons.push(format!("site {name}: busy or not eligible")),
             }
         }
-        let counts = format!("made {copies} of {} copies", self.primary.spec.required_copies());
+        let counts = format!("made {copies} of {} copies", self.policy.spec.required_copies());
         [vec![counts], reasons].concat().join("; ")
-    }
-
-    /// Returns the record with the newest backup.
-    pub fn newest(&self) -> &Policy {
-        let records = self.all.iter().rev().map(|to| &to.policy);
-        records.max_by_key(|policy| policy.base_snapshot).unwrap_or(&self.primary)
     }
 
     fn origin(&self) -> Vec<FailureDomain<'_>> {
@@ -142,27 +136,11 @@ impl Destinations {
     }
 }
 
-/// Returns all records of the policy that has the record `id`, in the order of its sites; none if it does not exist.
-pub fn records(rows: &impl Read, id: PolicyId) -> Result<Vec<PolicyRow>, StoreError> {
-    let Some(row) = rows.row::<Policies>(&id)? else { return Ok(Vec::new()) };
-    let name = &row.policy.spec.name;
-    let sites = &row.policy.spec.copies.sites;
-    if sites.is_empty() {
-        return Ok(vec![row]);
-    }
-    let mut found = Vec::new();
-    for other in rows.rows::<Policies>(KeyRange::all()) {
-        found.extend(Some(other?.1).filter(|other| other.policy.spec.name == *name));
-    }
-    found.sort_by_key(|other| sites.iter().position(|site| *site == other.policy.spec.site));
-    Ok(found)
-}
-
 /// Returns the jobs of a policy's run on `snapshot` and of its later runs, oldest first.
-pub fn jobs_since(rows: &impl Read, id: PolicyId, snapshot: SnapshotId) -> Result<Vec<Job>, StoreError> {
+pub fn jobs_since(rows: &impl Read, policy: &Policy, snapshot: SnapshotId) -> Result<Vec<Job>, StoreError> {
     let mut jobs = Vec::new();
-    for record in records(rows, id)? {
-        let keys = rows.rows::<PolicyJobs>(KeyRange::prefix(record.policy.id.encode()));
+    for &site in &policy.spec.sites {
+        let keys = rows.rows::<PolicyJobs>(PolicyJobKey::of(TargetId { policy: policy.id, site }));
         for (key, _) in keys.collect::<Result<Vec<_>, _>>()?.into_iter().rev() {
             let Some(job) = rows.row::<Jobs>(&key.job)?.filter(|job| job.snapshot >= snapshot) else { break };
             jobs.push(job);

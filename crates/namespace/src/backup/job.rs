@@ -2,7 +2,7 @@
 
 use types::{
     Fence, Job, JobId, JobOperation, JobPhase, JobStep, NodeId, ObjectReport, OperationError, Outcome, PhaseFault,
-    PolicyId, RecordKind, Shrinkage, SiteId, Snapshot,
+    Policy, PolicyId, PolicyTarget, RecordKind, Shrinkage, SiteId, Snapshot, Target,
 };
 
 use super::destinations::{Destination, Destinations, jobs_since};
@@ -10,8 +10,8 @@ use super::job_state::{self, Records, SnapshotStep, Step, Transition};
 use super::{maintenance, policy, schedule, site};
 use crate::error::{Failure, no_record};
 use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
-use crate::schema::rows::{PolicyRow, Present};
-use crate::schema::tables::{JobObjects, Jobs, Nodes, Policies, PolicyJobs, Sites, Snapshots};
+use crate::schema::rows::Present;
+use crate::schema::tables::{JobObjects, Jobs, Nodes, PolicyJobs, Sites, Snapshots};
 use crate::schema::validate::check_record_name;
 use crate::snapshot;
 use crate::storage::read::Read as _;
@@ -70,41 +70,45 @@ fn start(
     let destinations = Destinations::load(&*tx, id)?;
     existing_node(tx, coordinator)?;
     if let Some(job) = destinations.blocking_job() {
-        return Err(policy::in_use(destinations.primary, job).into());
+        return Err(policy::in_use(&destinations.policy, job).into());
     }
-    let chosen = destinations.choose(&[], |to| to.open_job.is_none());
+    let chosen = destinations.choose(&[], |to| to.target.open_job.is_none());
     let Some((first, others)) = chosen.split_first() else {
         return Err(match destinations.all.iter().find(|to| !to.site.state.kit_exported) {
             Some(to) => OperationError::NoRecoveryKit { site: to.site.name.clone() },
-            None => no_record(RecordKind::Site, format!("eligible for policy {}", destinations.primary.spec.name)),
+            None => no_record(RecordKind::Site, format!("eligible for policy {}", destinations.policy.spec.name)),
         }
         .into());
     };
-    let name = job_state::snapshot_name(JobId(tx.progress.last_ids.job + 1), &first.policy, &first.site);
+    let name =
+        job_state::snapshot_name(JobId(tx.progress.last_ids.job + 1), &destinations.policy.spec.name, &first.site);
     let name = snapshot::unused_name(tx, &name)?;
-    let run = Run { snapshot: snapshot::take(tx, &name, None)?, coordinator, shrinkage, full };
+    let run =
+        Run { policy: &destinations.policy, snapshot: snapshot::take(tx, &name, None)?, coordinator, shrinkage, full };
     // Invalidates a scheduled run that was planned before this one started.
-    schedule::modify(tx, destinations.primary.id.into(), |_, _| {})?;
+    schedule::modify(tx, destinations.policy.id.into(), |_, _| {})?;
     let job = run.start_job(tx, first)?;
     others.iter().try_for_each(|to| run.start_job(tx, to).map(drop))?;
     Ok(Outcome::Job(job))
 }
 
 /// What the jobs that copy one snapshot have in common.
-struct Run {
+struct Run<'a> {
+    policy: &'a Policy,
     snapshot: Snapshot,
     coordinator: NodeId,
     shrinkage: Shrinkage,
     full: bool,
 }
 
-impl Run {
+impl Run<'_> {
     fn start_job(&self, tx: &mut Transaction<'_>, to: &Destination) -> Result<Job, Failure> {
         tx.progress.last_ids.job += 1;
         let job = JobId(tx.progress.last_ids.job);
-        let Destination { policy, site, .. } = to.clone();
-        tx.put::<PolicyJobs>(&PolicyJobKey { policy: policy.id, job }, &Present);
-        policy::prune_old_jobs(tx, policy.id)?;
+        let Destination { target, site } = to.clone();
+        let policy = PolicyTarget { id: self.policy.id, spec: self.policy.spec.clone(), target };
+        tx.put::<PolicyJobs>(&PolicyJobKey { target: policy.target_id(), job }, &Present);
+        policy::prune_old_jobs(tx, policy.target_id())?;
         let transition =
             job_state::start(job, self.coordinator, self.shrinkage, self.full, &self.snapshot, site, policy);
         store_transition(tx, transition)
@@ -114,20 +118,26 @@ impl Run {
 /// Starts jobs at the next sites in place of one that has failed (docs/protocols.md#independent-copies).
 fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, failed.policy)?;
-    let jobs = jobs_since(&*tx, failed.policy, failed.snapshot)?;
+    let jobs = jobs_since(&*tx, &destinations.policy, failed.snapshot)?;
     let Some(row) = tx.row::<Snapshots>(&failed.snapshot)? else { return Ok(()) };
     let is_copy = |job: &&Job| job.snapshot == failed.snapshot && !matches!(job.phase, JobPhase::Failed(_));
-    let has_copy = |to: &&Destination| jobs.iter().filter(is_copy).any(|job| job.policy == to.policy.id);
+    let has_copy = |to: &&Destination| jobs.iter().filter(is_copy).any(|job| job.site == to.site.id);
     let taken: Vec<_> = destinations.all.iter().filter(has_copy).collect();
     // A site's backups must follow the order of their snapshots.
-    let is_untried = |to: &Destination| to.open_job.is_none() && jobs.iter().all(|job| job.policy != to.policy.id);
-    let run = Run { snapshot: row.snapshot, coordinator: failed.coordinator, shrinkage: failed.shrinkage, full };
+    let is_untried = |to: &Destination| to.target.open_job.is_none() && jobs.iter().all(|job| job.site != to.site.id);
+    let run = Run {
+        policy: &destinations.policy,
+        snapshot: row.snapshot,
+        coordinator: failed.coordinator,
+        shrinkage: failed.shrinkage,
+        full,
+    };
     destinations.choose(&taken, is_untried).into_iter().try_for_each(|to| run.start_job(tx, to).map(drop))
 }
 
 /// Fails the open jobs of a site, even those whose commit is prepared.
 pub fn abandon_all(tx: &mut Transaction<'_>, site: SiteId, reason: &str) -> Result<(), Failure> {
-    for id in policy::at_site(tx, site)?.into_iter().filter_map(|row| row.open_job) {
+    for id in policy::at_site(&*tx, site)?.into_iter().filter_map(|policy| policy.target.open_job) {
         let job = existing(tx, id)?;
         step(tx, job, &Step::Abandon(reason))?;
     }
@@ -143,7 +153,7 @@ fn fenced_step(tx: &mut Transaction<'_>, id: JobId, fence: Fence, event: &Step<'
 
 fn step(tx: &mut Transaction<'_>, job: Job, event: &Step<'_>) -> Result<Job, Failure> {
     let was_finished = job.is_finished();
-    let policy = policy::existing(tx, job.policy)?.policy;
+    let policy = policy::existing_target(&*tx, job.target())?;
     let site = site::existing(tx, job.site)?;
     let transition = job_state::step(Records { job, site, policy }, event, tx.now())?;
     if was_finished {
@@ -159,10 +169,11 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
     tx.put::<Jobs>(&job.id, &job);
     tx.put::<Sites>(&site.id, &site);
     let open_job = (!over).then_some(job.id);
-    tx.put::<Policies>(&policy.id, &PolicyRow { open_job, policy: policy.clone() });
+    let is_full = job.set != policy.target.set;
+    policy::put_target(tx, policy.id, Target { open_job, ..policy.target })?;
     if matches!(job.phase, JobPhase::Failed(_)) {
         // While the failed job still pins the snapshot.
-        try_next_sites(tx, &job, job.set != policy.set)?;
+        try_next_sites(tx, &job, is_full)?;
     }
     for step in transition.snapshots {
         match step {

@@ -1,125 +1,113 @@
 //! Backup policies and their sets.
 
 use types::{
-    Copies, JobId, OperationError, Outcome, Policy, PolicyId, PolicySpec, Quantity, RecordKind, SetId, SiteId, UseKind,
+    Copies, JobId, OperationError, Outcome, Policy, PolicyId, PolicySpec, PolicyTarget, Quantity, RecordKind, Revision,
+    SetId, SiteId, Target, TargetId, Timestamp, UseKind,
 };
 
-use super::destinations::records;
 use super::{schedule, site};
-use crate::error::{Failure, no_record, out_of_range, record_exists};
-use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
-use crate::schema::rows::PolicyRow;
+use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists, record_modified};
+use crate::schema::keys::{KeyRange, NameKey, Named, PolicyJobKey};
 use crate::schema::tables::{Jobs, Names, Policies, PolicyJobs, ScheduleStates};
 use crate::schema::validate::check_name_prefix;
 use crate::snapshot;
-use crate::storage::read::Read as _;
+use crate::storage::read::Read;
 use crate::storage::transaction::Transaction;
 
 /// Maximum root paths per backup set; every link is matched against all of them.
 const ROOTS_MAX: usize = 1024;
-/// Jobs retained per policy.
+/// Jobs retained per target.
 const ENDED_JOBS_MAX: usize = 100;
 
-/// Creates a policy, with a record and a backup set for each site. The primary record's id is the current revision.
+/// Creates a policy, with a backup set at each site. Its id is the current revision.
 pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
     check(tx, spec)?;
     if tx.row::<Names>(&name_key(&spec.name))?.is_some() {
         return Err(record_exists(RecordKind::Policy, &spec.name).into());
     }
-    let sites = spec.sites();
-    for &site in sites.iter().skip(1) {
-        let id = spare_id(tx);
-        add_record(tx, id, PolicySpec { site, ..spec.clone() });
-    }
     let id = PolicyId(tx.revision().0);
-    let site = sites.first().copied().unwrap_or(spec.site);
-    let policy = add_record(tx, id, PolicySpec { site, ..spec.clone() });
+    let policy = Policy::new(id, spec.clone());
+    tx.put::<Policies>(&id, &policy);
     tx.put::<Names>(&name_key(&spec.name), &id.0);
     schedule::configure(tx, id.into(), None, &spec.schedule)?;
     Ok(Outcome::Policy(policy))
 }
 
-/// Replaces a policy's settings. The sites that it keeps also keep their bases.
-pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
+/// Replaces the settings that a policy has had since the revision `modified`. The sites that it keeps also keep their
+/// bases.
+pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec, modified: Revision) -> Result<Outcome, Failure> {
     check(tx, spec)?;
-    let key = name_key(&spec.name);
-    let primary = PolicyId(tx.row::<Names>(&key)?.ok_or_else(|| no_record(RecordKind::Policy, &spec.name))?);
-    let previous = existing(tx, primary)?.policy.spec.schedule;
-    schedule::configure(tx, primary.into(), Some(&previous), &spec.schedule)?;
-    let sites = spec.sites();
-    let (kept, mut dropped): (Vec<_>, Vec<_>) =
-        records(&*tx, primary)?.into_iter().partition(|row| sites.contains(&row.policy.spec.site));
-    dropped.iter().try_for_each(|row| release(tx, row))?;
-    if kept.is_empty() {
-        schedule::modify(tx, primary.into(), |state, _| state.last_success = None)?;
+    let id = tx.row::<Names>(&name_key(&spec.name))?.ok_or_else(|| no_record(RecordKind::Policy, &spec.name))?;
+    let old = existing(&*tx, PolicyId(id))?;
+    if old.modified != modified {
+        return Err(record_modified(RecordKind::Policy, &spec.name).into());
     }
-    let mut ids = Vec::new();
-    for site in sites {
-        let spec = PolicySpec { site, ..spec.clone() };
-        if let Some(PolicyRow { policy, open_job }) = kept.iter().find(|row| row.policy.spec.site == site).cloned() {
-            let id = policy.id;
-            tx.put::<Policies>(&id, &PolicyRow { policy: Policy { spec, ..policy }, open_job });
-            ids.push(id);
-        } else {
-            let id = dropped.pop().map_or_else(|| spare_id(tx), |row| row.policy.id);
-            ids.push(add_record(tx, id, spec).id);
-        }
+    schedule::configure(tx, old.id.into(), Some(&old.spec.schedule), &spec.schedule)?;
+    for dropped in old.targets.iter().filter(|target| !spec.sites.contains(&target.site)) {
+        delete_target(tx, &old, dropped)?;
     }
-    if let Some(&first) = ids.first().filter(|first| **first != primary) {
-        tx.put::<Names>(&key, &first.0);
-        let state = tx.row::<ScheduleStates>(&primary.into())?.unwrap_or_default();
-        tx.delete::<ScheduleStates>(&primary.into());
-        tx.put::<ScheduleStates>(&first.into(), &state);
+    if spec.sites.iter().all(|site| old.target(*site).is_none()) {
+        schedule::modify(tx, old.id.into(), |state, _| state.last_success = None)?;
     }
-    dropped.iter().try_for_each(|row| delete_record(tx, row.policy.id))?;
+    let targets = spec.sites.iter().map(|&site| old.target(site).cloned().unwrap_or_else(|| new_target(tx, site)));
+    let policy = Policy { id: old.id, spec: spec.clone(), modified: tx.revision(), targets: targets.collect() };
+    tx.put::<Policies>(&policy.id, &policy);
     Ok(Outcome::Done)
 }
 
-/// Stores a record without a base. Its set is new, because the site may hold rows from an earlier use by the policy.
-fn add_record(tx: &mut Transaction<'_>, id: PolicyId, spec: PolicySpec) -> Policy {
-    let policy = Policy::new(id, SetId(tx.revision().0), spec);
-    tx.put::<Policies>(&id, &PolicyRow { policy: policy.clone(), open_job: None });
-    policy
+/// Returns a target without a base. Its set is new, because the site may hold rows from an earlier use by the policy.
+fn new_target(tx: &Transaction<'_>, site: SiteId) -> Target {
+    Target::new(site, SetId(tx.revision().0))
 }
 
-/// Returns the current revision as an id, and moves the operation on to the next one.
-fn spare_id(tx: &mut Transaction<'_>) -> PolicyId {
-    let revision = tx.revision();
-    tx.progress.revision = revision.next();
-    PolicyId(revision.0)
-}
-
-/// Makes the idle policies of a site start new sets there.
-pub fn drop_bases(tx: &mut Transaction<'_>, site: SiteId) -> Result<(), Failure> {
-    for row in at_site(tx, site)?.into_iter().filter(|row| row.open_job.is_none()) {
-        release(tx, &row)?;
-        add_record(tx, row.policy.id, row.policy.spec);
+/// Replaces the target of a policy at the same site.
+pub fn put_target(tx: &mut Transaction<'_>, id: PolicyId, new: Target) -> Result<(), Failure> {
+    let mut policy = existing(&*tx, id)?;
+    if let Some(target) = policy.target_mut(new.site).filter(|target| **target != new) {
+        *target = new;
+        tx.put::<Policies>(&id, &policy);
     }
     Ok(())
 }
 
-/// Returns the records of all policies for one site.
-pub fn at_site(tx: &Transaction<'_>, site: SiteId) -> Result<Vec<PolicyRow>, Failure> {
-    let rows = tx.rows::<Policies>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
-    Ok(rows.into_iter().map(|(_, row)| row).filter(|row| row.policy.spec.site == site).collect())
+/// Makes the idle policies of a site start new sets there.
+pub fn drop_bases(tx: &mut Transaction<'_>, site: SiteId) -> Result<(), Failure> {
+    for PolicyTarget { id, target, .. } in at_site(&*tx, site)? {
+        if target.open_job.is_none() {
+            release_base(tx, &target)?;
+            let new = new_target(tx, site);
+            put_target(tx, id, new)?;
+            // The next policy must not get the same set.
+            tx.skip_revisions(1)?;
+        }
+    }
+    Ok(())
 }
 
-/// Gives a recovered policy the set and base of `recovered`, unless it has a base.
-pub fn set_base(tx: &mut Transaction<'_>, recovered: &Policy, taken: types::Timestamp) -> Result<(), Failure> {
-    let PolicyRow { policy, open_job } = existing(tx, recovered.id)?;
-    let Some(snapshot) = recovered.base_snapshot.filter(|_| policy.base.is_none() && open_job.is_none()) else {
-        return Ok(());
-    };
+/// Returns the policies that use a site.
+pub fn at_site(rows: &impl Read, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
+    rows.rows::<Policies>(KeyRange::all())
+        .filter_map(|row| row.map(|(_, policy)| policy.at(site)).transpose())
+        .collect()
+}
+
+/// Gives a recovered policy the set and base of `recovered`, unless it has a base at that site.
+pub fn set_base(tx: &mut Transaction<'_>, id: PolicyId, recovered: &Target, taken: Timestamp) -> Result<(), Failure> {
+    let policy = existing(&*tx, id)?;
+    let is_new = policy.target(recovered.site).is_some_and(|target| target.base.is_none() && target.open_job.is_none());
+    let Some(snapshot) = recovered.base_snapshot.filter(|_| is_new) else { return Ok(()) };
     snapshot::pin(tx, snapshot)?;
-    let policy = Policy { spec: policy.spec, ..recovered.clone() };
-    tx.put::<Policies>(&recovered.id, &PolicyRow { policy, open_job });
-    schedule::modify(tx, recovered.id.into(), |state, _| state.last_success = Some(taken))
+    put_target(tx, id, Target { open_job: None, ..recovered.clone() })?;
+    schedule::modify(tx, id.into(), |state, _| state.last_success = Some(taken))
 }
 
 fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
     check_name_prefix(&spec.name)?;
-    // The API rejects longer lists and duplicates.
-    let sites = spec.sites();
+    // The API rejects empty and longer lists, and duplicates.
+    let sites = &spec.sites;
+    if sites.is_empty() {
+        return Err(no_record(RecordKind::Site, format!("of policy {}", spec.name)).into());
+    }
     for (index, &id) in sites.iter().enumerate() {
         let site = site::existing(tx, id)?;
         if index >= Copies::SITES_MAX || sites.iter().take(index).any(|earlier| *earlier == id) {
@@ -134,37 +122,34 @@ fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
 
 /// Deletes a policy and its job records, and releases its base snapshots.
 pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure> {
-    let name = existing(tx, id)?.policy.spec.name;
-    for row in records(&*tx, id)? {
-        release(tx, &row)?;
-        delete_record(tx, row.policy.id)?;
-    }
-    tx.delete::<Names>(&name_key(&name));
+    let policy = existing(&*tx, id)?;
+    policy.targets.iter().try_for_each(|target| delete_target(tx, &policy, target))?;
+    tx.delete::<Policies>(&id);
+    tx.delete::<ScheduleStates>(&id.into());
+    tx.delete::<Names>(&name_key(&policy.spec.name));
     Ok(Outcome::Done)
 }
 
-/// Releases the base of a record that is about to be replaced or deleted. Fails if it has an open job.
-fn release(tx: &mut Transaction<'_>, row: &PolicyRow) -> Result<(), Failure> {
-    if let Some(job) = row.open_job {
-        return Err(in_use(row.policy.clone(), job).into());
+/// Releases the base of a target and deletes its job records. Fails if it has an open job.
+fn delete_target(tx: &mut Transaction<'_>, policy: &Policy, target: &Target) -> Result<(), Failure> {
+    if let Some(job) = target.open_job {
+        return Err(in_use(policy, job).into());
     }
-    row.policy.base_snapshot.map_or(Ok(()), |base| snapshot::release(tx, base))
+    release_base(tx, target)?;
+    prune_jobs(tx, TargetId { policy: policy.id, site: target.site }, 0)
 }
 
-fn delete_record(tx: &mut Transaction<'_>, id: PolicyId) -> Result<(), Failure> {
-    prune_jobs(tx, id, 0)?;
-    tx.delete::<Policies>(&id);
-    tx.delete::<ScheduleStates>(&id.into());
-    Ok(())
+fn release_base(tx: &mut Transaction<'_>, target: &Target) -> Result<(), Failure> {
+    target.base_snapshot.map_or(Ok(()), |base| snapshot::release(tx, base))
 }
 
-/// Deletes a policy's oldest jobs beyond the retention limit.
-pub fn prune_old_jobs(tx: &mut Transaction<'_>, policy: PolicyId) -> Result<(), Failure> {
-    prune_jobs(tx, policy, ENDED_JOBS_MAX)
+/// Deletes a target's oldest jobs beyond the retention limit.
+pub fn prune_old_jobs(tx: &mut Transaction<'_>, target: TargetId) -> Result<(), Failure> {
+    prune_jobs(tx, target, ENDED_JOBS_MAX)
 }
 
-fn prune_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result<(), Failure> {
-    let jobs = tx.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).map(|row| row.map(|(key, _)| key));
+fn prune_jobs(tx: &mut Transaction<'_>, target: TargetId, kept: usize) -> Result<(), Failure> {
+    let jobs = tx.rows::<PolicyJobs>(PolicyJobKey::of(target)).map(|row| row.map(|(key, _)| key));
     let jobs: Vec<PolicyJobKey> = jobs.collect::<Result<_, _>>()?;
     let surplus = jobs.len().saturating_sub(kept);
     for key in jobs.iter().take(surplus) {
@@ -175,15 +160,19 @@ fn prune_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result
 }
 
 /// Returns the error for a policy with an open job.
-pub fn in_use(policy: Policy, job: JobId) -> OperationError {
-    let what = RecordKind::Policy;
-    let by = UseKind::RunningJob;
-    OperationError::InUse { what, name: policy.spec.name, by, user: job.to_string() }
+pub fn in_use(policy: &Policy, job: JobId) -> OperationError {
+    let name = policy.spec.name.clone();
+    OperationError::InUse { what: RecordKind::Policy, name, by: UseKind::RunningJob, user: job.to_string() }
 }
 
 /// Loads a policy, or fails if it does not exist.
-pub fn existing(tx: &Transaction<'_>, id: PolicyId) -> Result<PolicyRow, Failure> {
-    Ok(tx.row::<Policies>(&id)?.ok_or_else(|| no_record(RecordKind::Policy, id))?)
+pub fn existing(rows: &impl Read, id: PolicyId) -> Result<Policy, Failure> {
+    Ok(rows.row::<Policies>(&id)?.ok_or_else(|| no_record(RecordKind::Policy, id))?)
+}
+
+/// Loads a policy at one site, or fails if it does not exist or no longer uses the site.
+pub fn existing_target(rows: &impl Read, id: TargetId) -> Result<PolicyTarget, Failure> {
+    Ok(existing(rows, id.policy)?.at(id.site).ok_or_else(|| no_record(RecordKind::Site, id.site))?)
 }
 
 fn name_key(name: &str) -> NameKey {

@@ -11,7 +11,7 @@ use types::{
 
 use super::destinations::{Destinations, jobs_since};
 use super::job;
-use crate::error::{Failure, no_record, record_exists};
+use crate::error::{Failure, no_record, record_exists, record_modified};
 use crate::schema::keys::KeyRange;
 use crate::schema::tables::{ScheduleStates, SnapshotSchedules, Snapshots};
 use crate::schema::validate::check_name_prefix;
@@ -31,12 +31,15 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &ScheduleOperation) -> Resul
                 return Err(record_exists(RecordKind::SnapshotSchedule, &new.name).into());
             }
             let id = ScheduleId(tx.revision().0);
-            tx.put::<SnapshotSchedules>(&id, new);
+            put(tx, id, new);
             configure(tx, id, None, &new.schedule)
         }
         ScheduleOperation::Update(new) => {
             let (id, old) = existing(tx, &new.name)?;
-            tx.put::<SnapshotSchedules>(&id, new);
+            if old.modified != new.modified {
+                return Err(record_modified(RecordKind::SnapshotSchedule, &new.name).into());
+            }
+            put(tx, id, new);
             configure(tx, id, Some(&old.schedule), &new.schedule)
         }
         ScheduleOperation::Delete { name } => {
@@ -53,6 +56,11 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &ScheduleOperation) -> Resul
             modify(tx, *schedule, |state, now| state.alert = (*health != Health::Ok).then_some((*health, now)))
         }
     }
+}
+
+fn put(tx: &mut Transaction<'_>, id: ScheduleId, settings: &SnapshotSchedule) {
+    let modified = tx.revision();
+    tx.put::<SnapshotSchedules>(&id, &SnapshotSchedule { modified, ..settings.clone() });
 }
 
 /// Creates or adjusts the state of a schedule for new settings. Slots from before a change of timing are skipped.
@@ -80,15 +88,15 @@ pub fn configure(
 /// Records the outcome of a run, scheduled or manual, in the state of its policy's schedule once its last job has ended.
 pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, job.policy)?;
-    let mut jobs = jobs_since(&*tx, job.policy, job.snapshot)?;
+    let mut jobs = jobs_since(&*tx, &destinations.policy, job.snapshot)?;
     jobs.retain(|other| other.snapshot == job.snapshot);
     if !jobs.iter().all(Job::is_finished) {
         return Ok(());
     }
     let copies = jobs.iter().filter(|job| matches!(job.phase, JobPhase::Succeeded(_))).count();
-    let is_superseded = destinations.newest().base_snapshot > Some(job.snapshot);
-    modify(tx, destinations.primary.id.into(), |state, now| {
-        if copies >= destinations.primary.spec.required_copies() {
+    let is_superseded = destinations.all.iter().any(|to| to.target.base_snapshot > Some(job.snapshot));
+    modify(tx, destinations.policy.id.into(), |state, now| {
+        if copies >= destinations.policy.spec.required_copies() {
             if jobs.iter().any(Job::is_partial) {
                 // The slot is served, and the next one retries the unreadable files; but it does not count as a success.
                 (state.satisfied, state.failure) = (now, None);

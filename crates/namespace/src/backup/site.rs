@@ -52,8 +52,8 @@ pub fn update(
 pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let site = existing(tx, id)?;
     for policy in tx.rows::<Policies>(KeyRange::all()) {
-        let policy = policy?.1.policy;
-        if policy.spec.site == id {
+        let policy = policy?.1;
+        if policy.spec.sites.contains(&id) {
             let what = RecordKind::Site;
             let by = UseKind::Policy;
             return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());

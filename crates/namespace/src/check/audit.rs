@@ -1,6 +1,6 @@
 //! Checks the audit log against its counters, the request id index and the resources it created.
 
-use types::{Action, Copies, Revision};
+use types::{Action, Revision};
 
 use super::Checker;
 use crate::audit::{length, request_key};
@@ -35,22 +35,17 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that every resource that stores its creation revision has an audit record at that revision.
     fn creation_records(&mut self) -> Result<(), StoreError> {
-        self.created_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite], 0)?;
-        // An operation takes a revision for each site that it adds to a policy, and is audited at the last.
-        let actions = [Action::CreatePolicy, Action::UpdatePolicy];
-        let skipped = Copies::SITES_MAX as u64;
-        self.created_in::<Policies>(|policy, _| Revision(policy.0), &actions, skipped)?;
-        self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule], 0)?;
-        self.created_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota], 0)
+        self.created_in::<Sites>(|site, _| Revision(site.0), Action::AddSite)?;
+        self.created_in::<Policies>(|policy, _| Revision(policy.0), Action::CreatePolicy)?;
+        self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), Action::CreateSchedule)?;
+        self.created_in::<Quotas>(|_, quota| quota.since, Action::SetQuota)
     }
 
-    /// Checks that each row of a table has the audit record of its creation, up to `skipped_max` revisions later, unless
-    /// that was pruned.
+    /// Checks that each row of a table has the audit record of its creation, unless that was pruned.
     fn created_in<T: Table>(
         &mut self,
         revision_of: fn(&T::Key, &T::Row) -> Revision,
-        actions: &[Action],
-        skipped_max: u64,
+        action: Action,
     ) -> Result<(), StoreError> {
         let forgotten = meta::progress(self.rows)?.audit.forgotten.until.max(GENESIS);
         for row in self.rows.rows::<T>(KeyRange::all()) {
@@ -59,9 +54,8 @@ impl<R: Rows> Checker<'_, R> {
             if created <= forgotten {
                 continue;
             }
-            let mut revisions = (created.0..=created.0.saturating_add(skipped_max)).map(Revision);
-            let record = revisions.find_map(|at| self.rows.row::<AuditLog>(&at).transpose()).transpose()?;
-            let known = record.is_some_and(|record| record.error.is_none() && actions.contains(&record.event.action));
+            let record = self.rows.row::<AuditLog>(&created)?;
+            let known = record.is_some_and(|record| record.error.is_none() && record.event.action == action);
             self.expect(known, T::FAMILY, &key.encode(), "no audit record of its creation");
         }
         Ok(())

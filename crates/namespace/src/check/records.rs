@@ -32,10 +32,8 @@ impl<R: Rows> Checker<'_, R> {
             self.found_by_name((Named::Site, site.name), id.0, Family::Site)?;
         }
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
-            let (id, row) = row?;
-            if row.policy.is_primary() {
-                self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
-            }
+            let (id, policy) = row?;
+            self.found_by_name((Named::Policy, policy.spec.name), id.0, Family::Policy)?;
         }
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (id, node) = row?;
@@ -52,7 +50,7 @@ impl<R: Rows> Checker<'_, R> {
                 row.filter(|row| row.snapshot.state == SnapshotState::Live).map(|row| row.snapshot.name)
             }
             Named::Site => self.rows.row::<Sites>(&SiteId(number))?.map(|site| site.name),
-            Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.spec.name),
+            Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|policy| policy.spec.name),
             Named::Fingerprint => match self.rows.row::<Nodes>(&NodeId(number))? {
                 Some(node) => Some(node.key_fingerprint),
                 // The tombstone of a removed node.
@@ -89,24 +87,29 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Jobs>(KeyRange::all()) {
             let (id, job) = row?;
             let policy = self.rows.row::<Policies>(&job.policy)?;
-            let known = policy.is_some_and(|row| (row.open_job == Some(id)) != job.is_finished());
+            let target = policy.as_ref().and_then(|policy| policy.target(job.site));
+            let known = target.is_some_and(|target| (target.open_job == Some(id)) != job.is_finished());
             self.expect(known, Family::Job, &id.encode(), "policy's open job does not match the job's phase");
-            let listed = self.rows.row::<PolicyJobs>(&PolicyJobKey { policy: job.policy, job: id })?.is_some();
+            let listed = self.rows.row::<PolicyJobs>(&PolicyJobKey { target: job.target(), job: id })?.is_some();
             self.expect(listed, Family::Job, &id.encode(), "job is missing from its policy's job list");
         }
         for row in self.rows.rows::<PolicyJobs>(KeyRange::all()) {
             let (key, _) = row?;
             let job = self.rows.row::<Jobs>(&key.job)?;
-            let exists = job.is_some_and(|job| job.policy == key.policy);
+            let exists = job.is_some_and(|job| job.target() == key.target);
             self.expect(exists, Family::PolicyJob, &key.encode(), "policy has no such job");
         }
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
-            let (id, row) = row?;
-            let open = row.open_job.map(|job| self.rows.row::<Jobs>(&job)).transpose()?;
-            let exists = open.is_none_or(|job| job.is_some_and(|job| job.policy == id));
-            self.expect(exists, Family::Policy, &id.encode(), "open job does not exist");
-            let site = self.rows.row::<Sites>(&row.policy.spec.site)?;
-            self.expect(site.is_some(), Family::Policy, &id.encode(), "site does not exist");
+            let (id, policy) = row?;
+            let is_complete = policy.targets.iter().map(|target| &target.site).eq(&policy.spec.sites);
+            self.expect(is_complete, Family::Policy, &id.encode(), "targets do not match the sites");
+            for target in &policy.targets {
+                let open = target.open_job.map(|job| self.rows.row::<Jobs>(&job)).transpose()?;
+                let exists = open.is_none_or(|job| job.is_some_and(|job| job.policy == id && job.site == target.site));
+                self.expect(exists, Family::Policy, &id.encode(), "open job does not exist");
+                let site = self.rows.row::<Sites>(&target.site)?;
+                self.expect(site.is_some(), Family::Policy, &id.encode(), "site does not exist");
+            }
         }
         self.needed_snapshots()
     }
@@ -115,7 +118,11 @@ impl<R: Rows> Checker<'_, R> {
     fn needed_snapshots(&mut self) -> Result<(), StoreError> {
         let mut needed: BTreeMap<SnapshotId, u32> = BTreeMap::new();
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
-            row?.1.policy.base_snapshot.into_iter().for_each(|id| *needed.entry(id).or_default() += 1);
+            row?.1
+                .targets
+                .iter()
+                .filter_map(|target| target.base_snapshot)
+                .for_each(|id| *needed.entry(id).or_default() += 1);
         }
         for row in self.rows.rows::<Jobs>(KeyRange::all()) {
             let (_, job) = row?;

@@ -37,7 +37,7 @@ pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import)
     match step {
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
-        ImportStep::SetBase { policy, taken } => policy::set_base(tx, policy, *taken),
+        ImportStep::SetBase { policy, target, taken } => policy::set_base(tx, *policy, target, *taken),
         ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
         ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor),
         ImportStep::Extend { lin, from, to, extents } => extend(tx, *lin, *from, *to, extents),

@@ -54,7 +54,7 @@ pub enum Family {
     Job = 23,
     /// Job, name → upload object.
     JobObject = 24,
-    /// Policy, job: each policy's jobs.
+    /// Policy, site, job: each policy's jobs.
     PolicyJob = 25,
     /// Kind, name → id.
     Name = 26,

@@ -3,8 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{
-    Account, AuditRecord, BlockId, Job, JobId, Lin, Node, NodeId, ObjectReport, PgId, PlacementGroup, PolicyId, Pool,
-    PoolId, Revision, ScheduleId, ScheduleState, SessionId, Site, SiteId, SnapshotId, SnapshotSchedule,
+    Account, AuditRecord, BlockId, Job, JobId, Lin, Node, NodeId, ObjectReport, PgId, PlacementGroup, Policy, PolicyId,
+    Pool, PoolId, Revision, ScheduleId, ScheduleState, SessionId, Site, SiteId, SnapshotId, SnapshotSchedule,
 };
 
 use crate::schema::family::Family;
@@ -15,8 +15,8 @@ use crate::schema::keys::{
 };
 use crate::schema::rows::{
     AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, ExtentRow, FreedRow, InodeRow,
-    LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecallRow, RecordRow, RecountRow,
-    SearchRow, SessionRow, SnapshotRow,
+    LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow, RecordRow, RecountRow, SearchRow,
+    SessionRow, SnapshotRow,
 };
 
 /// A column family with typed keys and rows.
@@ -83,7 +83,7 @@ tables! {
     Pgs: Pg, PgId => PlacementGroup;
     Pools: Pool, PoolId => Pool;
     Sites: Site, SiteId => Site;
-    Policies: Policy, PolicyId => PolicyRow;
+    Policies: Policy, PolicyId => Policy;
     SnapshotSchedules: SnapshotSchedule, ScheduleId => SnapshotSchedule;
     ScheduleStates: ScheduleState, ScheduleId => ScheduleState;
     Jobs: Job, JobId => Job;

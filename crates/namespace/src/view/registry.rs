@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use types::{
-    Job, JobId, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId, Pool, PoolId,
-    RecordKind, SessionId, Site, SiteId, Snapshot, SnapshotId, Timestamp,
+    Job, JobId, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId, PolicyTarget, Pool,
+    PoolId, RecordKind, SessionId, Site, SiteId, Snapshot, SnapshotId, TargetId, Timestamp,
 };
 
 use super::View;
+use crate::backup::policy;
 use crate::error::{Failure, StoreError, no_record};
 use crate::schema::keys::{JobObjectKey, Key, KeyRange, NameKey, Named};
 use crate::schema::rows::SessionRow;
@@ -111,12 +112,22 @@ impl View {
 
     /// Returns all policies.
     pub fn policies(&self) -> Result<Vec<Policy>, StoreError> {
-        Ok(self.all::<Policies>()?.into_iter().map(|row| row.policy).collect())
+        self.all::<Policies>()
+    }
+
+    /// Returns the policies that use a site.
+    pub fn policies_at(&self, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
+        policy::at_site(&*self.rows, site)
+    }
+
+    /// Returns a policy at one site. Fails if it does not exist, or no longer uses the site.
+    pub fn policy_target(&self, id: TargetId) -> Result<PolicyTarget, Failure> {
+        policy::existing_target(&*self.rows, id)
     }
 
     /// Returns a policy by id.
     pub fn policy(&self, id: PolicyId) -> Result<Policy, Failure> {
-        Ok(self.required::<Policies>(RecordKind::Policy, &id)?.policy)
+        policy::existing(&*self.rows, id)
     }
 
     /// Returns a policy by name.
@@ -129,9 +140,10 @@ impl View {
         self.rows.rows::<Jobs>(KeyRange::all()).map(|row| row.map(|(_, job)| job))
     }
 
-    /// Returns the running jobs; at most one per policy.
+    /// Returns the running jobs; at most one per policy and site.
     pub fn open_jobs(&self) -> Result<Vec<Job>, StoreError> {
-        let open = self.all::<Policies>()?.into_iter().filter_map(|row| row.open_job);
+        let open =
+            self.all::<Policies>()?.into_iter().flat_map(|policy| policy.targets).filter_map(|target| target.open_job);
         let jobs = open.map(|id| self.rows.row::<Jobs>(&id));
         jobs.filter_map(Result::transpose).collect()
     }

@@ -1,12 +1,14 @@
 //! Queries for schedules and their snapshots and jobs.
 
-use types::{Job, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, SnapshotSchedule, SnapshotState};
+use types::{
+    Job, Policy, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, SnapshotSchedule, SnapshotState, TargetId,
+};
 
 use super::View;
 use crate::Destinations;
 use crate::error::{Failure, StoreError};
-use crate::schema::keys::{Key as _, KeyRange};
-use crate::schema::rows::{PolicyRow, SnapshotRow};
+use crate::schema::keys::{KeyRange, PolicyJobKey};
+use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
 use crate::storage::read::Read as _;
 
@@ -17,21 +19,18 @@ impl View {
             let state = self.rows.row::<ScheduleStates>(&id)?.unwrap_or_default();
             Ok(Schedule { id, name, spec, task, state })
         };
-        let policies = self.all::<Policies>()?;
-        let backups = policies.iter().filter(|row| row.policy.is_primary()).map(|PolicyRow { policy, .. }| {
-            let records = policies.iter().filter(|row| row.policy.spec.name == policy.spec.name);
-            let task =
-                ScheduledTask::Backup { policy: policy.id, running: records.filter_map(|row| row.open_job).min() };
-            with_state(ScheduleId::from(policy.id), policy.spec.name.clone(), policy.spec.schedule.clone(), task)
+        let backups = self.all::<Policies>()?.into_iter().map(|Policy { id, spec, targets, .. }| {
+            let running = targets.iter().filter_map(|target| target.open_job).min();
+            with_state(ScheduleId::from(id), spec.name, spec.schedule, ScheduledTask::Backup { policy: id, running })
         });
         let snapshots = self.rows.rows::<SnapshotSchedules>(KeyRange::all()).map(|row| {
-            let (id, SnapshotSchedule { name, schedule, retention }) = row?;
+            let (id, SnapshotSchedule { name, schedule, retention, .. }) = row?;
             with_state(id, name, schedule, ScheduledTask::Snapshot(retention))
         });
         backups.chain(snapshots).collect()
     }
 
-    /// Returns the sites of the policy that has the record `id`.
+    /// Returns the sites of a policy.
     pub fn destinations(&self, id: PolicyId) -> Result<Destinations, Failure> {
         Destinations::load(&*self.rows, id)
     }
@@ -49,9 +48,9 @@ impl View {
         Ok(self.all::<Snapshots>()?.into_iter().rev().filter(is_retained).map(|row| row.snapshot).collect())
     }
 
-    /// Returns the newest of a policy's last 100 jobs that satisfies `predicate`.
-    pub fn last_job(&self, policy: PolicyId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
-        let rows: Vec<_> = self.rows.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).collect::<Result<_, _>>()?;
+    /// Returns the newest of a target's last 100 jobs that satisfies `predicate`.
+    pub fn last_job(&self, target: TargetId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
+        let rows: Vec<_> = self.rows.rows::<PolicyJobs>(PolicyJobKey::of(target)).collect::<Result<_, _>>()?;
         let job = |id| Ok(self.rows.row::<Jobs>(id)?.filter(&predicate));
         rows.iter().rev().find_map(|(key, _)| job(&key.job).transpose()).transpose()
     }

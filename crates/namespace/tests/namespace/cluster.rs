@@ -188,7 +188,7 @@ fn backup_advances_head_and_releases_old_base() {
     assert_eq!((second.base, second.base_snapshot), (Some(Epoch(1)), Some(first.snapshot)));
     let view = fixture.view();
     assert_eq!(view.site(site).unwrap().state.head.unwrap().number, 2);
-    let stored = view.policy(policy).unwrap();
+    let stored = view.policy(policy).unwrap().targets.remove(0);
     assert_eq!((stored.base, stored.base_snapshot), (Some(Epoch(2)), Some(second.snapshot)));
     assert_eq!(view.snapshot(first.snapshot).unwrap().state, SnapshotState::Deleting);
     let base = view.snapshot(second.snapshot).unwrap();
@@ -362,5 +362,17 @@ fn slot_proposed_twice_runs_once() {
     }
     let taken = fixture.view().scheduled_snapshots(schedule).unwrap();
     assert_eq!(taken.iter().map(|snapshot| &snapshot.name).collect::<Vec<_>>(), ["new leader"]);
+    assert_eq!(fixture.view().check().unwrap(), []);
+}
+
+#[test]
+fn policies_that_lose_their_bases_get_different_sets() {
+    let (mut fixture, site, _) = prepared();
+    register(&mut fixture, Registration::CreatePolicy(PolicySpec::new("weekly", site, &["/"]))).unwrap();
+    let sets = |fixture: &Fixture| fixture.view().policies_at(site).unwrap().into_iter().map(|at| at.target.set);
+    let mut seen: std::collections::BTreeSet<_> = sets(&fixture).collect();
+    fixture.run(Operation::Job(JobOperation::Maintain { site, step: types::MaintenanceStep::DropBases })).unwrap();
+    seen.extend(sets(&fixture));
+    assert_eq!(seen.len(), 4);
     assert_eq!(fixture.view().check().unwrap(), []);
 }

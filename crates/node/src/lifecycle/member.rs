@@ -72,7 +72,12 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let reserve = mebibytes(config.metadata.reserve_mib);
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
     let cache_bytes = mebibytes(config.tiering.cache_mib);
-    let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), secrets: Arc::clone(&secrets) };
+    let host = BackupHost {
+        state: state.clone(),
+        peers: peers.clone(),
+        reader: replicas.clone(),
+        secrets: Arc::clone(&secrets),
+    };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),

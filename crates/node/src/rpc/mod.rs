@@ -90,6 +90,11 @@ fn existing<R: Record>(view: &View, name: &str) -> Result<Stored<R>, ClusterErro
     })
 }
 
+/// Returns the error for a resource that the state machine does not have.
+fn no_record(what: types::RecordKind, name: &str) -> Failure {
+    ClusterError::from(OperationError::NoRecord { what, name: name.chars().take(NAME_LENGTH_MAX).collect() }).into()
+}
+
 /// Checks the name of an export or user, which must suit gRPC metadata, certificates and directory names.
 fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use exclude::{ExcludeError, Excludes};
+use policy::exclude::{ExcludeError, Excludes};
 use repo::sort::{Sorted, SortedReader, Sorter, SpillDir};
 use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository, Row};
 use runtime::Files;

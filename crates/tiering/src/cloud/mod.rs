@@ -68,4 +68,3 @@ impl CloudTier {
         self.slots.weight()
     }
 }
-

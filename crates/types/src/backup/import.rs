@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Lin, Name, NewExtent, NewInode, Policy, Record, SessionId, Site, Timestamp};
+use crate::{Lin, Name, NewExtent, NewInode, PolicyId, Record, SessionId, Site, Target, Timestamp};
 
 /// A record that exists while a restore job runs. Deleting it fences the job's workers.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -87,8 +87,10 @@ pub enum ImportStep {
     AttachSite(Box<Site>),
     /// Makes an earlier backup the base of a policy that has none, and pins the snapshot.
     SetBase {
-        /// The policy with its new set and base. Its settings are ignored.
-        policy: Box<Policy>,
+        /// The policy.
+        policy: PolicyId,
+        /// Its new set and base at one site.
+        target: Box<Target>,
         /// When that backup was taken.
         taken: Timestamp,
     },

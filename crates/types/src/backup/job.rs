@@ -54,6 +54,11 @@ pub struct Job {
 }
 
 impl Job {
+    /// Returns the target of its policy that it writes to.
+    pub const fn target(&self) -> crate::TargetId {
+        crate::TargetId { policy: self.policy, site: self.site }
+    }
+
     /// Returns whether the job has succeeded, failed or been cancelled.
     pub const fn is_finished(&self) -> bool {
         match self.phase {

@@ -1,24 +1,64 @@
 //! Backup policies: what is backed up, where to, and when.
 
+use std::fmt;
+use std::num::ParseIntError;
 use std::path::Path;
+use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, Lin, PolicyId, Retention, ScheduleSpec, SetId, SiteId, SnapshotId};
+use crate::{Epoch, JobId, Lin, PolicyId, Retention, Revision, ScheduleSpec, SetId, SiteId, SnapshotId};
 
-/// A backup policy at one site, and the backup that its next job there builds on.
-///
-/// A policy with several sites has one such record for each. Their settings differ only in [`PolicySpec::site`].
+/// A backup policy, and how far it has come at each of its sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// The revision that created it.
     pub id: PolicyId,
     /// What the administrator declared.
     pub spec: PolicySpec,
+    /// The revision that last changed `spec`. An update must quote it.
+    pub modified: Revision,
+    /// One for each of [`PolicySpec::sites`], in that order.
+    pub targets: Vec<Target>,
+}
+
+impl Policy {
+    /// Returns a policy that the revision `id` has created, and that has no backup yet.
+    pub fn new(id: PolicyId, spec: PolicySpec) -> Self {
+        let targets = spec.sites.iter().map(|&site| Target::new(site, SetId(id.0))).collect();
+        Self { id, spec, modified: Revision(id.0), targets }
+    }
+
+    /// Returns the target at a site.
+    pub fn target(&self, site: SiteId) -> Option<&Target> {
+        self.targets.iter().find(|target| target.site == site)
+    }
+
+    /// Returns the target at a site, to change it.
+    pub fn target_mut(&mut self, site: SiteId) -> Option<&mut Target> {
+        self.targets.iter_mut().find(|target| target.site == site)
+    }
+
+    /// Returns the policy as one of its sites sees it.
+    pub fn at(&self, site: SiteId) -> Option<PolicyTarget> {
+        Some(PolicyTarget { id: self.id, target: self.target(site)?.clone(), spec: self.spec.clone() })
+    }
+
+    /// Returns the target with the newest backup; among equals, the preferred one.
+    pub fn newest(&self) -> Option<&Target> {
+        self.targets.iter().rev().max_by_key(|target| target.base_snapshot)
+    }
+}
+
+/// The state of a policy at one site: the backup that its next job there builds on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// The site.
+    pub site: SiteId,
     /// The backup set, which belongs to this policy alone.
     pub set: SetId,
-    /// The last epoch that this policy committed at its site.
+    /// The last epoch that the policy committed at the site.
     pub base: Option<Epoch>,
     /// The snapshot of that epoch, pinned so that the next job can compare with it.
     pub base_snapshot: Option<SnapshotId>,
@@ -30,27 +70,56 @@ pub struct Policy {
     pub base_unreadable: Vec<(Lin, u64)>,
     /// Whether a full backup has failed. The next job is then full too, since the base may be what it was to replace.
     pub needs_full: bool,
+    /// The running job.
+    pub open_job: Option<JobId>,
 }
 
-impl Policy {
-    /// Returns a policy that has no backup yet.
-    pub const fn new(id: PolicyId, set: SetId, spec: PolicySpec) -> Self {
-        Self {
-            id,
-            spec,
-            set,
-            base: None,
-            base_snapshot: None,
-            base_definition: None,
-            base_lins: 0,
-            base_unreadable: Vec::new(),
-            needs_full: false,
-        }
+impl Target {
+    /// Returns a target that has no backup yet.
+    pub fn new(site: SiteId, set: SetId) -> Self {
+        Self { site, set, ..Self::default() }
     }
+}
 
-    /// Returns whether this is the record of the policy's first site, whose ID also identifies the policy's schedule.
-    pub fn is_primary(&self) -> bool {
-        self.spec.copies.sites.first().is_none_or(|&first| first == self.spec.site)
+/// Identifies the target of a policy at a site. It is displayed as `POLICY-SITE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TargetId {
+    /// The policy.
+    pub policy: PolicyId,
+    /// The site.
+    pub site: SiteId,
+}
+
+impl fmt::Display for TargetId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.policy, self.site)
+    }
+}
+
+impl FromStr for TargetId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        let (policy, site) = text.split_once('-').unwrap_or_default();
+        Ok(Self { policy: policy.parse()?, site: site.parse()? })
+    }
+}
+
+/// The part of a [`Policy`] that work at one site needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyTarget {
+    /// The policy's ID.
+    pub id: PolicyId,
+    /// Its settings.
+    pub spec: PolicySpec,
+    /// Its state at the site.
+    pub target: Target,
+}
+
+impl PolicyTarget {
+    /// Returns the ID of the target.
+    pub const fn target_id(&self) -> TargetId {
+        TargetId { policy: self.id, site: self.target.site }
     }
 }
 
@@ -59,9 +128,9 @@ impl Policy {
 pub struct PolicySpec {
     /// Unique in the cluster; at most 128 bytes.
     pub name: String,
-    /// Where this record's backups go.
-    pub site: SiteId,
-    /// How many copies of each snapshot are made, and where.
+    /// The sites to choose from, the preferred one first.
+    pub sites: Vec<SiteId>,
+    /// How many copies of each snapshot are made, and how they must differ.
     pub copies: Copies,
     /// What is backed up.
     pub definition: SetDefinition,
@@ -86,23 +155,12 @@ impl PolicySpec {
     pub fn new(name: &str, site: SiteId, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|&path| path.to_owned()).collect();
         let definition = SetDefinition { paths, ..SetDefinition::default() };
-        Self { name: name.to_owned(), site, definition, ..Self::default() }
-    }
-
-    /// Returns all sites of the policy, the preferred one first.
-    pub fn sites(&self) -> Vec<SiteId> {
-        if self.copies.sites.is_empty() { vec![self.site] } else { self.copies.sites.clone() }
-    }
-
-    /// Replaces the sites of the policy, the preferred one first.
-    pub fn set_sites(&mut self, sites: Vec<SiteId>) {
-        self.site = sites.first().copied().unwrap_or(self.site);
-        self.copies.sites = if sites.len() > 1 { sites } else { Vec::new() };
+        Self { name: name.to_owned(), sites: vec![site], definition, ..Self::default() }
     }
 
     /// Returns the number of sites that must receive a copy of each snapshot.
     pub fn required_copies(&self) -> usize {
-        self.copies.count.map_or_else(|| self.copies.sites.len().max(1), usize::from)
+        self.copies.count.map_or(self.sites.len(), usize::from)
     }
 
     /// Returns those of the former paths that are no longer backed up, and whose backups will therefore expire.
@@ -113,11 +171,9 @@ impl PolicySpec {
     }
 }
 
-/// Where the copies of a snapshot go (docs/protocols.md#independent-copies).
+/// The requirements on the copies of a snapshot (docs/protocols.md#independent-copies).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
-    /// The sites to choose from, the preferred one first. Empty if [`PolicySpec::site`] is the only one.
-    pub sites: Vec<SiteId>,
     /// The number of copies; `None` is one at each site.
     pub count: Option<u8>,
     /// The labels in which the sites of the copies must differ from the cluster and from each other.

@@ -1,10 +1,10 @@
-//! Schedules of backups and snapshots. The crate `schedule` interprets them.
+//! Schedules of backups and snapshots. The crate `policy` interprets them.
 //!
 //! All times here are readings of the leader's wall clock rather than state time, which lags after a clock jump.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{JobId, NodeId, PolicyId, ScheduleId, SnapshotId, Timestamp};
+use crate::{JobId, NodeId, PolicyId, Revision, ScheduleId, SnapshotId, Timestamp};
 
 /// A policy or a snapshot schedule, as the scheduler sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +63,9 @@ pub struct SnapshotSchedule {
     pub schedule: ScheduleSpec,
     /// Which of them are kept.
     pub retention: Retention,
+    /// The revision that last changed these settings. The state machine assigns it.
+    #[serde(default)]
+    pub modified: Revision,
 }
 
 /// Retention rules with the meaning of restic's `forget --keep-*`: what any rule selects is kept.
@@ -150,7 +153,8 @@ impl Health {
 pub enum ScheduleOperation {
     /// Creates a snapshot schedule.
     Create(SnapshotSchedule),
-    /// Replaces the settings of the snapshot schedule with the same name.
+    /// Replaces the settings of the snapshot schedule with the same name, unless its [`SnapshotSchedule::modified`]
+    /// differs from the given one.
     Update(SnapshotSchedule),
     /// Deletes a snapshot schedule. Its snapshots are kept.
     Delete {

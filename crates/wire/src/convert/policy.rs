@@ -1,13 +1,11 @@
 //! Policies and schedules. An absent message means its defaults; the services validate the result.
 
-use std::time::Duration;
-
 use types::{
-    Copies, Distinct, Epoch, Policy, PolicyId, PolicySpec, Retention, ScheduleSpec, SetDefinition, SetId, SiteId,
-    SnapshotId, SnapshotSchedule,
+    Copies, Distinct, Epoch, JobId, Policy, PolicyId, PolicySpec, Retention, Revision, ScheduleSpec, SetDefinition,
+    SetId, SiteId, SnapshotId, SnapshotSchedule, Target,
 };
 
-use crate::v1;
+use crate::{InvalidMessage, duration, duration_message, etag_revision, v1};
 
 /// Converts both ways between a type and a message with identical fields.
 macro_rules! same_fields {
@@ -32,45 +30,45 @@ same_fields!(Retention: last, hourly, daily, weekly, monthly, yearly);
 
 impl From<PolicySpec> for v1::PolicySpec {
     fn from(spec: PolicySpec) -> Self {
-        let milliseconds = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self {
             name: spec.name,
-            site: spec.site.0,
+            sites: spec.sites.into_iter().map(SiteId::get).collect(),
             copies: Some(spec.copies.into()),
             definition: Some(spec.definition.into()),
             bandwidth_limit: spec.bandwidth_limit,
             schedule: Some(spec.schedule.into()),
             retention: Some(spec.retention.into()),
-            continuous_ms: spec.continuous.map(milliseconds),
-            keep_journal_ms: spec.keep_journal.map(milliseconds),
-            tier_after_ms: spec.tier_after.map(milliseconds),
+            continuous: spec.continuous.map(duration_message),
+            keep_journal: spec.keep_journal.map(duration_message),
+            tier_after: spec.tier_after.map(duration_message),
             tier_watermark: spec.tier_watermark.map(u32::from),
         }
     }
 }
 
-impl From<v1::PolicySpec> for PolicySpec {
-    fn from(spec: v1::PolicySpec) -> Self {
-        Self {
+impl TryFrom<v1::PolicySpec> for PolicySpec {
+    type Error = InvalidMessage;
+
+    fn try_from(spec: v1::PolicySpec) -> Result<Self, InvalidMessage> {
+        Ok(Self {
             name: spec.name,
-            site: SiteId(spec.site),
+            sites: spec.sites.into_iter().map(SiteId).collect(),
             copies: spec.copies.unwrap_or_default().into(),
             definition: spec.definition.unwrap_or_default().into(),
             bandwidth_limit: spec.bandwidth_limit,
             schedule: spec.schedule.unwrap_or_default().into(),
             retention: spec.retention.unwrap_or_default().into(),
-            continuous: spec.continuous_ms.map(Duration::from_millis),
-            keep_journal: spec.keep_journal_ms.map(Duration::from_millis),
-            tier_after: spec.tier_after_ms.map(Duration::from_millis),
+            continuous: duration("continuous", spec.continuous)?,
+            keep_journal: duration("keep_journal", spec.keep_journal)?,
+            tier_after: duration("tier_after", spec.tier_after)?,
             tier_watermark: spec.tier_watermark.map(saturate),
-        }
+        })
     }
 }
 
 impl From<Copies> for v1::Copies {
-    fn from(Copies { sites, count, distinct }: Copies) -> Self {
+    fn from(Copies { count, distinct }: Copies) -> Self {
         Self {
-            sites: sites.into_iter().map(|site| site.0).collect(),
             count: count.map(u32::from),
             distinct_organization: distinct.organization,
             distinct_location: distinct.location,
@@ -81,7 +79,6 @@ impl From<Copies> for v1::Copies {
 impl From<v1::Copies> for Copies {
     fn from(copies: v1::Copies) -> Self {
         Self {
-            sites: copies.sites.into_iter().map(SiteId).collect(),
             count: copies.count.map(saturate),
             distinct: Distinct { organization: copies.distinct_organization, location: copies.distinct_location },
         }
@@ -94,43 +91,52 @@ fn saturate(number: u32) -> u8 {
 }
 
 impl From<Policy> for v1::Policy {
-    fn from(policy: Policy) -> Self {
-        Self {
-            id: policy.id.0,
-            spec: Some(policy.spec.into()),
-            set: policy.set.0,
-            base: policy.base.map(Epoch::get),
-            base_snapshot: policy.base_snapshot.map(SnapshotId::get),
-            base_definition: policy.base_definition.map(Into::into),
-            base_lins: policy.base_lins,
-        }
+    fn from(Policy { id, spec, modified, targets }: Policy) -> Self {
+        let targets = targets.into_iter().map(|target| v1::PolicyTarget {
+            site: target.site.0,
+            set: target.set.0,
+            base: target.base.map(Epoch::get),
+            base_snapshot: target.base_snapshot.map(SnapshotId::get),
+            running_job: target.open_job.map(JobId::get),
+        });
+        Self { id: id.0, spec: Some(spec.into()), etag: modified.to_string(), targets: targets.collect() }
     }
 }
 
-impl From<v1::Policy> for Policy {
-    fn from(policy: v1::Policy) -> Self {
-        Self {
-            id: PolicyId(policy.id),
-            spec: policy.spec.unwrap_or_default().into(),
-            set: SetId(policy.set),
-            base: policy.base.map(Epoch),
-            base_snapshot: policy.base_snapshot.map(SnapshotId),
-            base_definition: policy.base_definition.map(Into::into),
-            base_lins: policy.base_lins,
-            base_unreadable: Vec::new(),
-            needs_full: false,
-        }
+impl TryFrom<v1::Policy> for Policy {
+    type Error = InvalidMessage;
+
+    fn try_from(v1::Policy { id, spec, etag, targets }: v1::Policy) -> Result<Self, InvalidMessage> {
+        let targets = targets.into_iter().map(|target| Target {
+            base: target.base.map(Epoch),
+            base_snapshot: target.base_snapshot.map(SnapshotId),
+            open_job: target.running_job.map(JobId),
+            ..Target::new(SiteId(target.site), SetId(target.set))
+        });
+        Ok(Self {
+            id: PolicyId(id),
+            spec: spec.unwrap_or_default().try_into()?,
+            modified: etag_revision(&etag, Revision::default())?,
+            targets: targets.collect(),
+        })
     }
 }
 
 impl From<SnapshotSchedule> for v1::SnapshotSchedule {
-    fn from(SnapshotSchedule { name, schedule, retention }: SnapshotSchedule) -> Self {
-        Self { name, schedule: Some(schedule.into()), retention: Some(retention.into()) }
+    fn from(SnapshotSchedule { name, schedule, retention, modified }: SnapshotSchedule) -> Self {
+        Self { name, schedule: Some(schedule.into()), retention: Some(retention.into()), etag: modified.to_string() }
     }
 }
 
-impl From<v1::SnapshotSchedule> for SnapshotSchedule {
-    fn from(v1::SnapshotSchedule { name, schedule, retention }: v1::SnapshotSchedule) -> Self {
-        Self { name, schedule: schedule.unwrap_or_default().into(), retention: retention.unwrap_or_default().into() }
+impl TryFrom<v1::SnapshotSchedule> for SnapshotSchedule {
+    type Error = InvalidMessage;
+
+    fn try_from(message: v1::SnapshotSchedule) -> Result<Self, InvalidMessage> {
+        Ok(Self {
+            name: message.name,
+            schedule: message.schedule.unwrap_or_default().into(),
+            retention: message.retention.unwrap_or_default().into(),
+            modified: etag_revision(&message.etag, Revision::default())?,
+        })
     }
 }

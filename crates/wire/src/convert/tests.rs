@@ -239,18 +239,13 @@ fn backup_records_round_trip() {
         ..SiteState::default()
     };
     assert_eq!(Site::try_from(v1::Site::from(site.clone())).unwrap(), site);
-    let policy = Policy {
-        id: PolicyId(1),
-        spec: PolicySpec::new("p", SiteId(3), &["/"]),
-        set: SetId(2),
-        base_definition: None,
-        base: Some(Epoch(0)),
-        base_snapshot: None,
-        base_lins: 6,
-        base_unreadable: Vec::new(),
-        needs_full: false,
+    let spec = PolicySpec {
+        continuous: Some(std::time::Duration::from_millis(1500)),
+        ..PolicySpec::new("p", SiteId(3), &["/"])
     };
-    assert_eq!(Policy::from(v1::Policy::from(policy.clone())), policy);
+    let mut policy = Policy::new(PolicyId(1), spec);
+    policy.targets[0].base = Some(Epoch(0));
+    assert_eq!(Policy::try_from(v1::Policy::from(policy.clone())).unwrap(), policy);
     let ticket = CommitTicket { commit: commit.clone(), bytes: Bytes::from_static(b"sealed") };
     for phase in [
         JobPhase::Packing,

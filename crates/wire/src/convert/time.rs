@@ -38,6 +38,12 @@ impl TryFrom<WireTimestamp> for Timestamp {
     }
 }
 
+/// Converts a duration to send it. One of more than 10,000 years, the limit of the message, is clamped.
+pub fn duration_message(duration: std::time::Duration) -> prost_types::Duration {
+    let seconds = duration.as_secs().min(315_576_000_000).cast_signed();
+    prost_types::Duration { seconds, nanos: duration.subsec_nanos().cast_signed() }
+}
+
 impl From<Timestamp> for v1::FileTime {
     fn from(time: Timestamp) -> Self {
         Self { seconds: time.seconds, nanoseconds: time.nanoseconds }

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use namespace::{Failure, View};
-use types::{FileKind, Job, Lin, Name, NodeId, Policy, SnapshotId};
+use types::{FileKind, Job, Lin, Name, NodeId, PolicyTarget, SnapshotId};
 
 use super::walk::{Descent, Visit, walk};
 use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, optional, resolve_roots};
@@ -79,13 +79,13 @@ impl<'a> Planner<'a> {
     pub fn new(
         view: &View,
         job: &Job,
-        policy: &Policy,
+        policy: &PolicyTarget,
         options: UnitOptions,
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
         let (now, base) = Membership::of_job(view, job, policy)?;
         let comparison = Comparison { now, snapshot: job.snapshot, base: base.zip(job.base_snapshot) };
-        Self::between(view, comparison, &policy.base_unreadable, options, emit)
+        Self::between(view, comparison, &policy.target.base_unreadable, options, emit)
     }
 
     /// Like [`Self::new`], for any two snapshots. `unreadable` are the extents that the base lacks.

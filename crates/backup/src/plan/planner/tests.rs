@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Change, Content, Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Operation, Policy, PolicyId,
+    Change, Content, Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Operation, PolicyId,
     PolicySpec, Removal, SetDefinition, SetId, Shrinkage, SiteId, SnapshotId, Timestamp,
 };
 
@@ -39,7 +39,7 @@ fn units(fixture: &Fixture, roots: &[&str], job: &Job, options: UnitOptions) -> 
         units.push(unit);
         Ok(())
     };
-    let policy = Policy::new(PolicyId(1), SetId(1), PolicySpec::new("nightly", SiteId(1), roots));
+    let policy = types::Policy::new(PolicyId(1), PolicySpec::new("nightly", SiteId(1), roots)).at(SiteId(1)).unwrap();
     let job = Job {
         definition: SetDefinition { paths: policy.spec.definition.paths.clone(), ..job.definition.clone() },
         ..job.clone()

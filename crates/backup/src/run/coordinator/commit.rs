@@ -20,8 +20,8 @@ use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhas
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
-use crate::retention;
 use crate::plan::resolve_roots;
+use crate::retention;
 use crate::sites::OpenError;
 
 /// Sequence numbers reserved for the sorted runs of one merge.
@@ -164,7 +164,8 @@ impl Coordinator {
         };
         let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
         let view = self.context.state.latest().await?;
-        let policy = types::Policy { base: Some(job.epoch), ..view.policy(job.policy)? };
+        let mut policy = view.policy_target(job.target())?;
+        policy.target.base = Some(job.epoch);
         let mut commit =
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         drop(view);

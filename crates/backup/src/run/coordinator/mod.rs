@@ -20,7 +20,7 @@ use repo::{Writer, WriterKeys};
 use runtime::Shutdown;
 use site::Site;
 use tracing::{error, info};
-use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, Policy, Shrinkage};
+use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, PolicyTarget, Shrinkage};
 
 use crate::plan::{PlanError, PlanTotals, Planner, UnitOptions, UnitSpool};
 use crate::sites::{OpenRepository, Repositories};
@@ -51,7 +51,7 @@ pub struct Coordinator {
     context: BackupContext,
     options: Options,
     dispatchers: Dispatchers,
-    policy: Policy,
+    policy: PolicyTarget,
     record: types::Site,
     /// The site without retries.
     bare: Site,
@@ -83,7 +83,7 @@ impl Coordinator {
         sequence: Arc<AtomicU64>,
     ) -> Result<Self, CoordinatorError> {
         let (policy, record) = super::policy_and_site(&context, job).await?;
-        let has_spare_site = policy.spec.sites().len() > policy.spec.required_copies();
+        let has_spare_site = policy.spec.sites.len() > policy.spec.required_copies();
         let patience = if has_spare_site { options.impatient() } else { options };
         // Once the commit is prepared, failover must be quick.
         let retry = match job.phase {
@@ -190,12 +190,13 @@ impl Coordinator {
         let planned = runtime::blocking(move || {
             let totals = plan(&view, &job, &policy, options.units, &dispatcher, &mut spool, &stopped)?;
             info!(job = %job.id, lins = totals.lins, units = totals.units, bytes = totals.bytes, "planned");
-            let at_base = job.base_snapshot.map_or(0, |_| policy.base_lins);
+            let at_base = job.base_snapshot.map_or(0, |_| policy.target.base_lins);
             let lins_in_set = totals.lins_in_set(at_base);
             // The last backup may have gone to another of the policy's sites.
-            let destinations = view.destinations(job.policy)?;
-            let last = Some(destinations.newest()).filter(|last| last.base_snapshot < Some(job.snapshot));
-            check_size(&job, last.unwrap_or(&policy), lins_in_set, &options)?;
+            let all = view.policy(job.policy)?;
+            let newest = all.newest().filter(|last| last.base_snapshot < Some(job.snapshot));
+            let last = newest.and_then(|last| all.at(last.site));
+            check_size(&job, last.as_ref().unwrap_or(&policy), lins_in_set, &options)?;
             dispatcher.complete_plan(totals, lins_in_set);
             Ok(spool)
         });
@@ -298,7 +299,7 @@ impl Coordinator {
 fn plan(
     view: &namespace::View,
     job: &Job,
-    policy: &Policy,
+    policy: &PolicyTarget,
     options: UnitOptions,
     dispatcher: &Dispatcher,
     spool: &mut UnitSpool,
@@ -315,11 +316,12 @@ fn plan(
 
 /// Fails the job if the set unexpectedly lost most of its inodes since the last backup
 /// (docs/protocols.md#set-membership).
-fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result<(), CoordinatorError> {
-    let before = policy.base_lins;
+fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> Result<(), CoordinatorError> {
+    let before = policy.target.base_lins;
     let lost = u128::from(before.saturating_sub(now)) * 100;
     let is_excessive = lost > u128::from(before) * u128::from(options.shrunk_percent_max);
-    let is_intended = job.shrinkage == Shrinkage::Accept || policy.base_definition.as_ref() != Some(&job.definition);
+    let is_intended =
+        job.shrinkage == Shrinkage::Accept || policy.target.base_definition.as_ref() != Some(&job.definition);
     if before < options.shrunk_lins_min || !is_excessive || is_intended {
         return Ok(());
     }

@@ -2,11 +2,11 @@
 
 use repo::Preflight;
 use repo::mirror::Damage;
-use types::{Job, JobPhase};
+use types::{Job, JobPhase, TargetId};
 
 use super::{Coordinator, CoordinatorError};
-use crate::sites::is_in_cluster;
 use crate::sites::Verification;
+use crate::sites::is_in_cluster;
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;
@@ -22,7 +22,7 @@ impl Coordinator {
             let mut holders = Vec::new();
             for to in view.destinations(own.policy)?.all.into_iter().filter(|to| to.site.id != own.site) {
                 let is_earlier = |other: &Job| other.snapshot == own.snapshot && other.id < own.id;
-                let earlier = view.last_job(to.policy.id, is_earlier)?;
+                let earlier = view.last_job(TargetId { site: to.site.id, ..own.target() }, is_earlier)?;
                 if earlier.is_some_and(|job| !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled)) {
                     holders.push(to.site);
                 }
@@ -58,8 +58,11 @@ impl Coordinator {
             return Err(CoordinatorError::LostRun { run, policy: policy.clone() });
         }
         // A full backup starts a new set, and needs no earlier object.
-        let lost =
-            if job.set == self.policy.set { Box::pin(self.check_lost_objects(job, &found)).await? } else { None };
+        let lost = if job.set == self.policy.target.set {
+            Box::pin(self.check_lost_objects(job, &found)).await?
+        } else {
+            None
+        };
         found.damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
         let backups = found.inventory.backups().len();
         let size = (backups >= BACKUPS_WARNING).then(|| {

@@ -11,9 +11,9 @@ use control::StateError;
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
-use crate::run::coordinator::Dispatchers;
 use crate::plan::optional;
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
+use crate::run::coordinator::Dispatchers;
 use crate::{BackupContext, Options};
 
 /// Sends a worker's requests to the current coordinator.

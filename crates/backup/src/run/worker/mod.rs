@@ -25,11 +25,11 @@ use parking_lot::Mutex;
 use repo::{RepoError, Writer};
 use site::Site;
 use tokio::sync::mpsc;
-use types::{Fence, Job, Policy};
+use types::{Fence, Job, PolicyTarget};
 
-use crate::run::dedup::{Deduplicator, IndexCache};
 use crate::plan::{Membership, UnitName};
 use crate::rpc::{PullResponse, WorkerId};
+use crate::run::dedup::{Deduplicator, IndexCache};
 use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
 use diff::Differ;
@@ -64,7 +64,7 @@ pub struct Assignment {
     /// The job.
     pub job: Job,
     /// Its policy.
-    pub policy: Policy,
+    pub policy: PolicyTarget,
     /// Its repository.
     pub repository: OpenRepository,
     /// The process-wide object counter.
@@ -90,7 +90,7 @@ impl Worker {
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, &policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
-        let is_full = job.set != policy.set;
+        let is_full = job.set != policy.target.set;
         let deduplicator = (site_record.state.head.is_some()
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
         .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
@@ -109,7 +109,7 @@ impl Worker {
             generation: site_record.generation,
             uploads: site_record.settings.upload_concurrency,
             client,
-            differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
+            differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.target.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
             shared_blocks: SharedBlocks::new(),
             deduplicator,

@@ -14,9 +14,9 @@ use types::{ErrorKind, Extent, Lin};
 use super::diff::{Differ, Difference};
 use super::packer::{Content, Loaded, Packed, Packer};
 use super::{Worker, WorkerError};
-use crate::run::bandwidth::object_length;
 use crate::context::BlockReadError;
 use crate::plan::{Piece, Unit};
+use crate::run::bandwidth::object_length;
 
 /// Maximum differences per batch.
 const BATCH_DIFFERENCES: usize = 512;

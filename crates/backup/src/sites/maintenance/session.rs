@@ -11,7 +11,7 @@ use control::StateError;
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
 use site::Site;
-use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, Policy, SiteId};
+use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId};
 
 use super::{Maintainer, MaintenanceError};
 use crate::sites::OpenRepository;
@@ -146,13 +146,12 @@ impl Session {
 
     /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head
     /// (docs/protocols.md#repository-owner).
-    pub async fn head(&self) -> Result<(Option<Head>, Vec<Policy>), MaintenanceError> {
+    pub async fn head(&self) -> Result<(Option<Head>, Vec<PolicyTarget>), MaintenanceError> {
         self.check_owner().await?;
         let id = self.record.id;
         let repository = self.record.repository;
-        let read = move |view: &View| Ok((view.site(id)?.state, view.policies()?));
-        let (state, mut policies) = self.maintainer().read(read).await?;
-        policies.retain(|policy| policy.spec.site == id);
+        let read = move |view: &View| Ok((view.site(id)?.state, view.policies_at(id)?));
+        let (state, policies) = self.maintainer().read(read).await?;
         let known = state.head.as_ref().map(|head| head.name.as_str());
         if repo::newest_commit(&self.site, repository, &self.keys).await?.as_deref() != known {
             let (now, _) = self.maintainer().read(read).await?;
@@ -231,9 +230,9 @@ impl Lock<'_> {
     pub async fn commit(
         &self,
         kind: CommitKind,
-        change: impl Fn(&mut Manifest, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
+        change: impl Fn(&mut Manifest, &[PolicyTarget]) -> Result<(), MaintenanceError> + Send + Sync,
     ) -> Result<(), MaintenanceError> {
-        let change = |commit: &mut NewCommit<'_>, policies: &[Policy]| change(&mut commit.manifest, policies);
+        let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| change(&mut commit.manifest, policies);
         self.commit_with(kind, change).await
     }
 
@@ -241,7 +240,7 @@ impl Lock<'_> {
     pub async fn commit_with(
         &self,
         kind: CommitKind,
-        change: impl Fn(&mut NewCommit<'_>, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
+        change: impl Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Send + Sync,
     ) -> Result<(), MaintenanceError> {
         let Session { record, site, keys, .. } = self.session;
         let maintainer = self.session.maintainer();

@@ -179,9 +179,9 @@ impl Cluster {
     }
 
     pub fn update_policy(&self, policy: &Policy, change: impl FnOnce(&mut PolicySpec)) {
-        let mut spec = self.view().policy(policy.id).unwrap().spec;
+        let Policy { mut spec, modified, .. } = self.view().policy(policy.id).unwrap();
         change(&mut spec);
-        self.apply(Operation::Register(Registration::UpdatePolicy(spec)));
+        self.apply(Operation::Register(Registration::UpdatePolicy { spec, modified }));
     }
 
     /// Starts the runner of a node.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use tiering::{CloudTier, TierContext, TierError};
 use backup::{
     BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
     Reservation, Sites, Work,
@@ -18,6 +17,7 @@ use namespace::{Entry, Store, View};
 use parking_lot::Mutex;
 use repo::{NewKeys, WriterKeys};
 use site::Site;
+use tiering::{CloudTier, TierContext, TierError};
 use types::{
     Batch, BlockId, BlockLocation, ErrorKind, Extent, JobOperation, NodeId, Operation, OperationError, Outcome,
     Principal, RepositoryId, Request, Timestamp,

@@ -5,14 +5,12 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use policy::{Name, PolicyPatch, RootPath, SchedulePatch};
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{Copies, PolicySpec, Retention, ScheduleSpec, SetDefinition, SnapshotSchedule};
 
-use crate::commands::settings::{
-    Expression, Label, Name, Pattern, Percent, Period, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook, distinct,
-};
 use crate::commands::site::SiteOptions;
 use crate::error::CliError;
 
@@ -44,34 +42,13 @@ pub struct SiteEntry {
 
 /// `[policy.NAME]`
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct PolicyEntry {
     #[serde(alias = "sites")]
     pub site: Spanned<SiteNames>,
-    copies: Option<u8>,
-    #[serde(default)]
-    distinct: Vec<Label>,
     pub paths: Spanned<Vec<RootPath>>,
-    #[serde(default)]
-    exclude: Vec<Pattern>,
-    exclude_larger_than: Option<Size>,
-    #[serde(default)]
-    exclude_caches: bool,
-    bandwidth_limit: Option<Rate>,
-    continuous: Option<Period>,
-    keep_journal: Option<Period>,
-    tier_after: Option<Period>,
-    tier_watermark: Option<Percent>,
-    schedule: Option<Expression>,
-    timezone: Option<TimeZone>,
-    webhook: Option<Webhook>,
-    paused: Option<bool>,
-    keep_last: Option<u32>,
-    keep_hourly: Option<u32>,
-    keep_daily: Option<u32>,
-    keep_weekly: Option<u32>,
-    keep_monthly: Option<u32>,
-    keep_yearly: Option<u32>,
+    /// All keys but the sites, from the second pass.
+    #[serde(skip)]
+    pub patch: PolicyPatch,
 }
 
 /// The sites of a policy.
@@ -93,18 +70,12 @@ impl SiteNames {
 
 /// `[snapshot_schedule.NAME]`
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct ScheduleEntry {
-    schedule: Expression,
-    timezone: Option<TimeZone>,
-    webhook: Option<Webhook>,
-    paused: Option<bool>,
-    keep_last: Option<u32>,
-    keep_hourly: Option<u32>,
-    keep_daily: Option<u32>,
-    keep_weekly: Option<u32>,
-    keep_monthly: Option<u32>,
-    keep_yearly: Option<u32>,
+    #[serde(rename = "schedule")]
+    _required: IgnoredAny,
+    /// All keys, from the second pass.
+    #[serde(skip)]
+    pub patch: SchedulePatch,
 }
 
 impl Source {
@@ -145,81 +116,34 @@ impl Source {
 fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
     let root = DeTable::parse(text)?;
     let mut file = Declarations::deserialize(Deserializer::from(root.clone()))?;
+    let root = root.get_ref();
     for (name, site) in &mut file.site {
-        if let Some(entry) = root.get_ref().get("site").and_then(|sites| sites.get_ref().get(name.0.as_str()))
-            && let DeValue::Table(mut table) = entry.get_ref().clone()
-        {
-            for key in ["url", "passphrase_file", "kit"] {
-                table.remove(key);
-            }
-            site.options = SiteOptions::deserialize(Deserializer::from(Spanned::new(entry.span(), table)))?;
-        }
+        site.options = other_keys(root, "site", name, &["url", "passphrase_file", "kit"])?;
+    }
+    for (name, policy) in &mut file.policy {
+        policy.patch = other_keys(root, "policy", name, &["site", "sites"])?;
+    }
+    for (name, schedule) in &mut file.snapshot_schedule {
+        schedule.patch = other_keys(root, "snapshot_schedule", name, &[])?;
     }
     Ok(file)
 }
 
-impl PolicyEntry {
-    /// Returns the declared settings, except for the sites, which may not have IDs yet.
-    pub fn into_spec(self, name: String, current: Option<&PolicySpec>) -> PolicySpec {
-        let definition = SetDefinition {
-            paths: self.paths.into_inner().into_iter().map(|path| path.0).collect(),
-            excludes: self.exclude.into_iter().map(|pattern| pattern.0).collect(),
-            exclude_larger_than: self.exclude_larger_than.map(|size| size.0),
-            exclude_caches: self.exclude_caches,
-        };
-        let flags = ScheduleFlags { schedule: self.schedule, timezone: self.timezone, webhook: self.webhook };
-        let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
-        let bandwidth_limit = self.bandwidth_limit.map(|rate| rate.0).filter(|&rate| rate > 0);
-        let retention = retention([
-            self.keep_last,
-            self.keep_hourly,
-            self.keep_daily,
-            self.keep_weekly,
-            self.keep_monthly,
-            self.keep_yearly,
-        ]);
-        PolicySpec {
-            name,
-            definition,
-            copies: Copies { sites: Vec::new(), count: self.copies, distinct: distinct(&self.distinct) },
-            bandwidth_limit,
-            schedule,
-            retention,
-            continuous: self.continuous.map(|period| period.0),
-            keep_journal: self.keep_journal.map(|period| period.0),
-            tier_after: self.tier_after.map(|period| period.0),
-            tier_watermark: self.tier_watermark.map(|percent| percent.0),
-            ..PolicySpec::default()
-        }
+/// Parses the table `[kind.name]` without the keys that the first pass has `consumed`.
+fn other_keys<T: DeserializeOwned + Default>(
+    root: &DeTable<'_>,
+    kind: &str,
+    name: &Name,
+    consumed: &[&str],
+) -> Result<T, toml::de::Error> {
+    let Some(entry) = root.get(kind).and_then(|entries| entries.get_ref().get(name.0.as_str())) else {
+        return Ok(T::default());
+    };
+    let DeValue::Table(mut table) = entry.get_ref().clone() else { return Ok(T::default()) };
+    for key in consumed {
+        table.remove(*key);
     }
-}
-
-impl ScheduleEntry {
-    /// Returns the declared settings.
-    pub fn into_spec(self, name: String, current: Option<&SnapshotSchedule>) -> SnapshotSchedule {
-        let retention = retention([
-            self.keep_last,
-            self.keep_hourly,
-            self.keep_daily,
-            self.keep_weekly,
-            self.keep_monthly,
-            self.keep_yearly,
-        ]);
-        let flags = ScheduleFlags { schedule: Some(self.schedule), timezone: self.timezone, webhook: self.webhook };
-        let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
-        SnapshotSchedule { name, schedule, retention }
-    }
-}
-
-fn retention(counts: [Option<u32>; 6]) -> Retention {
-    let [last, hourly, daily, weekly, monthly, yearly] = counts.map(Option::unwrap_or_default);
-    Retention { last, hourly, daily, weekly, monthly, yearly }
-}
-
-/// A file that does not mention `paused` must not undo an operator's `pause`.
-fn schedule_spec(flags: ScheduleFlags, paused: Option<bool>, current: Option<&ScheduleSpec>) -> ScheduleSpec {
-    let paused = paused.unwrap_or(current.is_some_and(|current| current.paused));
-    flags.apply_to(ScheduleSpec { paused, ..ScheduleSpec::default() })
+    T::deserialize(Deserializer::from(Spanned::new(entry.span(), table)))
 }
 
 #[cfg(test)]

@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use clap::Args;
 use client::Client;
 use serde_json::{Value, json};
-use types::{PolicySpec, Site, SiteSettings, SnapshotSchedule};
+use types::{PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
 
 use self::diff::{Action, Diff};
 use self::file::{Declarations, SiteEntry, Source};
-use super::settings::{Fields, fingerprint, is_set, policy_fields, snapshot_schedule_fields};
+use super::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
 use super::site::{self, SiteSpec};
 use super::{find_site, policy, repo};
 use crate::error::CliError;
@@ -56,7 +56,7 @@ pub struct Arguments {
 /// The declared state of one resource.
 enum Desired {
     Site(Box<SiteEntry>, SiteSpec),
-    Policy { spec: PolicySpec, sites: Vec<String> },
+    Policy { spec: PolicySpec, sites: Vec<String>, modified: Revision },
     SnapshotSchedule(SnapshotSchedule),
     Undeclared,
 }
@@ -117,18 +117,25 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
         if entry.paths.get_ref().is_empty() {
             return Err(source.error(entry.paths.span(), "a policy needs at least one path"));
         }
-        let current = policies.iter().map(|policy| &policy.spec).find(|spec| spec.name == name.0);
-        let old = current.map(|spec| policy_fields(spec, &policy::site_names(spec, &sites)));
-        let spec = entry.into_spec(name.0, current);
-        if names.len() < spec.required_copies() {
+        let current = policies.iter().find(|policy| policy.spec.name == name.0);
+        let old = current.map(|current| policy_fields(&current.spec, &policy::site_names(&current.spec, &sites)));
+        let modified = current.map(|current| current.modified).unwrap_or_default();
+        let mut spec = PolicySpec { name: name.0, ..PolicySpec::default() };
+        // A file that does not mention `paused` must not undo an operator's `pause`.
+        spec.schedule.paused = current.is_some_and(|current| current.spec.schedule.paused);
+        entry.patch.apply(&mut spec);
+        if names.is_empty() || names.len() < spec.required_copies() {
             return Err(source.error(span, "too few sites: each copy needs its own"));
         }
         let diff = Diff::new("policy", &spec.name, old, policy_fields(&spec, &names));
-        steps.push((diff, Desired::Policy { spec, sites: names }));
+        steps.push((diff, Desired::Policy { spec, sites: names, modified }));
     }
     for (name, entry) in declared.snapshot_schedule {
         let current = schedules.iter().find(|schedule| schedule.name == name.0);
-        let spec = entry.into_spec(name.0, current);
+        let mut spec = SnapshotSchedule { name: name.0, ..SnapshotSchedule::default() };
+        spec.modified = current.map(|current| current.modified).unwrap_or_default();
+        spec.schedule.paused = current.is_some_and(|current| current.schedule.paused);
+        entry.patch.apply(&mut spec);
         let old = current.map(snapshot_schedule_fields);
         let new = snapshot_schedule_fields(&spec);
         steps.push((Diff::new("snapshot_schedule", &spec.name, old, new), Desired::SnapshotSchedule(spec)));
@@ -195,7 +202,10 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         ("storage_class", json!(storage_class)),
         ("checksum", json!(checksum)),
         ("upload_concurrency", json!(upload_concurrency)),
-        ("ca_fingerprint", json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| fingerprint(&ca.to_string())))),
+        (
+            "ca_fingerprint",
+            json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| ::policy::fingerprint(&ca.to_string()))),
+        ),
         ("organization", json!(spec.organization)),
         ("location", json!(spec.location)),
         ("kit_exported", json!(kit_exported)),
@@ -234,13 +244,13 @@ async fn execute(
             }
         }
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
-        (Desired::Policy { mut spec, sites }, action) => {
-            spec.set_sites(policy::site_ids(client, &sites).await?);
+        (Desired::Policy { mut spec, sites, modified }, action) => {
+            spec.sites = policy::site_ids(client, &sites).await?;
             let read_key = super::read_key::ReadKeyOptions::from(passphrase.clone());
             Box::pin(read_key.grant_for(&spec, client, invocation.output.format())).await?;
             match action {
                 Action::Create => drop(client.create_policy(spec).await?),
-                _ => client.update_policy(spec).await?,
+                _ => drop(client.update_policy(spec, modified).await?),
             }
         }
         (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,

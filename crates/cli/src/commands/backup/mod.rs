@@ -11,7 +11,7 @@ use wire::{JobName, v1};
 
 use super::policy::site_name;
 use super::retention::Selection;
-use super::{examples, find_policy, job};
+use super::{examples, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -54,11 +54,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let client = invocation.connect().await?;
     match command {
         Command::Run { policy, full, accept_shrunk, no_wait } => {
-            let policy = find_policy(&client, &policy).await?;
+            let policy = client.policy(&policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
             let started = client.run_backup(policy.id, shrinkage, full).await?;
             let name = JobName::backup(started.id);
-            match (policy.spec.copies.sites.is_empty(), no_wait) {
+            match (policy.targets.len() == 1, no_wait) {
                 (true, true) => job::show(&client.job(&name).await?, &client, &mut invocation.output).await,
                 (true, false) => job::wait(&name, &client, &mut invocation.output).await,
                 (false, _) => Box::pin(copies::follow(&policy, &started, !no_wait, &client, invocation)).await,

@@ -106,7 +106,7 @@ async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliE
     let overlaps = |root: &String| types::paths_overlap(root.as_bytes(), path.as_bytes());
     let policies = client.policies().await?.into_iter().map(|policy| policy.spec);
     let sites: Vec<_> =
-        policies.filter(|spec| spec.definition.paths.iter().any(overlaps)).flat_map(|spec| spec.sites()).collect();
+        policies.filter(|spec| spec.definition.paths.iter().any(overlaps)).flat_map(|spec| spec.sites).collect();
     if sites.is_empty() {
         return Err(CliError::NotTiered { path: path.to_string(), reason: "no policy backs it up".to_owned() });
     }

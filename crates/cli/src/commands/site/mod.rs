@@ -225,7 +225,7 @@ async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {
 async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = find_site(&client, name).await?;
-    let uses = |policy: &Policy| (policy.spec.site == site.id).then(|| policy.spec.name.clone());
+    let uses = |policy: &Policy| policy.spec.sites.contains(&site.id).then(|| policy.spec.name.clone());
     let policies: Vec<_> = client.policies().await?.iter().filter_map(uses).collect();
     if !policies.is_empty() {
         return Err(CliError::SiteInUse { site: site.name, policies: policies.join(", ") });

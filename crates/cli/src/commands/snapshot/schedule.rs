@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 use client::Client;
+use policy::{Name, SchedulePatch};
 use serde_json::{Value, json};
 use types::{Retention, SnapshotSchedule};
 
-use crate::commands::settings::{self, Name, RetentionFlags, ScheduleFlags};
-use crate::commands::{examples, status};
+use crate::commands::{examples, settings, status};
 use crate::error::CliError;
 use crate::ui::output::Output;
 
@@ -26,9 +26,10 @@ pub enum Command {
     Update {
         #[command(flatten)]
         flags: Flags,
-        /// Reset a setting to its default
-        #[arg(long, value_name = "SETTING", value_parser = ["webhook"])]
-        clear: Option<String>,
+        /// Reset settings to their defaults
+        #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+        #[arg(value_parser = settings::clearable(SchedulePatch::SETTINGS, "schedule"))]
+        clear: Vec<String>,
     },
     /// Pause snapshot creation and expiry
     #[command(after_help = examples(&["holdfast snapshot schedule pause hourly"]))]
@@ -59,35 +60,26 @@ pub struct Flags {
     /// Schedule name, also used as the prefix of snapshot names
     name: Name,
     #[command(flatten)]
-    timing: ScheduleFlags,
-    #[command(flatten)]
-    retention: RetentionFlags,
-}
-
-impl Flags {
-    /// Returns `old` with the given flags applied.
-    fn apply_to(self, old: SnapshotSchedule) -> SnapshotSchedule {
-        let retention = self.retention.apply_to(old.retention);
-        SnapshotSchedule { name: self.name.0, schedule: self.timing.apply_to(old.schedule), retention }
-    }
+    patch: SchedulePatch,
 }
 
 pub async fn run(command: Command, client: &Client, output: &mut Output) -> Result<(), CliError> {
     let schedules = match command {
-        Command::Create(flags) => {
-            let new = flags.apply_to(SnapshotSchedule::default());
+        Command::Create(Flags { name, patch }) => {
+            let mut new = SnapshotSchedule { name: name.0, ..SnapshotSchedule::default() };
+            patch.apply(&mut new);
             client.create_snapshot_schedule(new.clone()).await?;
             vec![new]
         }
         Command::Update { flags, clear } => {
-            let mut old = find(client, &flags.name.0).await?;
-            old.schedule.webhook.take_if(|_| clear.is_some());
-            let new = flags.apply_to(old);
+            let mut new = client.snapshot_schedule(&flags.name.0).await?;
+            settings::clear(SchedulePatch::SETTINGS, &clear, &mut new)?;
+            flags.patch.apply(&mut new);
             client.update_snapshot_schedule(new.clone()).await?;
             vec![new]
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
-            let mut new = find(client, name).await?;
+            let mut new = client.snapshot_schedule(name).await?;
             new.schedule.paused = matches!(command, Command::Pause { .. });
             client.update_snapshot_schedule(new.clone()).await?;
             vec![new]
@@ -108,13 +100,17 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
     output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP"]].concat(), &rows.collect::<Vec<_>>())
 }
 
-async fn find(client: &Client, name: &str) -> Result<SnapshotSchedule, CliError> {
-    let found = client.snapshot_schedules().await?.into_iter().find(|schedule| schedule.name == name);
-    found.ok_or_else(|| CliError::NotFound { what: "snapshot schedule", name: name.to_owned() })
-}
-
 fn describe(retention: Retention) -> String {
-    let rules = settings::retention_rules(retention).into_iter().filter(|&(_, count)| count > 0);
-    let rules: Vec<_> = rules.map(|(name, count)| format!("{} {count}", name.trim_start_matches("keep_"))).collect();
+    let Retention { last, hourly, daily, weekly, monthly, yearly } = retention;
+    let rules = [
+        ("last", last),
+        ("hourly", hourly),
+        ("daily", daily),
+        ("weekly", weekly),
+        ("monthly", monthly),
+        ("yearly", yearly),
+    ];
+    let rules: Vec<_> =
+        rules.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name} {count}")).collect();
     if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
 }

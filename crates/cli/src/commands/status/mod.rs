@@ -5,6 +5,7 @@ pub(super) mod path;
 pub(super) mod repositories;
 mod tiering;
 
+use policy::schedule;
 use serde_json::{Value, json};
 use types::{JobId, Timestamp};
 use wire::{JobName, SystemStatus, v1};
@@ -118,7 +119,7 @@ pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
 }
 
 fn value(status: &v1::ScheduleStatus) -> Value {
-    let settings = settings::schedule_fields(&status.schedule.clone().unwrap_or_default().into());
+    let settings = settings::schedule_fields(status.schedule.clone().unwrap_or_default().into());
     Value::from_iter([vec![("name", json!(status.name))], settings, fields(status)].concat())
 }
 

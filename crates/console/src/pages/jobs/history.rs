@@ -1,7 +1,7 @@
 //! Charts of the jobs that made a backup.
 
 use maud::{Markup, html};
-use types::{Job, JobPhase, Policy};
+use types::{Job, JobPhase, Policy, SiteId};
 
 use super::{elapsed, rate};
 use crate::chart::{Chart, Series, Unit};
@@ -13,10 +13,13 @@ pub fn charts(inventory: &Inventory, jobs: &[Job]) -> Markup {
         return html! {};
     }
     let chart = |title: &str, unit: Unit, measure: fn(&Job) -> f64| {
-        let series = inventory.policies.iter().map(|policy| {
-            let jobs = jobs.iter().rev().filter(|job| job.policy == policy.id && has_succeeded(job));
+        let targets =
+            inventory.policies.iter().flat_map(|policy| policy.spec.sites.iter().map(move |site| (policy, *site)));
+        let series = targets.map(|(policy, site)| {
+            let jobs =
+                jobs.iter().rev().filter(|job| job.policy == policy.id && job.site == site && has_succeeded(job));
             let points = jobs.map(|job| (job.started.seconds, measure(job))).collect();
-            Series { name: name(inventory, policy), points }
+            Series { name: name(inventory, policy, site), points }
         });
         let series: Vec<_> = series.filter(|series| !series.points.is_empty()).collect();
         Chart { title, unit, series: &series }.render()
@@ -37,8 +40,8 @@ fn seconds(finished: &Job) -> f64 {
     elapsed(finished, finished.started.seconds)
 }
 
-fn name(inventory: &Inventory, policy: &Policy) -> String {
-    match inventory.site(policy.spec.site).filter(|_| !policy.spec.copies.sites.is_empty()) {
+fn name(inventory: &Inventory, policy: &Policy, site: SiteId) -> String {
+    match inventory.site(site).filter(|_| policy.targets.len() > 1) {
         Some(site) => format!("{} at {}", policy.spec.name, site.name),
         None => policy.spec.name.clone(),
     }

@@ -50,7 +50,7 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     let tabs = html! {
         nav.tabs {
             a href="/jobs" aria-current=[current(None)] { "All policies" }
-            @for policy in inventory.policies.iter().filter(|policy| policy.is_primary()) {
+            @for policy in &inventory.policies {
                 a href={ "/jobs?policy=" (policy.id.0) } aria-current=[current(Some(policy.id))] {
                     (ui::name(policy.spec.name.as_bytes()))
                 }

@@ -36,7 +36,7 @@ impl Draft {
 
     /// Returns the form for these settings, without any change.
     pub fn of(spec: &PolicySpec) -> Self {
-        Self(FIELDS.iter().map(|field| (field.key.to_owned(), (field.get)(spec))).collect())
+        Self(FIELDS.iter().map(|field| (field.key.to_owned(), field.get(spec))).collect())
     }
 
     /// Returns the text of a control. Browsers omit checkboxes that are not checked.
@@ -51,15 +51,15 @@ impl Draft {
         let mut spec = current.cloned().unwrap_or_default();
         let mut errors = Errors::new();
         if current.is_none() {
-            match self.text(NAME).trim().parse::<settings::Name>() {
+            match self.text(NAME).trim().parse::<policy::Name>() {
                 Ok(name) => spec.name = name.0,
                 Err(reason) => errors.extend([(NAME, reason)]),
             }
         }
         for field in FIELDS {
             let result = match current {
-                Some(current) => self.merge(field, normalize(&(field.get)(current)), &mut spec),
-                None => (field.set)(&mut spec, self.text(field.key)),
+                Some(current) => self.merge(field, normalize(&field.get(current)), &mut spec),
+                None => field.set(&mut spec, self.text(field.key)),
             };
             errors.extend(result.err().map(|reason| (field.key, reason)));
         }
@@ -74,7 +74,7 @@ impl Draft {
             self.0.insert(field.key.to_owned(), current);
             return Ok(());
         }
-        let result = (field.set)(spec, typed);
+        let result = field.set(spec, typed);
         if original == current {
             return result;
         }
@@ -100,12 +100,8 @@ mod tests {
     fn spec() -> PolicySpec {
         PolicySpec {
             name: "all".into(),
-            site: SiteId(7),
-            copies: Copies {
-                sites: vec![SiteId(7), SiteId(3)],
-                count: Some(1),
-                distinct: Distinct { organization: true, location: true },
-            },
+            sites: vec![SiteId(7), SiteId(3)],
+            copies: Copies { count: Some(1), distinct: Distinct { organization: true, location: true } },
             definition: SetDefinition {
                 paths: vec!["/a b ".into(), "/c".into()],
                 excludes: vec!["*.tmp".into(), "!keep.tmp".into()],
@@ -130,7 +126,7 @@ mod tests {
     /// Returns the form that was opened with `original`, and then edited.
     fn edited(original: &PolicySpec, edits: &[(&str, &str)]) -> Draft {
         let mut draft = Draft::of(original);
-        draft.0.extend(FIELDS.iter().map(|field| (original_key(field), (field.get)(original))));
+        draft.0.extend(FIELDS.iter().map(|field| (original_key(field), field.get(original))));
         draft.0.extend(edits.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned())));
         Draft::submitted(draft.0.into_iter().map(|(key, text)| (key, text.replace('\n', "\r\n"))).collect())
     }

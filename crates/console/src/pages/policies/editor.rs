@@ -5,14 +5,14 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
+use policy::CHECKED;
 use types::{Copies, Policy, PolicyId, PolicySpec};
 use wire::v1;
 use wire::v1::files_client::FilesClient;
-use wire::v1::policies_client::PoliciesClient;
 use wire::v1::tiering_client::TieringClient;
 
 use super::draft::{Draft, Errors, NAME, original_key};
-use super::fields::{CHECKED, Control, FIELDS, Field, Section};
+use super::fields::{Control, FIELDS, Field, Section};
 use super::{name, url};
 use crate::pages::inventory::Inventory;
 use crate::pages::sites;
@@ -120,10 +120,10 @@ impl Editor {
                 Ok(_) => {}
             }
         }
-        let tiering = |spec: &PolicySpec| (spec.tier_after, spec.tier_watermark, spec.sites());
+        let tiering = |spec: &PolicySpec| (spec.tier_after, spec.tier_watermark, spec.sites.clone());
         if (spec.tier_after.is_some() || spec.tier_watermark.is_some()) && tiering(spec) != tiering(&before) {
             let status = TieringClient::new(self.page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
-            if !status.sites.iter().any(|site| site.has_read_key && spec.sites().iter().any(|id| id.0 == site.site)) {
+            if !status.sites.iter().any(|site| site.has_read_key && spec.sites.iter().any(|id| id.0 == site.site)) {
                 let advice = "tiering needs the site's read key, which the nodes do not hold yet: turn it on with \
                               `holdfast policy update`, which asks for the passphrase";
                 errors.insert(if spec.tier_after.is_some() { "tier_after" } else { "tier_watermark" }, advice.into());
@@ -133,17 +133,12 @@ impl Editor {
     }
 
     async fn save(&self, spec: PolicySpec) -> PageResult {
-        let mut policies = PoliciesClient::new(self.page.api());
-        let message = Some(v1::PolicySpec::from(spec.clone()));
-        let Some(current) = &self.current else {
-            let request = v1::CreatePolicyRequest { spec: message, ..Default::default() };
-            let policy = Policy::from(policies.create(request).await?.into_inner());
-            return Ok(self.page.redirect(&url(&policy, ""), format!("Created policy {}.", name(&policy))));
+        let client = self.page.client().await?;
+        let (verb, policy) = match &self.current {
+            Some(current) => ("Saved", client.update_policy(spec, current.modified).await?),
+            None => ("Created", client.create_policy(spec).await?),
         };
-        policies.update(v1::UpdatePolicyRequest { spec: message }).await?;
-        // The record of a site that the policy no longer uses may be gone.
-        let target = if spec.sites().contains(&current.spec.site) { url(current, "") } else { "/policies".to_owned() };
-        Ok(self.page.redirect(&target, format!("Saved policy {}.", name(current))))
+        Ok(self.page.redirect(&url(&policy, ""), format!("{verb} policy {}.", name(&policy))))
     }
 
     fn render(&self, draft: &Draft, errors: &Errors, failure: Option<&PageError>) -> Response {
@@ -230,7 +225,7 @@ impl Editor {
                 }
                 (message(error))
                 @if let Some(spec) = self.spec() {
-                    input type="hidden" name=(original_key(field)) value=((field.get)(spec));
+                    input type="hidden" name=(original_key(field)) value=(field.get(spec));
                 }
             }
         }

@@ -1,11 +1,7 @@
 //! The settings of a policy as form fields. The parsers are those of the CLI's flags.
 
-use std::str::FromStr;
-
-use settings::{
-    Expression, Pattern, Percent, Period, Rate, RootPath, Size, TimeZone, Webhook, exact_bytes, exact_duration,
-};
-use types::{PolicySpec, SiteId};
+use policy::{CHECKED, PolicyPatch, Setting};
+use types::PolicySpec;
 
 /// A group of fields in the editor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,42 +36,42 @@ pub struct Field {
     pub label: &'static str,
     pub hint: &'static str,
     pub control: Control,
-    pub get: fn(&PolicySpec) -> String,
-    pub set: fn(&mut PolicySpec, &str) -> Result<(), String>,
 }
 
-/// The text of a checkbox that is checked.
-pub const CHECKED: &str = "yes";
-
-macro_rules! retention_rule {
-    ($rule:ident, $label:literal) => {
-        Field {
-            key: concat!("keep_", stringify!($rule)),
-            section: Section::Retention,
-            label: $label,
-            hint: "",
-            control: Control::Count,
-            get: |spec| if spec.retention.$rule == 0 { String::new() } else { spec.retention.$rule.to_string() },
-            set: |spec, text| count::<u32>(text).map(|count| spec.retention.$rule = count.unwrap_or(0)),
+impl Field {
+    /// Returns the text of the field.
+    pub fn get(&self, spec: &PolicySpec) -> String {
+        let checkbox = |is_checked: bool| if is_checked { CHECKED.to_owned() } else { String::new() };
+        match self.key {
+            "site" => spec.sites.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+            "distinct_organization" => checkbox(spec.copies.distinct.organization),
+            "distinct_location" => checkbox(spec.copies.distinct.location),
+            _ => (self.setting().text)(spec),
         }
-    };
+    }
+
+    /// Changes the setting, or explains what is wrong with the text.
+    pub fn set(&self, spec: &mut PolicySpec, text: &str) -> Result<(), String> {
+        match self.key {
+            "site" => {
+                let sites = text.lines().map(str::parse).collect::<Result<Vec<_>, _>>();
+                spec.sites = sites.ok().filter(|sites| !sites.is_empty()).ok_or("choose a site")?;
+            }
+            "distinct_organization" => spec.copies.distinct.organization = text == CHECKED,
+            "distinct_location" => spec.copies.distinct.location = text == CHECKED,
+            "paths" if text.trim().is_empty() => return Err("enter at least one path".to_owned()),
+            _ => (self.setting().set)(spec, text)?,
+        }
+        Ok(())
+    }
+
+    fn setting(&self) -> &'static Setting<PolicySpec> {
+        PolicyPatch::SETTINGS.iter().find(|setting| setting.key == self.key).expect("a test reads every field")
+    }
 }
 
-macro_rules! checkbox {
-    ($key:literal, $section:ident, $label:literal, $hint:literal, $($path:ident).+) => {
-        Field {
-            key: $key,
-            section: Section::$section,
-            label: $label,
-            hint: $hint,
-            control: Control::Checkbox,
-            get: |spec| if spec.$($path).+ { CHECKED.to_owned() } else { String::new() },
-            set: |spec, text| {
-                spec.$($path).+ = text == CHECKED;
-                Ok(())
-            },
-        }
-    };
+const fn retention_rule(key: &'static str, label: &'static str) -> Field {
+    Field { key, section: Section::Retention, label, hint: "", control: Control::Count }
 }
 
 /// All settings except the name, which cannot change, and whether the policy is paused.
@@ -86,11 +82,6 @@ pub static FIELDS: &[Field] = &[
         label: "Paths",
         hint: "Directories or files in the cluster, one per line.",
         control: Control::Lines("/home"),
-        get: |spec| spec.definition.paths.join("\n"),
-        set: |spec, text| {
-            spec.definition.paths = list::<RootPath>(text)?.into_iter().map(|path| path.0).collect();
-            if spec.definition.paths.is_empty() { Err("enter at least one path".to_owned()) } else { Ok(()) }
-        },
     },
     Field {
         key: "site",
@@ -98,12 +89,6 @@ pub static FIELDS: &[Field] = &[
         label: "Site",
         hint: "Where the backups are stored, in order of preference.",
         control: Control::Sites,
-        get: |spec| spec.sites().iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
-        set: |spec, text| {
-            let sites = list::<u64>(text).ok().filter(|sites| !sites.is_empty()).ok_or("choose a site")?;
-            spec.set_sites(sites.into_iter().map(SiteId).collect());
-            Ok(())
-        },
     },
     Field {
         key: "schedule",
@@ -111,8 +96,6 @@ pub static FIELDS: &[Field] = &[
         label: "Schedule",
         hint: "Such as `30 2 * * *`, `@daily` or `@every 15m`.",
         control: Control::Text("on demand"),
-        get: |spec| spec.schedule.expression.clone().unwrap_or_default(),
-        set: |spec, text| optional::<Expression>(text).map(|new| spec.schedule.expression = new.map(|new| new.0)),
     },
     Field {
         key: "timezone",
@@ -120,25 +103,19 @@ pub static FIELDS: &[Field] = &[
         label: "Time zone",
         hint: "Such as Europe/Berlin. Also applies to retention.",
         control: Control::Text("UTC"),
-        get: |spec| spec.schedule.timezone.clone().unwrap_or_default(),
-        set: |spec, text| optional::<TimeZone>(text).map(|new| spec.schedule.timezone = new.map(|new| new.0)),
     },
-    retention_rule!(last, "Keep last"),
-    retention_rule!(hourly, "Keep hourly"),
-    retention_rule!(daily, "Keep daily"),
-    retention_rule!(weekly, "Keep weekly"),
-    retention_rule!(monthly, "Keep monthly"),
-    retention_rule!(yearly, "Keep yearly"),
+    retention_rule("keep_last", "Keep last"),
+    retention_rule("keep_hourly", "Keep hourly"),
+    retention_rule("keep_daily", "Keep daily"),
+    retention_rule("keep_weekly", "Keep weekly"),
+    retention_rule("keep_monthly", "Keep monthly"),
+    retention_rule("keep_yearly", "Keep yearly"),
     Field {
         key: "exclude",
         section: Section::Exclusions,
         label: "Exclude",
         hint: "Patterns in gitignore syntax, one per line.",
         control: Control::Lines("*.tmp"),
-        get: |spec| spec.definition.excludes.join("\n"),
-        set: |spec, text| {
-            list::<Pattern>(text).map(|new| spec.definition.excludes = new.into_iter().map(|new| new.0).collect())
-        },
     },
     Field {
         key: "exclude_larger_than",
@@ -146,49 +123,41 @@ pub static FIELDS: &[Field] = &[
         label: "Exclude files larger than",
         hint: "Such as 2GiB.",
         control: Control::Text("no limit"),
-        get: |spec| spec.definition.exclude_larger_than.map(exact_bytes).unwrap_or_default(),
-        set: |spec, text| optional::<Size>(text).map(|new| spec.definition.exclude_larger_than = new.map(|new| new.0)),
     },
-    checkbox!(
-        "exclude_caches",
-        Exclusions,
-        "Exclude caches",
-        "directories with a CACHEDIR.TAG",
-        definition.exclude_caches
-    ),
+    Field {
+        key: "exclude_caches",
+        section: Section::Exclusions,
+        label: "Exclude caches",
+        hint: "directories with a CACHEDIR.TAG",
+        control: Control::Checkbox,
+    },
     Field {
         key: "copies",
         section: Section::Copies,
         label: "Copies",
         hint: "By default, one at each site. The remaining sites take over from those that fail.",
         control: Control::Count,
-        get: |spec| spec.copies.count.map(|count| count.to_string()).unwrap_or_default(),
-        set: |spec, text| count::<u8>(text).map(|new| spec.copies.count = new),
     },
-    checkbox!(
-        "distinct_organization",
-        Copies,
-        "Distinct organizations",
-        "for the cluster and each copy",
-        copies.distinct.organization
-    ),
-    checkbox!(
-        "distinct_location",
-        Copies,
-        "Distinct locations",
-        "for the cluster and each copy",
-        copies.distinct.location
-    ),
+    Field {
+        key: "distinct_organization",
+        section: Section::Copies,
+        label: "Distinct organizations",
+        hint: "for the cluster and each copy",
+        control: Control::Checkbox,
+    },
+    Field {
+        key: "distinct_location",
+        section: Section::Copies,
+        label: "Distinct locations",
+        hint: "for the cluster and each copy",
+        control: Control::Checkbox,
+    },
     Field {
         key: "bandwidth_limit",
         section: Section::Transfer,
         label: "Bandwidth limit",
         hint: "The upload rate of all nodes combined, such as 10MiB/s.",
         control: Control::Text("no limit"),
-        get: |spec| spec.bandwidth_limit.map(|rate| exact_bytes(rate) + "/s").unwrap_or_default(),
-        set: |spec, text| {
-            optional::<Rate>(text).map(|new| spec.bandwidth_limit = new.map(|new| new.0).filter(|rate| *rate > 0))
-        },
     },
     Field {
         key: "continuous",
@@ -196,8 +165,6 @@ pub static FIELDS: &[Field] = &[
         label: "Send changes every",
         hint: "Protects changes between backups, such as 5s.",
         control: Control::Text("off"),
-        get: |spec| spec.continuous.map(exact_duration).unwrap_or_default(),
-        set: |spec, text| optional::<Period>(text).map(|new| spec.continuous = new.map(|new| new.0)),
     },
     Field {
         key: "keep_journal",
@@ -205,8 +172,6 @@ pub static FIELDS: &[Field] = &[
         label: "Keep changes for",
         hint: "How far before the newest backup they are kept, such as 7d.",
         control: Control::Text("1d"),
-        get: |spec| spec.keep_journal.map(exact_duration).unwrap_or_default(),
-        set: |spec, text| optional::<Period>(text).map(|new| spec.keep_journal = new.map(|new| new.0)),
     },
     Field {
         key: "tier_after",
@@ -214,8 +179,6 @@ pub static FIELDS: &[Field] = &[
         label: "Tier after",
         hint: "Frees the local replicas of backed-up data that was not accessed for this long, such as 90d.",
         control: Control::Text("never"),
-        get: |spec| spec.tier_after.map(exact_duration).unwrap_or_default(),
-        set: |spec, text| optional::<Period>(text).map(|new| spec.tier_after = new.map(|new| new.0)),
     },
     Field {
         key: "tier_watermark",
@@ -223,8 +186,6 @@ pub static FIELDS: &[Field] = &[
         label: "Tier above",
         hint: "Frees them while the cluster is fuller than this, such as 80%.",
         control: Control::Text("never"),
-        get: |spec| spec.tier_watermark.map(|percent| format!("{percent}%")).unwrap_or_default(),
-        set: |spec, text| optional::<Percent>(text).map(|new| spec.tier_watermark = new.map(|new| new.0)),
     },
     Field {
         key: "webhook",
@@ -232,32 +193,5 @@ pub static FIELDS: &[Field] = &[
         label: "Webhook",
         hint: "A URL that receives a JSON notification on failure and on recovery.",
         control: Control::Url,
-        get: |spec| spec.schedule.webhook.clone().unwrap_or_default(),
-        set: |spec, text| optional::<Webhook>(text).map(|new| spec.schedule.webhook = new.map(|new| new.0)),
     },
 ];
-
-/// The longest single-line value, in bytes, and the most lines in a list. They bound the work of each preview.
-const LENGTH_MAX: usize = 2048;
-const LINES_MAX: usize = 1024;
-
-fn optional<T: FromStr<Err: ToString>>(text: &str) -> Result<Option<T>, String> {
-    match text.trim() {
-        "" => Ok(None),
-        text if text.len() > LENGTH_MAX => Err(format!("longer than {LENGTH_MAX} bytes")),
-        text => text.parse().map(Some).map_err(|error: T::Err| error.to_string()),
-    }
-}
-
-fn count<T: FromStr<Err: ToString>>(text: &str) -> Result<Option<T>, String> {
-    optional(text).map_err(|reason| format!("expected a whole number: {reason}"))
-}
-
-/// Parses each line that is not blank. Spaces can be part of a path or pattern, so lines are not trimmed.
-fn list<T: FromStr<Err: ToString>>(text: &str) -> Result<Vec<T>, String> {
-    if text.lines().count() > LINES_MAX {
-        return Err(format!("more than {LINES_MAX} lines: use `holdfast policy update` for such a list"));
-    }
-    let lines = text.lines().filter(|line| !line.trim().is_empty());
-    lines.map(|line| line.parse().map_err(|error: T::Err| error.to_string())).collect()
-}

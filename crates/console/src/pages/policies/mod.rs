@@ -9,6 +9,7 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use maud::{Markup, html};
+use policy::schedule;
 use serde::Deserialize;
 use types::{Policy, PolicyId, PolicySpec};
 use wire::v1;
@@ -152,11 +153,11 @@ fn run_options(page: &Page, policy: &Policy) -> Markup {
 
 /// Lists the settings that differ from their defaults.
 fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
-    let set = FIELDS.iter().map(|field| (field, (field.get)(spec))).filter(|(_, text)| !text.is_empty());
+    let set = FIELDS.iter().map(|field| (field, field.get(spec))).filter(|(_, text)| !text.is_empty());
     let facts = set.map(|(field, text)| {
         let value = match field.control {
             Control::Sites => html! {
-                @for site in spec.sites() {
+                @for &site in &spec.sites {
                     @let query = format!("site={site}&policy={}", web::name::encode(spec.name.as_bytes()));
                     div { (inventory.site_name(site)) " (" a href={ "/backups?" (query) } { "backups" } ")" }
                 }
@@ -193,10 +194,8 @@ fn url(policy: &Policy, suffix: &str) -> String {
 }
 
 async fn set_paused(page: Page, id: u64, paused: bool) -> PageResult {
-    let mut policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
-    policy.spec.schedule.paused = paused;
-    let request = v1::UpdatePolicyRequest { spec: Some(policy.spec.clone().into()) };
-    PoliciesClient::new(page.api()).update(request).await?;
+    let inventory = Inventory::fetch(&page).await?;
+    let policy = page.client().await?.pause_policy(&inventory.policy(PolicyId(id))?.spec.name, paused).await?;
     let notice = format!("{} policy {}.", if paused { "Paused" } else { "Resumed" }, name(&policy));
     Ok(page.redirect(&url(&policy, ""), &notice))
 }
@@ -214,7 +213,7 @@ async fn run(page: Page, Path(id): Path<u64>, Form(options): Form<RunOptions>) -
     let request = v1::RunBackupRequest { policy: policy.id.0, full, accept_shrunk, ..Default::default() };
     let job = BackupsClient::new(page.api()).run(request).await?.into_inner();
     // With several sites there is a job for each. No notice: it would still look like success after a failure.
-    let target = if policy.spec.copies.sites.is_empty() { format!("/jobs/{}", job.id) } else { url(&policy, "") };
+    let target = if policy.targets.len() == 1 { format!("/jobs/{}", job.id) } else { url(&policy, "") };
     Ok(page.redirect(&target, ""))
 }
 

@@ -8,7 +8,7 @@ use axum::extract::Path;
 use futures::future::join_all;
 use jiff::tz::TimeZone;
 use maud::{Markup, html};
-use schedule::{Calendar, Simulation};
+use policy::schedule::{self, Calendar, Simulation};
 use types::{Copies, PolicySpec, SiteId, Timestamp};
 use web::format;
 use wire::v1;
@@ -46,7 +46,7 @@ async fn preview(editor: &Editor, controls: Controls) -> Markup {
 
     // A new policy inherits the backups of a deleted one with the same name.
     let mut sites = Vec::new();
-    for site in spec.sites().into_iter().take(Copies::SITES_MAX) {
+    for &site in spec.sites.iter().take(Copies::SITES_MAX) {
         if !spec.name.is_empty() && editor.inventory.site(site).is_some() {
             sites.push(existing_backups(editor, &spec, site, &zone));
         }
@@ -123,7 +123,7 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
 
 /// Shows what the rules would do to the backups at a site, if it has any.
 async fn existing_backups(editor: &Editor, spec: &PolicySpec, site: SiteId, zone: &TimeZone) -> Markup {
-    let request = v1::PreviewRetentionRequest { spec: Some(PolicySpec { site, ..spec.clone() }.into()) };
+    let request = v1::PreviewRetentionRequest { spec: Some(spec.clone().into()), site: site.0 };
     let mut client = RepositoriesClient::new(editor.page.api());
     let body = match editor.page.clock().timeout(SITE_TIMEOUT, client.preview_retention(request)).await {
         Ok(Ok(response)) if response.get_ref().backups.is_empty() => return html! {},

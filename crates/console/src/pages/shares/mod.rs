@@ -73,7 +73,7 @@ async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
 async fn submit(page: &Page, form: &NewLink) -> Result<v1::CreateShareResponse, PageError> {
     let path = form.chosen.as_deref().map_or_else(|| form.path.clone().into_bytes(), name::decode);
     let expires = Some(form.expires.trim()).filter(|text| !text.is_empty());
-    let lifetime = expires.map(settings::parse_duration).transpose().map_err(PageError::invalid)?;
+    let lifetime = expires.map(policy::parse_duration).transpose().map_err(PageError::invalid)?;
     let request = v1::CreateShareRequest { path: path.into(), lifetime_seconds: lifetime.map(|time| time.as_secs()) };
     Ok(client(page).create(request).await?.into_inner())
 }

@@ -44,7 +44,7 @@ async fn list(page: Page) -> PageResult {
 
 fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerification, jobs: &[Job]) -> Markup {
     let latest = jobs.iter().find(|job| job.site == site.id);
-    let policies: Vec<_> = inventory.policies.iter().filter(|policy| policy.spec.site == site.id).collect();
+    let policies: Vec<_> = inventory.policies.iter().filter(|policy| policy.spec.sites.contains(&site.id)).collect();
     let labels = [site.organization.as_str(), site.location.as_str()];
     html! {
         tr {

@@ -4,7 +4,7 @@
 
 use types::{
     CommitPart, CommitTicket, Epoch, Fence, Job, JobId, JobPhase, JobStep, JobTotals, NodeId, OperationError,
-    PhaseFault, Policy, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
+    PhaseFault, PolicyTarget, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
 };
 
 /// The records that a job step reads and writes.
@@ -12,7 +12,7 @@ use types::{
 pub struct Records {
     pub job: Job,
     pub site: Site,
-    pub policy: Policy,
+    pub policy: PolicyTarget,
 }
 
 /// A change to a snapshot's reference count.
@@ -69,8 +69,8 @@ impl Step<'_> {
 }
 
 /// Returns the name of a job's snapshot.
-pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
-    format!("backup-{}-{}-job-{id}", policy.spec.name, site.state.epoch.next())
+pub fn snapshot_name(id: JobId, policy: &str, site: &Site) -> String {
+    format!("backup-{policy}-{}-job-{id}", site.state.epoch.next())
 }
 
 /// Starts a job on a newly taken snapshot: assigns an epoch and a fencing token, and pins the snapshot and the base.
@@ -83,9 +83,9 @@ pub fn start(
     full: bool,
     snapshot: &Snapshot,
     mut site: Site,
-    policy: Policy,
+    policy: PolicyTarget,
 ) -> Transition {
-    let full = full || policy.needs_full;
+    let full = full || policy.target.needs_full;
     site.state.epoch = site.state.epoch.next();
     site.state.fence = site.state.fence.next();
     let job = Job {
@@ -93,15 +93,15 @@ pub fn start(
         policy: policy.id,
         site: site.id,
         // Set ids are revisions; a job id could collide with the set of another policy.
-        set: if full { SetId(snapshot.revision.0) } else { policy.set },
+        set: if full { SetId(snapshot.revision.0) } else { policy.target.set },
         definition: policy.spec.definition.clone(),
         epoch: site.state.epoch,
         fence: site.state.fence,
         takeovers: 0,
         coordinator,
         snapshot: snapshot.id,
-        base: policy.base.filter(|_| !full),
-        base_snapshot: policy.base_snapshot.filter(|_| !full),
+        base: policy.target.base.filter(|_| !full),
+        base_snapshot: policy.target.base_snapshot.filter(|_| !full),
         shrinkage,
         phase: JobPhase::Packing,
         totals: JobTotals::default(),
@@ -181,8 +181,8 @@ fn prepare_commit(
         return Err(OperationError::InUse { what, name, by, user });
     }
     let wrong = |part, given, current| Err(OperationError::WrongCommit { job: job.id, part, given, current });
-    if job.set == policy.set && job.base != policy.base {
-        return wrong(CommitPart::Base, job.base.map(Epoch::get), policy.base.map(Epoch::get));
+    if job.set == policy.target.set && job.base != policy.target.base {
+        return wrong(CommitPart::Base, job.base.map(Epoch::get), policy.target.base.map(Epoch::get));
     }
     let head = site.state.head.as_ref().map(|head| head.number);
     if parent != head {
@@ -202,14 +202,14 @@ fn prepare_commit(
 fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transition {
     let Records { job, site, policy } = &mut records;
     let mut snapshots: Vec<_> = job.base_snapshot.map(SnapshotStep::Unpin).into_iter().collect();
-    snapshots.extend(policy.base_snapshot.map(SnapshotStep::Release));
-    policy.set = job.set;
-    policy.needs_full = false;
-    policy.base = Some(job.epoch);
-    policy.base_snapshot = Some(job.snapshot);
-    policy.base_definition = Some(job.definition.clone());
-    policy.base_lins = job.totals.lins_in_set;
-    policy.base_unreadable = std::mem::take(&mut job.totals.unreadable);
+    snapshots.extend(policy.target.base_snapshot.map(SnapshotStep::Release));
+    policy.target.set = job.set;
+    policy.target.needs_full = false;
+    policy.target.base = Some(job.epoch);
+    policy.target.base_snapshot = Some(job.snapshot);
+    policy.target.base_definition = Some(job.definition.clone());
+    policy.target.base_lins = job.totals.lins_in_set;
+    policy.target.base_unreadable = std::mem::take(&mut job.totals.unreadable);
     site.state.pending = None;
     site.state.pruned.get_or_insert(now);
     site.state.head = Some(ticket.commit.clone());
@@ -223,7 +223,7 @@ fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
     let job = &mut records.job;
     let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];
     snapshots.extend(job.base_snapshot.map(SnapshotStep::Unpin));
-    records.policy.needs_full = matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.set;
+    records.policy.target.needs_full = matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.target.set;
     job.totals.unreadable.clear();
     job.phase = phase;
     job.finished = Some(now);

@@ -19,17 +19,21 @@ fn site() -> Site {
     site
 }
 
-fn policy() -> Policy {
-    Policy {
+fn policy() -> PolicyTarget {
+    PolicyTarget {
         id: PolicyId(5),
         spec: PolicySpec::new("daily", SiteId(4), &["/"]),
-        set: SetId(5),
-        base_definition: None,
-        base: Some(Epoch(6)),
-        base_snapshot: Some(FIRST_BASE),
-        base_lins: 70,
-        base_unreadable: Vec::new(),
-        needs_full: false,
+        target: types::Target {
+            site: SiteId(4),
+            open_job: None,
+            set: SetId(5),
+            base_definition: None,
+            base: Some(Epoch(6)),
+            base_snapshot: Some(FIRST_BASE),
+            base_lins: 70,
+            base_unreadable: Vec::new(),
+            needs_full: false,
+        },
     }
 }
 
@@ -44,7 +48,7 @@ fn ticket(number: u64) -> CommitTicket {
 fn started() -> Records {
     let snapshot = Snapshot {
         id: SnapshotId(20),
-        name: snapshot_name(JobId(20), &policy(), &site()),
+        name: snapshot_name(JobId(20), "daily", &site()),
         revision: Revision(20),
         created: NOW,
         state: SnapshotState::Live,
@@ -68,7 +72,7 @@ fn start_assigns_next_epoch_and_fence() {
     assert_eq!((records.job.epoch, records.job.fence), (Epoch(7), Fence(10)));
     assert_eq!((records.site.state.epoch, records.site.state.fence), (Epoch(7), Fence(10)));
     assert_eq!((records.job.base, records.job.base_snapshot), (Some(Epoch(6)), Some(FIRST_BASE)));
-    assert_eq!(snapshot_name(JobId(20), &policy(), &site()), "backup-daily-7-job-20");
+    assert_eq!(snapshot_name(JobId(20), "daily", &site()), "backup-daily-7-job-20");
 }
 
 #[test]
@@ -118,10 +122,13 @@ fn confirm_updates_site_head_and_policy_base() {
     let totals = JobTotals { lins_in_set: 80, ..JobTotals::default() };
     let counted = after(&[Step::Progress(&totals), Step::Seal, Step::PrepareCommit(Some(3), &ticket(4))]);
     let Transition { records, snapshots } = step(counted, &Step::Confirm, LATER).unwrap();
-    assert_eq!(records.policy.base_lins, 80);
+    assert_eq!(records.policy.target.base_lins, 80);
     assert_eq!(records.site.state.head, Some(reference(4)));
     assert_eq!(records.site.state.pending, None);
-    assert_eq!((records.policy.base, records.policy.base_snapshot), (Some(Epoch(7)), Some(SnapshotId(20))));
+    assert_eq!(
+        (records.policy.target.base, records.policy.target.base_snapshot),
+        (Some(Epoch(7)), Some(SnapshotId(20)))
+    );
     assert_eq!(records.job.phase, JobPhase::Succeeded(reference(4)));
     assert_eq!(records.job.finished, Some(LATER));
     assert_eq!(snapshots, [SnapshotStep::Unpin(FIRST_BASE), SnapshotStep::Release(FIRST_BASE)]);
@@ -131,7 +138,10 @@ fn confirm_updates_site_head_and_policy_base() {
 fn failure_releases_snapshot_and_keeps_base() {
     for ending in [Step::Fail("disk full"), Step::Cancel] {
         let Transition { records, snapshots } = step(after(&[Step::Seal]), &ending, LATER).unwrap();
-        assert_eq!((records.policy.base, records.policy.base_snapshot), (Some(Epoch(6)), Some(FIRST_BASE)));
+        assert_eq!(
+            (records.policy.target.base, records.policy.target.base_snapshot),
+            (Some(Epoch(6)), Some(FIRST_BASE))
+        );
         assert_eq!(snapshots, [SnapshotStep::Release(SnapshotId(20)), SnapshotStep::Unpin(FIRST_BASE)]);
         assert_eq!(records.site.state.epoch, Epoch(7), "epochs are never reused");
     }
@@ -164,7 +174,7 @@ fn commit_must_follow_base_and_head() {
     pending.site.state.pending = Some(JobId(19));
     assert!(rejection(pending, Some(3), 4).contains("the commit of job 19 is pending"));
     let mut moved = sealed.clone();
-    moved.policy.base = Some(Epoch(8));
+    moved.policy.target.base = Some(Epoch(8));
     assert!(rejection(moved, Some(3), 4).contains("its base backup is 6, expected 8"));
     assert!(rejection(sealed.clone(), Some(2), 3).contains("its parent commit is 2, expected 3"));
     assert!(rejection(sealed.clone(), None, 1).contains("its parent commit is none, expected 3"));

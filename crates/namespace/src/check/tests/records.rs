@@ -12,7 +12,7 @@ use crate::audit::length;
 use crate::check::check;
 use crate::schema::family::Family;
 use crate::schema::keys::{NameKey, Named, PolicyJobKey};
-use crate::schema::rows::{LastConsistencyCheck, PolicyRow, Present, QuotaRow, encode};
+use crate::schema::rows::{LastConsistencyCheck, Present, QuotaRow, encode};
 use crate::schema::tables::{AuditLog, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots};
 use crate::storage::cache::RowCache;
 use crate::storage::meta;
@@ -21,6 +21,7 @@ use crate::storage::read::Read as _;
 
 const SITE: SiteId = SiteId(900);
 const POLICY: PolicyId = PolicyId(901);
+const TARGET: types::TargetId = types::TargetId { policy: POLICY, site: SITE };
 const JOB: JobId = JobId(902);
 
 fn name(named: Named, name: &str) -> NameKey {
@@ -52,8 +53,9 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
     let base = Some(Epoch(1));
     let base_snapshot = Some(fixture.first);
     let set = SetId(POLICY.0);
-    let policy = Policy { base, base_snapshot, ..Policy::new(POLICY, set, PolicySpec::new("policy", SITE, &["/"])) };
-    rows.put::<Policies>(&POLICY, &PolicyRow { policy, open_job: Some(JOB) });
+    let target = types::Target { base, base_snapshot, open_job: Some(JOB), ..types::Target::new(SITE, set) };
+    let policy = Policy::new(POLICY, PolicySpec::new("policy", SITE, &["/"]));
+    rows.put::<Policies>(&POLICY, &Policy { targets: vec![target], ..policy });
     rows.put::<Names>(&name(Named::Policy, "policy"), &POLICY.0);
     let job = Job {
         id: JOB,
@@ -76,7 +78,7 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
     };
     rows.put::<Jobs>(&JOB, &job);
     rows.edit_progress(|progress| progress.last_ids.job = JOB.0);
-    rows.put::<PolicyJobs>(&PolicyJobKey { policy: POLICY, job: JOB }, &Present);
+    rows.put::<PolicyJobs>(&PolicyJobKey { target: TARGET, job: JOB }, &Present);
     for (id, pins) in [(fixture.first, 2), (fixture.second, 1)] {
         let mut row = fixture.database.row::<Snapshots>(&id).unwrap().unwrap();
         row.snapshot.pins = pins;
@@ -119,7 +121,7 @@ fn detects_name_index_mismatch() {
     }
 }
 
-fn edit_policy(rows: &mut Rows<'_>, what: impl FnOnce(&mut PolicyRow)) {
+fn edit_policy(rows: &mut Rows<'_>, what: impl FnOnce(&mut Policy)) {
     let mut row = rows.0.row::<Policies>(&POLICY).unwrap().unwrap();
     what(&mut row);
     rows.put::<Policies>(&POLICY, &row);
@@ -128,13 +130,15 @@ fn edit_policy(rows: &mut Rows<'_>, what: impl FnOnce(&mut PolicyRow)) {
 #[test]
 fn detects_policy_job_mismatch() {
     let fixture = Fixture::new();
-    let idle = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = None);
+    let idle = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.targets[0].open_job = None);
     break_backup(&fixture, idle, Family::Job, "policy's open job does not match the job's phase");
-    let busy = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = Some(JobId(999)));
+    let busy = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.targets[0].open_job = Some(JobId(999)));
     break_backup(&fixture, busy, Family::Policy, "open job does not exist");
-    let no_site = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.spec.site = SiteId(999));
+    let no_site = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.targets[0].site = SiteId(999));
     break_backup(&fixture, no_site, Family::Policy, "site does not exist");
-    let listed = PolicyJobKey { policy: POLICY, job: JOB };
+    let no_target = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.spec.sites.push(SiteId(999)));
+    break_backup(&fixture, no_target, Family::Policy, "targets do not match the sites");
+    let listed = PolicyJobKey { target: TARGET, job: JOB };
     let unlisted = |rows: &mut Rows<'_>| rows.delete::<PolicyJobs>(&listed);
     break_backup(&fixture, unlisted, Family::Job, "job is missing from its policy's job list");
     let unknown = |rows: &mut Rows<'_>| rows.put::<PolicyJobs>(&PolicyJobKey { job: JobId(999), ..listed }, &Present);

@@ -17,7 +17,7 @@ mod repair;
 use bytes::Bytes;
 use types::{
     BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, ScheduleId, SessionId, SiteId,
-    SnapshotId,
+    SnapshotId, TargetId,
 };
 
 use crate::schema::family::Family;
@@ -366,21 +366,29 @@ impl Key for JobObjectKey {
     }
 }
 
-/// Indexes jobs by policy.
+/// Indexes jobs by policy and site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyJobKey {
-    pub policy: PolicyId,
+    pub target: TargetId,
     pub job: JobId,
+}
+
+impl PolicyJobKey {
+    /// Returns the keys of a target's jobs.
+    pub fn of(target: TargetId) -> KeyRange {
+        KeyRange::prefix(numbers(&[target.policy.0, target.site.0]))
+    }
 }
 
 impl Key for PolicyJobKey {
     fn encode(&self) -> Vec<u8> {
-        numbers(&[self.policy.0, self.job.0])
+        numbers(&[self.target.policy.0, self.target.site.0, self.job.0])
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let key = Self { policy: PolicyId(reader.number()?), job: JobId(reader.number()?) };
+        let target = TargetId { policy: PolicyId(reader.number()?), site: SiteId(reader.number()?) };
+        let key = Self { target, job: JobId(reader.number()?) };
         reader.end(key)
     }
 }
@@ -457,7 +465,7 @@ mod tests {
         assert_round_trip(&UnderReplicatedKey { pg: PgId(1), block, node: NodeId(3) });
         assert_round_trip(&FreedKey { node: NodeId(3), replica: FreedReplica { since: 5, block } });
         assert_round_trip(&JobObjectKey { job: JobId(3), name: "objects/0".into() });
-        assert_round_trip(&PolicyJobKey { policy: PolicyId(3), job: JobId(9) });
+        assert_round_trip(&PolicyJobKey { target: TargetId { policy: PolicyId(3), site: SiteId(5) }, job: JobId(9) });
         assert_round_trip(&NameKey { named: Named::Policy, name: "daily".into() });
     }
 

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
-    Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, JobId, Lin,
-    LockMode, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot, SnapshotId, Tail,
+    Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, Lin,
+    LockMode, OperationError, Outcome, PgId, PublishedExtent, Revision, ScheduleId, Snapshot, SnapshotId, Tail,
     Timestamp, encoding,
 };
 
@@ -348,14 +348,6 @@ pub struct BacklogRow {
 pub struct MissingRow {
     /// The urgency under which it is in the repair queue: the replicas that the block had when the row was written.
     pub replicas_left: u8,
-}
-
-/// A policy and its internal state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PolicyRow {
-    pub policy: Policy,
-    /// The running job, if any.
-    pub open_job: Option<JobId>,
 }
 
 /// The apply position and global counters, written with every batch.

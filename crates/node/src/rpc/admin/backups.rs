@@ -55,11 +55,9 @@ impl Backups for BackupsService {
 /// Returns the newest `limit` jobs, newest first.
 fn newest_jobs(view: &namespace::View, policy: Option<PolicyId>, limit: usize) -> Result<Vec<Job>, ClusterError> {
     let mut newest = std::collections::VecDeque::with_capacity(limit);
-    let records = view.policies()?;
-    let name = |id| records.iter().find(|record| record.id == id).map(|record| &record.spec.name);
     for job in view.jobs() {
         let job = job?;
-        if policy.is_none_or(|policy| name(job.policy) == name(policy)) {
+        if policy.is_none_or(|policy| job.policy == policy) {
             if newest.len() == limit {
                 newest.pop_front();
             }

@@ -1,46 +1,60 @@
 //! The `Policies` service: manages what is backed up, when and where.
 
-use std::collections::BTreeSet;
-
 use cluster::ClusterError;
 use tonic::{Request, Response, Status};
-use types::{Copies, Name, Operation, Outcome, PolicyId, PolicySpec, Registration};
+use types::{Operation, Outcome, PolicyId, PolicySpec, Registration};
 use wire::v1::policies_server::Policies;
-use wire::{Failure, v1};
+use wire::{Failure, Page, v1};
 
 use crate::rpc::{idempotency_key, invalid_setting, principal, service};
 
 service!(PoliciesService);
+
+impl PoliciesService {
+    async fn find(&self, name: String) -> Result<types::Policy, Status> {
+        Ok(self.daemon.member()?.state.read(move |view| view.policy_by_name(&name)).await?)
+    }
+}
 
 #[tonic::async_trait]
 impl Policies for PoliciesService {
     async fn create(&self, request: Request<v1::CreatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
-        let create = Registration::CreatePolicy(validated(request.into_inner().spec)?);
+        let create = Registration::CreatePolicy(validated(request.into_inner().spec.unwrap_or_default())?);
         match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Register(create))).await? {
             Outcome::Policy(policy) => Ok(Response::new(policy.into())),
             other => Err(ClusterError::unexpected("CreatePolicy", &other).into()),
         }
     }
 
-    async fn update(
-        &self,
-        request: Request<v1::UpdatePolicyRequest>,
-    ) -> Result<Response<v1::UpdatePolicyResponse>, Status> {
-        let principal = principal(&request)?;
-        let update = Registration::UpdatePolicy(validated(request.into_inner().spec)?);
-        self.daemon.member()?.state.propose_for(principal, Operation::Register(update)).await?;
-        Ok(Response::new(v1::UpdatePolicyResponse {}))
+    async fn get(&self, request: Request<v1::GetPolicyRequest>) -> Result<Response<v1::Policy>, Status> {
+        Ok(Response::new(self.find(request.into_inner().name).await?.into()))
     }
 
     async fn list(
         &self,
-        _request: Request<v1::ListPoliciesRequest>,
+        request: Request<v1::ListPoliciesRequest>,
     ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        let policies = self.daemon.member()?.state.read(|view| view.policies()).await?;
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let mut policies = self.daemon.member()?.state.read(|view| view.policies()).await?;
+        let next_page_token = page.select(&mut policies, |policy| policy.id);
         let policies = policies.into_iter().map(Into::into).collect();
-        Ok(Response::new(v1::ListPoliciesResponse { policies }))
+        Ok(Response::new(v1::ListPoliciesResponse { policies, next_page_token }))
+    }
+
+    async fn update(&self, request: Request<v1::UpdatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
+        let principal = principal(&request)?;
+        let v1::UpdatePolicyRequest { spec, update_mask, etag } = request.into_inner();
+        let update = spec.unwrap_or_default();
+        let name = update.name.clone();
+        let current = self.find(name.clone()).await?;
+        // The state machine compares it, because only that can tell a retry from a conflict.
+        let modified = wire::etag_revision(&etag, current.modified)?;
+        let spec = validated(wire::apply_mask(&current.spec.into(), update, update_mask)?)?;
+        let update = Registration::UpdatePolicy { spec, modified };
+        self.daemon.member()?.state.propose_for(principal, Operation::Register(update)).await?;
+        Ok(Response::new(self.find(name).await?.into()))
     }
 
     async fn delete(
@@ -54,40 +68,8 @@ impl Policies for PoliciesService {
     }
 }
 
-/// Validates the fields that the state machine treats as opaque.
-fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
-    let mut spec = PolicySpec::from(spec.unwrap_or_default());
-    schedule::validate_name(&spec.name).and(schedule::validate(&spec.schedule)).map_err(invalid_setting)?;
-    if let Some(path) = spec.definition.paths.iter().find(|path| !is_normalized(path)) {
-        return Err(invalid_setting(format!(
-            "invalid path {path:?}: use an absolute path without `.`, `..` or extra slashes"
-        )));
-    }
-    backup::validate_excludes(&spec.definition.excludes).map_err(invalid_setting)?;
-    if spec.bandwidth_limit == Some(0) {
-        return Err(invalid_setting("the bandwidth limit must be positive; omit it for no limit"));
-    }
-    let sites = spec.sites();
-    if sites.len() > Copies::SITES_MAX || BTreeSet::from_iter(&sites).len() < sites.len() {
-        return Err(invalid_setting(format!("a policy takes up to {} sites, each once", Copies::SITES_MAX)));
-    }
-    if !(1..=sites.len()).contains(&spec.required_copies()) {
-        return Err(invalid_setting(format!(
-            "too few sites: each copy needs its own, so the number of copies must be from 1 to {}",
-            sites.len()
-        )));
-    }
-    spec.set_sites(sites);
-    if spec.continuous.is_some_and(|interval| interval.is_zero()) {
-        return Err(invalid_setting("the interval of continuous protection must be positive"));
-    }
-    if spec.tier_watermark.is_some_and(|percent| !(1..100).contains(&percent)) {
-        return Err(invalid_setting("the tiering watermark must be a percentage from 1 to 99"));
-    }
+fn validated(message: v1::PolicySpec) -> Result<PolicySpec, Failure> {
+    let spec = PolicySpec::try_from(message)?;
+    policy::validate(&spec).map_err(invalid_setting)?;
     Ok(spec)
-}
-
-fn is_normalized(path: &str) -> bool {
-    let is_name = |name: &str| Name::new(name.to_owned()).is_ok();
-    path.strip_prefix('/').is_some_and(|names| names.is_empty() || names.split('/').all(is_name))
 }

@@ -94,8 +94,9 @@ impl Repositories for RepositoriesService {
         request: Request<v1::PreviewRetentionRequest>,
     ) -> Result<Response<v1::PreviewRetentionResponse>, Status> {
         let maintainer = self.maintainer()?;
-        let spec = request.into_inner().spec.unwrap_or_default();
-        let decisions = Box::pin(maintainer.preview_retention(spec.into())).await.map_err(Failure::from)?;
+        let v1::PreviewRetentionRequest { spec, site } = request.into_inner();
+        let spec = spec.unwrap_or_default().try_into()?;
+        let decisions = Box::pin(maintainer.preview_retention(spec, SiteId(site))).await.map_err(Failure::from)?;
         Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(Into::into).collect() }))
     }
 

@@ -1,36 +1,57 @@
 //! The `Schedules` service: manages snapshot schedules and reports the status of all schedules.
 
 use cluster::scheduler::ScheduleStatus;
+use policy::schedule;
 use tonic::{Request, Response, Status};
-use types::{Operation, ScheduleOperation, SnapshotSchedule};
+use types::{Operation, RecordKind, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;
-use wire::{Failure, v1};
+use wire::{Failure, Page, v1};
 
-use crate::rpc::{idempotency_key, invalid_setting, principal, service};
+use crate::rpc::{idempotency_key, invalid_setting, no_record, principal, service};
 
 service!(SchedulesService);
+
+impl SchedulesService {
+    async fn find(&self, name: &str) -> Result<SnapshotSchedule, Status> {
+        let schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
+        let found = schedules.into_iter().find(|schedule| schedule.name == name);
+        Ok(found.ok_or_else(|| no_record(RecordKind::SnapshotSchedule, name))?)
+    }
+}
 
 #[tonic::async_trait]
 impl Schedules for SchedulesService {
     async fn create(
         &self,
         request: Request<v1::CreateScheduleRequest>,
-    ) -> Result<Response<v1::CreateScheduleResponse>, Status> {
+    ) -> Result<Response<v1::SnapshotSchedule>, Status> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
-        let create = ScheduleOperation::Create(validated(request.into_inner().schedule)?);
-        key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Schedule(create))).await?;
-        Ok(Response::new(v1::CreateScheduleResponse {}))
+        let new = validated(request.into_inner().schedule.unwrap_or_default())?;
+        let name = new.name.clone();
+        let create = Operation::Schedule(ScheduleOperation::Create(new));
+        key.scope(self.daemon.member()?.state.propose_for(principal, create)).await?;
+        Ok(Response::new(self.find(&name).await?.into()))
+    }
+
+    async fn get(&self, request: Request<v1::GetScheduleRequest>) -> Result<Response<v1::SnapshotSchedule>, Status> {
+        Ok(Response::new(self.find(&request.get_ref().name).await?.into()))
     }
 
     async fn update(
         &self,
         request: Request<v1::UpdateScheduleRequest>,
-    ) -> Result<Response<v1::UpdateScheduleResponse>, Status> {
+    ) -> Result<Response<v1::SnapshotSchedule>, Status> {
         let principal = principal(&request)?;
-        let update = ScheduleOperation::Update(validated(request.into_inner().schedule)?);
+        let v1::UpdateScheduleRequest { schedule, update_mask } = request.into_inner();
+        let update = schedule.unwrap_or_default();
+        let name = update.name.clone();
+        let current = self.find(&name).await?;
+        let modified = wire::etag_revision(&update.etag, current.modified)?;
+        let new = validated(wire::apply_mask(&current.into(), update, update_mask)?)?;
+        let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
-        Ok(Response::new(v1::UpdateScheduleResponse {}))
+        Ok(Response::new(self.find(&name).await?.into()))
     }
 
     async fn delete(
@@ -43,9 +64,15 @@ impl Schedules for SchedulesService {
         Ok(Response::new(v1::DeleteScheduleResponse {}))
     }
 
-    async fn list(&self, _: Request<v1::ListSchedulesRequest>) -> Result<Response<v1::ListSchedulesResponse>, Status> {
-        let schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
-        Ok(Response::new(v1::ListSchedulesResponse { schedules: schedules.into_iter().map(Into::into).collect() }))
+    async fn list(
+        &self,
+        request: Request<v1::ListSchedulesRequest>,
+    ) -> Result<Response<v1::ListSchedulesResponse>, Status> {
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let mut schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
+        let next_page_token = page.select(&mut schedules, |schedule| schedule.name.clone());
+        let schedules = schedules.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ListSchedulesResponse { schedules, next_page_token }))
     }
 
     async fn status(
@@ -65,8 +92,8 @@ impl Schedules for SchedulesService {
     }
 }
 
-fn validated(message: Option<v1::SnapshotSchedule>) -> Result<SnapshotSchedule, Failure> {
-    let new = SnapshotSchedule::from(message.unwrap_or_default());
+fn validated(message: v1::SnapshotSchedule) -> Result<SnapshotSchedule, Failure> {
+    let new = SnapshotSchedule::try_from(message)?;
     schedule::validate_name(&new.name).and(schedule::validate(&new.schedule)).map_err(invalid_setting)?;
     match new.schedule.expression {
         Some(_) => Ok(new),

@@ -1,7 +1,7 @@
 //! The `Tiering` service: read keys, pins, and moves of files to and from the cloud.
 
-use cluster::ClusterError;
 use backup::sites::ReadKey;
+use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use namespace::{Need, View};
 use tiering::Progress;

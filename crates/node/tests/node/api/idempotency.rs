@@ -27,7 +27,12 @@ async fn create_all(daemons: &Daemons, node: usize) -> (v1::Snapshot, u64, u64, 
     let policy = policy.into_inner().id;
     let yearly = v1::ScheduleSpec { expression: Some("0 0 1 1 *".to_owned()), ..Default::default() };
     let retention = Some(v1::Retention { last: 1, ..Default::default() });
-    let schedule = Some(v1::SnapshotSchedule { name: "yearly".to_owned(), schedule: Some(yearly), retention });
+    let schedule = Some(v1::SnapshotSchedule {
+        name: "yearly".to_owned(),
+        schedule: Some(yearly),
+        retention,
+        ..Default::default()
+    });
     to.schedules().create(v1::CreateScheduleRequest { schedule, request_id: uuid(4) }).await.unwrap();
     to.sites().kit_exported(v1::KitExportedRequest { site }).await.unwrap();
     let job = to.backups().run(v1::RunBackupRequest { policy, request_id: uuid(5), ..Default::default() }).await;

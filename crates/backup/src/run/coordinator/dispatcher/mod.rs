@@ -12,9 +12,9 @@ use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, Objec
 
 use super::failover::SiteProblem;
 use crate::BackupContext;
-use crate::run::bandwidth::Pacer;
 use crate::plan::{PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitSpool};
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
+use crate::run::bandwidth::Pacer;
 use queues::{Next, QueuedUnit, Queues};
 
 mod queues;

@@ -10,8 +10,8 @@ use types::{Job, NodeId, Site};
 
 use super::successor::{site_and_others, transfer};
 use crate::BackupContext;
-use crate::run::coordinator::CoordinatorError;
 use crate::rpc::PeerError;
+use crate::run::coordinator::CoordinatorError;
 
 /// Stops a job from circulating among nodes that pass the probe but fail on its real requests.
 const TAKEOVERS_MAX: u32 = 8;

@@ -13,7 +13,7 @@ use repo::{BackupInfo, Listed, Repository};
 use restore::browse::BlockCache;
 use runtime::Tasks;
 use serde_json::json;
-use types::{ErrorKind, Policy, Site, SnapshotId};
+use types::{ErrorKind, PolicyTarget, Site, SnapshotId};
 use wire::v1;
 
 use self::sample::{Checker, choose};
@@ -97,11 +97,11 @@ impl Arguments {
 
 impl Drill<'_> {
     async fn run(&mut self, options: &RepositoryOptions, site: &Site) -> Result<(), CliError> {
-        let mut policies = self.session.client().policies().await?;
-        policies.retain(|policy| policy.spec.site == site.id);
+        let policies = self.session.client().policies().await?;
+        let policies: Vec<_> = policies.iter().filter_map(|policy| policy.at(site.id)).collect();
         let repository = Box::pin(options.open_head(self.output)).await?;
         for policy in &policies {
-            let Some(base) = policy.base else { continue };
+            let Some(base) = policy.target.base else { continue };
             if !repository.backups().iter().any(|backup| backup.policy == policy.spec.name && backup.epoch >= base) {
                 self.fail(format!("backup {base} of policy {} is missing", policy.spec.name));
             }
@@ -124,13 +124,19 @@ impl Drill<'_> {
     }
 
     /// Pins the snapshot that a backup is a copy of, if the cluster still has it.
-    async fn pin_snapshot(&self, backup: &BackupInfo, policies: &[Policy]) -> Result<Option<SnapshotId>, CliError> {
+    async fn pin_snapshot(
+        &self,
+        backup: &BackupInfo,
+        policies: &[PolicyTarget],
+    ) -> Result<Option<SnapshotId>, CliError> {
         let cluster = self.session.client().status().await?.cluster;
         let original =
             backup.origin.filter(|origin| origin.cluster.to_string() == cluster).map(|origin| origin.snapshot);
         // A recovered cluster has a snapshot of its own with the same contents.
-        let base =
-            policies.iter().find(|policy| policy.base == Some(backup.epoch)).and_then(|policy| policy.base_snapshot);
+        let base = policies
+            .iter()
+            .find(|policy| policy.target.base == Some(backup.epoch))
+            .and_then(|policy| policy.target.base_snapshot);
         let pinned = match original.or(base) {
             Some(snapshot) => match self.session.pin_snapshot(snapshot, "holdfast repo drill").await {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,

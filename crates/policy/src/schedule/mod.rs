@@ -1,6 +1,6 @@
 //! Scheduling decisions as pure functions: when a run is due, when it is overdue, and what retention keeps.
 //!
-//! The state is replicated by `namespace`; the leader's scheduler in `node` supplies the clock and acts on the results.
+//! The state is replicated by `namespace`; the leader's scheduler supplies the clock and acts on the results.
 
 mod calendar;
 mod retention;

@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use types::{Retention, Timestamp};
 
-use crate::utc;
+use crate::schedule::utc;
 
 /// Returns whether each item is kept, given the items' creation times, newest first.
 ///
@@ -43,7 +43,7 @@ pub fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retenti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::calendar::tests::time;
+    use crate::schedule::calendar::tests::time;
 
     #[test]
     fn each_rule_keeps_the_newest_of_its_periods_in_the_time_zone() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{RunFailure, ScheduleSpec, ScheduleState, Timestamp};
 
-use crate::{Calendar, SpecError};
+use crate::schedule::{Calendar, SpecError};
 
 /// The delay before the first retry; it doubles with each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);

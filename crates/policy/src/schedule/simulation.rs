@@ -10,7 +10,7 @@ use jiff::Span;
 use jiff::tz::TimeZone;
 use types::{Retention, Timestamp};
 
-use crate::{Calendar, retained, rules, utc};
+use crate::schedule::{Calendar, retained, rules, utc};
 
 /// The items that exist once retention has reached its steady state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ fn period_start(rule: Retention, zone: &TimeZone, slot: Timestamp) -> Option<Tim
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::calendar::tests::time;
+    use crate::schedule::calendar::tests::time;
 
     #[test]
     fn the_simulation_equals_retention_over_every_slot() {

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo};
 use types::{ScheduleSpec, Timestamp};
 
-use crate::{SpecError, time_zone};
+use crate::schedule::{SpecError, time_zone};
 
 /// The fields of a cron expression and their values. The first is optional.
 const FIELDS: [(&str, &str); 6] = [

@@ -5,7 +5,7 @@ use thiserror::Error;
 use types::ScheduleSpec;
 use url::Url;
 
-use crate::Calendar;
+use crate::schedule::Calendar;
 
 /// Leaves space for a suffix within the 255 bytes of a snapshot name.
 const NAME_LENGTH_MAX: usize = 128;

@@ -1,0 +1,16 @@
+//! What the settings of policies and snapshot schedules mean, and how people type them. Pure functions only.
+//!
+//! To add a setting, give it a field in [`types::PolicySpec`] and in the message of that name, an entry in
+//! [`PolicyPatch`], and a label in the console's form. Flags, `apply` files, `policy show` and field masks follow.
+
+pub mod exclude;
+mod patch;
+pub mod schedule;
+mod units;
+mod validate;
+mod values;
+
+pub use patch::{CHECKED, PolicyPatch, SchedulePatch, Setting};
+pub use units::{exact_bytes, exact_duration, parse_bytes, parse_duration};
+pub use validate::{PolicyError, validate};
+pub use values::{Name, Pattern, Period, RootPath, Size, fingerprint};

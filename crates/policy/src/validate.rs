@@ -1,0 +1,64 @@
+//! Validates the settings of a policy that the state machine treats as opaque.
+
+use std::collections::BTreeSet;
+
+use thiserror::Error;
+use types::{Copies, Name, PolicySpec};
+
+use crate::exclude::{self, ExcludeError};
+use crate::schedule::{self, SpecError};
+
+/// An invalid setting of a policy.
+#[derive(Debug, Error)]
+pub enum PolicyError {
+    /// The name or the schedule is invalid.
+    #[error(transparent)]
+    Schedule(#[from] SpecError),
+    /// An exclude pattern is invalid.
+    #[error(transparent)]
+    Exclude(#[from] ExcludeError),
+    /// A path is not normalized.
+    #[error("invalid path {0:?}: use an absolute path without `.`, `..` or extra slashes")]
+    Path(String),
+    /// There is no site, there are too many, or one is repeated.
+    #[error("a policy takes 1 to {} sites, each once", Copies::SITES_MAX)]
+    Sites,
+    /// The number of copies does not suit this number of sites.
+    #[error("too few sites: each copy needs its own, so the number of copies must be from 1 to {0}")]
+    Copies(usize),
+    /// A number is out of range.
+    #[error("{0}")]
+    Range(&'static str),
+}
+
+/// Returns the first invalid setting of a policy.
+pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
+    schedule::validate_name(&spec.name)?;
+    schedule::validate(&spec.schedule)?;
+    if let Some(path) = spec.definition.paths.iter().find(|path| !is_normalized(path)) {
+        return Err(PolicyError::Path(path.clone()));
+    }
+    exclude::validate(&spec.definition.excludes)?;
+    let sites = spec.sites.len();
+    if !(1..=Copies::SITES_MAX).contains(&sites) || BTreeSet::from_iter(&spec.sites).len() < sites {
+        return Err(PolicyError::Sites);
+    }
+    if !(1..=sites).contains(&spec.required_copies()) {
+        return Err(PolicyError::Copies(sites));
+    }
+    if spec.bandwidth_limit == Some(0) {
+        return Err(PolicyError::Range("the bandwidth limit must be positive; omit it for no limit"));
+    }
+    if spec.continuous.is_some_and(|interval| interval.is_zero()) {
+        return Err(PolicyError::Range("the interval of continuous protection must be positive"));
+    }
+    if spec.tier_watermark.is_some_and(|percent| !(1..100).contains(&percent)) {
+        return Err(PolicyError::Range("the tiering watermark must be a percentage from 1 to 99"));
+    }
+    Ok(())
+}
+
+fn is_normalized(path: &str) -> bool {
+    let is_name = |name: &str| Name::new(name.to_owned()).is_ok();
+    path.strip_prefix('/').is_some_and(|names| names.is_empty() || names.split('/').all(is_name))
+}
