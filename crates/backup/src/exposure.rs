@@ -78,7 +78,7 @@ pub(crate) fn exposure(
         continuous: period.is_some(),
         recovery_point: interval.or(taken).map(Into::into),
         changed: changes.oldest.is_some(),
-        seconds,
+        age: Some(wire::seconds_message(seconds)),
         files: changes.files,
         bytes: changes.bytes,
         truncated: changes.is_truncated,

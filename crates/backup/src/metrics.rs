@@ -68,7 +68,8 @@ impl BackupMetrics {
         }
         for exposure in now {
             let is_failing = exposure.continuous && exposure.problem.is_some();
-            let values = [exposure.seconds, exposure.files, exposure.bytes, u64::from(is_failing)];
+            let values =
+                [exposure.age.map_or(0, wire::whole_seconds), exposure.files, exposure.bytes, u64::from(is_failing)];
             for (family, value) in self.exposure.iter().zip(values) {
                 family.get_or_create(&labels(exposure)).set(i64::try_from(value).unwrap_or(i64::MAX));
             }

@@ -55,7 +55,7 @@ impl Decision {
 impl From<Decision> for wire::v1::RetentionDecision {
     fn from(Decision { epoch, policy, time, bytes_uploaded, reasons }: Decision) -> Self {
         let reasons = reasons.iter().map(ToString::to_string).collect();
-        Self { backup: epoch.0, policy, time_seconds: time.seconds, bytes_uploaded, reasons }
+        Self { backup: epoch.0, policy, time: Some(time.into()), bytes_uploaded, reasons }
     }
 }
 

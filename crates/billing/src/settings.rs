@@ -93,7 +93,7 @@ impl Settings {
         if self.decimals > AMOUNT_PLACES {
             return Err(invalid(format!("an amount due has at most {AMOUNT_PLACES} decimal places")));
         }
-        self.interval_seconds = request.interval_seconds.unwrap_or(self.interval_seconds);
+        self.interval_seconds = request.interval.map_or(self.interval_seconds, wire::whole_seconds);
         if !(1..=INTERVAL_SECONDS_MAX).contains(&self.interval_seconds) {
             return Err(invalid("the interval must be from 1 second to 1 day"));
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use client::Sheet;
+use invoice::Sheet;
 use rust_decimal::Decimal;
 use types::{Condition, Rank, Record};
 use wire::{Numbered as _, v1};

@@ -20,7 +20,6 @@ mod error;
 mod file;
 mod namespace;
 mod session;
-mod sheet;
 
 pub use admin::quotas::NamedQuota;
 pub use admin::verification::LostBlocks;
@@ -42,4 +41,3 @@ pub use namespace::path::{FilePath, LastLink, printable};
 pub use placement::PlacementKey;
 pub use session::directory_leases::Recalls;
 pub use session::{CHANGES_MAX, ChangeResult, Session};
-pub use sheet::Sheet;

@@ -162,7 +162,7 @@ fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1
         under_replicated_bytes,
         misplaced_bytes,
         bytes_per_second,
-        seconds_left: if left == 0 { Some(0) } else { (rate > 0).then(|| left.div_ceil(rate)) },
+        time_left: (left == 0 || rate > 0).then(|| wire::seconds_message(left.div_ceil(rate.max(1)))),
         moving_groups: moving_groups + plan.changing_groups,
     }
 }
@@ -208,7 +208,9 @@ impl Task for HealthMonitor {
             ClusterHealth::Unavailable | ClusterHealth::Unspecified => 2,
         };
         let known = [health, recovery.under_replicated_bytes, recovery.misplaced_bytes, recovery.bytes_per_second];
-        for (gauge, value) in self.gauges.iter().zip(known.map(Some).into_iter().chain([recovery.seconds_left])) {
+        for (gauge, value) in
+            self.gauges.iter().zip(known.map(Some).into_iter().chain([recovery.time_left.map(wire::whole_seconds)]))
+        {
             gauge.set(value.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX)));
         }
         let is_recovering = recovery.moving_groups > 0 || recovery.bytes_per_second > 0;

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};
+use wire::Numbered as _;
 use wire::{Failure, code, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
@@ -109,8 +110,8 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
     let link = v1::ConsoleLink {
         url: format!("{origin}{}?token=", login::PATH),
-        role: String::new(),
-        valid_seconds: LINK_LIFETIME.as_secs(),
+        role: v1::UserRole::Unspecified.into(),
+        lifetime: Some(wire::duration_message(LINK_LIFETIME)),
         node_host: host_of(&advertise).to_owned(),
         loopback_address: is_loopback.then(|| bound.to_string()),
         certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(|tls| tls.fingerprint().to_owned()),
@@ -160,12 +161,11 @@ impl v1::console_server::Console for Console {
         let running = self.running()?;
         let delegation = request.extensions().get::<Delegation>().cloned();
         let mut delegation = delegation.ok_or_else(|| Status::permission_denied("only users can sign in"))?;
-        if let Some(role) = &request.get_ref().role {
-            let role = role.parse::<UserRole>().map_err(|error| Status::invalid_argument(error.to_string()))?;
-            delegation = delegation.restrict(role)?;
+        if request.get_ref().role != 0 {
+            delegation = delegation.restrict(UserRole::from_number("role", request.get_ref().role)?)?;
         }
         tracing::info!(user = %delegation.caller(), "issued a console link");
-        let role = delegation.role().to_string();
+        let role = delegation.role().number();
         let url = format!("{}{}", running.link.url, running.sessions.create_link(delegation));
         Ok(Response::new(v1::ConsoleLink { url, role, ..running.link.clone() }))
     }

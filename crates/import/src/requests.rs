@@ -196,7 +196,7 @@ fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryErr
     let invalid = |message: String| RecoveryError::rejected(ErrorKind::InvalidRequest, message);
     let length = InvalidMessage::Length { field: "private_key", found: request.private_key.len(), expected: 32 };
     let private = PrivateKey::new(Secret::new(request.private_key.as_ref().try_into().map_err(|_| length)?));
-    let credentials = Credentials::decode(&request.credentials).map_err(|error| invalid(error.to_string()))?;
+    let credentials = request.credentials.clone().map(Credentials::from).unwrap_or_default();
     let repository = request.repository.parse().map_err(|error| invalid(format!("invalid repository ID: {error}")))?;
     let mut site = Site::proposed(String::new(), request.url.clone(), repository, Generation::READ_ONLY);
     *site.settings = request.settings.clone().unwrap_or_default().into();

@@ -4,6 +4,7 @@ use namespace::{Failure, StoreError, View};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use types::{Credentials, Export, Lin, Record, Subject, Timestamp, User};
+use wire::v1::ShareState;
 
 use crate::reader::Reader;
 use crate::slot::Slot;
@@ -63,12 +64,12 @@ pub enum Inactive {
 }
 
 impl Inactive {
-    pub const fn name(self) -> &'static str {
+    pub const fn state(self) -> ShareState {
         match self {
-            Self::Revoked => "revoked",
-            Self::Expired => "expired",
-            Self::Removed => "removed",
-            Self::Denied => "denied",
+            Self::Revoked => ShareState::Revoked,
+            Self::Expired => ShareState::Expired,
+            Self::Removed => ShareState::Removed,
+            Self::Denied => ShareState::Denied,
         }
     }
 }

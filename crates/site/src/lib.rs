@@ -10,7 +10,6 @@
 
 mod backend;
 mod cloud;
-mod credentials;
 mod dir;
 mod environment;
 mod error;
@@ -26,7 +25,6 @@ pub mod settings;
 
 pub use backend::{Backend, Reply};
 pub use cloud::Config;
-pub use credentials::{Credentials, Identity};
 pub use dir::Dir;
 pub use environment::Environment;
 pub use error::{Operation, SiteError};
@@ -36,3 +34,4 @@ pub use probe::ProbeReport;
 pub use retry::Retry;
 pub use site::{DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
 pub use testing::{FaultPlan, Faulty, Flaky, Memory, Recording, Requests, conformance};
+pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

@@ -24,6 +24,7 @@ pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
 pub use access::user::{ParseRoleError, User, UserRole};
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
+pub use backup::credentials::{SiteCredentials, SiteIdentity};
 pub use backup::import::{Anchor, Import, ImportLock, ImportStep};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::maintenance::{Maintenance, MaintenanceStep};

@@ -176,6 +176,8 @@ pub enum Registration {
         settings: Box<crate::SiteSettings>,
         /// The ID of new credentials; `None` keeps the current ones.
         credentials: Option<u64>,
+        /// The [`SiteState::modified`](crate::SiteState::modified) of the settings that it replaces.
+        modified: crate::Revision,
     },
     /// Removes a site that no policy uses. Returns [`Outcome::Done`].
     RemoveSite {

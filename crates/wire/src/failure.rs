@@ -10,56 +10,11 @@ use types::{Errno, ErrorKind, OperationError};
 use crate::convert::Numbered;
 use crate::{InvalidMessage, REQUEST_HEADER, RequestId, v1};
 
-/// Stable error codes that clients act on.
+/// Stable error codes that clients act on, generated from the enum `ErrorReason`.
 ///
 /// A state machine error's code is its variant name in snake case, or the name of the exceeded limit.
 pub mod code {
-    /// Billing has never been enabled.
-    pub const BILLING_DISABLED: &str = "billing_disabled";
-    /// The message is malformed.
-    pub const INVALID_MESSAGE: &str = "invalid_message";
-    /// The peer is unreachable, or the connection was lost.
-    pub const TRANSPORT: &str = "transport";
-    /// The node that received the request lacks the CA key, which voters have.
-    pub const NOT_AUTHORITY: &str = "not_authority";
-    /// The node that received the request has been removed from the cluster.
-    pub const NODE_REMOVED: &str = "node_removed";
-    /// The session has expired or never existed.
-    pub const NO_SESSION: &str = "no_session";
-    /// The session's leases were revoked, so the rest of its change log is void.
-    pub const FENCED: &str = "log_fenced";
-    /// Another client is still draining its change log. The wait is bounded, so the request should be repeated.
-    pub const LEASED: &str = "leased";
-    /// The block's session has ended, or the block is below the session's block mark.
-    pub const STALE_BLOCK: &str = "stale_block";
-    /// Older blocks of the session must be published or abandoned first.
-    pub const SESSION_FULL: &str = "session_full";
-    /// The change does not fit in a log entry.
-    pub const TOO_LARGE: &str = "too_large";
-    /// The placement group's membership has changed.
-    pub const STALE_PLACEMENT: &str = "stale_placement";
-    /// The placement group is not in the pool that the file's placement rule requires.
-    pub const WRONG_POOL: &str = "wrong_pool";
-    /// The block is not on a quorum of active replicas.
-    pub const TOO_FEW_REPLICAS: &str = "too_few_replicas";
-    /// The block is no longer referenced, and no node has a replica.
-    pub const NO_BLOCK: &str = "no_block";
-    /// The block is still referenced, but no node has a replica.
-    pub const LOST_BLOCK: &str = "lost_block";
-    /// The file's tail must be flushed to blocks before another append.
-    pub const TAIL_FULL: &str = "tail_full";
-    /// The range changed after it was read for a rewrite.
-    pub const RANGE_CHANGED: &str = "range_changed";
-    /// The data to be cloned is not in a block yet.
-    pub const NOT_IN_BLOCKS: &str = "not_in_blocks";
-    /// The cluster is waiting for its bootstrap nodes and cannot store files yet.
-    pub const CLUSTER_FORMING: &str = "cluster_forming";
-    /// The node has neither initialized nor joined a cluster.
-    pub const NO_CLUSTER: &str = "no_cluster";
-    /// The node is starting.
-    pub const STARTING: &str = "starting";
-    /// The node is shutting down.
-    pub const STOPPING: &str = "stopping";
+    include!(concat!(env!("OUT_DIR"), "/codes.rs"));
 }
 
 /// The field that holds the request ID.
@@ -226,7 +181,7 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::NoQuota { account } => details!("no_quota", account),
         OperationError::Leased(_) => details!(code::LEASED),
         OperationError::Deferred => details!("deferred"),
-        OperationError::LogFenced { session, given, current } => details!(code::FENCED, session, given, current),
+        OperationError::LogFenced { session, given, current } => details!(code::LOG_FENCED, session, given, current),
         OperationError::LogGap { session, given, next } => details!("log_gap", session, given, next),
         OperationError::LinNotReserved { lin } => details!("lin_not_reserved", lin),
         OperationError::WrongCommit { job, part, .. } => details!("wrong_commit", job, part = part.name()),
@@ -236,7 +191,15 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
 impl From<Failure> for v1::Error {
     fn from(failure: Failure) -> Self {
         let Failure { kind, code, message, fields, errno } = failure;
-        Self { kind: kind.number(), code, message, fields, errno: errno.map_or(0, Errno::number) }
+        let reason = v1::ErrorReason::from_str_name(&format!("ERROR_REASON_{}", code.to_ascii_uppercase()));
+        Self {
+            kind: kind.number(),
+            reason: reason.unwrap_or_default().into(),
+            code,
+            message,
+            fields,
+            errno: errno.map_or(0, Errno::number),
+        }
     }
 }
 

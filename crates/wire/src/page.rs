@@ -19,7 +19,7 @@ pub struct Page<K> {
     size: usize,
 }
 
-impl<K: FromStr + ToString + Ord> Page<K> {
+impl<K: FromStr + ToString> Page<K> {
     /// Reads the fields of a request.
     pub fn new(page_size: u32, page_token: &str) -> Result<Self, InvalidMessage> {
         let size = if page_size == 0 { PAGE_SIZE_DEFAULT } else { page_size.min(PAGE_SIZE_MAX) };
@@ -40,7 +40,10 @@ impl<K: FromStr + ToString + Ord> Page<K> {
     }
 
     /// Reduces a whole collection to this page, in ascending order of keys, and returns the token of the next one.
-    pub fn select<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> K) -> String {
+    pub fn select<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> K) -> String
+    where
+        K: Ord,
+    {
         items.retain(|item| self.after.as_ref().is_none_or(|after| key(item) > *after));
         items.sort_by_cached_key(&key);
         self.truncate(items, key)

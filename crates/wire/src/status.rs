@@ -2,15 +2,20 @@
 
 use types::Health;
 
-use crate::v1;
 use crate::v1::principal::Principal;
+use crate::{Numbered as _, v1};
 
 impl v1::ScheduleStatus {
+    /// Returns the name of the health, such as `ok` or `overdue`.
+    pub fn health_name(&self) -> &'static str {
+        Health::from_number("health", self.health).map_or("unknown", Health::name)
+    }
+
     /// Returns all that apply of the health, `running` and `paused`. If none does, returns `ok`, or `new` before the
     /// first success.
     pub fn states(&self) -> Vec<&str> {
         let states = [
-            self.problem.is_some().then_some(self.health.as_str()),
+            self.problem.is_some().then_some(self.health_name()),
             self.running_job.is_some().then_some("running"),
             self.schedule.as_ref().is_some_and(|schedule| schedule.paused).then_some("paused"),
         ];
@@ -40,6 +45,33 @@ impl v1::ClusterStatus {
             v1::ClusterHealth::Degraded => "degraded",
             v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
         }
+    }
+}
+
+impl v1::NodeStatus {
+    /// Returns `up`, `unreachable`, `down` or `out`.
+    pub fn health_name(&self) -> &'static str {
+        match self.health() {
+            v1::NodeHealth::Out => "out",
+            v1::NodeHealth::Down => "down",
+            // Its peers have not agreed that it is down, or there is no leader to record that.
+            _ if !self.reachable => "unreachable",
+            _ => "up",
+        }
+    }
+}
+
+impl v1::UserRole {
+    /// Returns the name of the role, such as `admin`.
+    pub fn name(self) -> &'static str {
+        types::UserRole::from_number("role", self.into()).map_or("unknown", types::UserRole::name)
+    }
+}
+
+impl v1::ShareState {
+    /// Returns the name of the state, such as `active`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("SHARE_STATE_").to_ascii_lowercase()
     }
 }
 

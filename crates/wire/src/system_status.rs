@@ -38,7 +38,7 @@ impl SystemStatus {
         let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = &self.schedules;
         for (kind, statuses) in [("policy", policies), ("snapshot schedule", snapshot_schedules)] {
             for status in statuses.iter().filter(|status| status.problem.is_some()) {
-                raise(format!("{kind} {} ({})", status.name, status.health), status.problem.as_slice());
+                raise(format!("{kind} {} ({})", status.name, status.health_name()), status.problem.as_slice());
             }
         }
         for v1::Exposure { policy, site, problem, .. } in exposures.iter().filter(|of| of.problem.is_some()) {

@@ -406,7 +406,14 @@ fn new_node(number: u64) -> NewNode {
 
 fn update_site(site: SiteId) -> Operation {
     let (organization, location, settings) = Default::default();
-    Operation::Register(Registration::UpdateSite { site, organization, location, settings, credentials: Some(1) })
+    Operation::Register(Registration::UpdateSite {
+        site,
+        organization,
+        location,
+        settings,
+        credentials: Some(1),
+        modified: Revision::default(),
+    })
 }
 
 fn site(name: &str) -> Site {

@@ -307,7 +307,7 @@ impl Attack {
         let brief = Certificate::create(&self.cluster, "brief", "--role viewer --valid-for 5s").endpoint(0);
         // On a slow machine, the certificate may have expired before the handshake.
         let brief = brief.connect_lazily().unwrap();
-        let list = async |to: &Connection| to.snapshots().list(v1::ListSnapshotsRequest {}).await.is_ok();
+        let list = async |to: &Connection| to.snapshots().list(v1::ListSnapshotsRequest::default()).await.is_ok();
         list(&brief).await;
         let clients = connect_all(&self.certificate);
         let viewers = connect_all(&viewer);

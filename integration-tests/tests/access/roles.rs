@@ -13,11 +13,11 @@ use super::{Certificate, DENIED};
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
 const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
-    Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
+    Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List \
     Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status \
-    Quotas/Show Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
+    Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Restores/List Audit/List Console/CreateLink Catalog/ListRetained \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Jobs/Cancel Verification/Verify \

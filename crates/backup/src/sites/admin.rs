@@ -52,6 +52,8 @@ pub struct SiteUpdate {
     pub settings: SiteSettings,
     /// The credentials that change; the others are kept.
     pub credentials: Credentials,
+    /// The revision of the settings that these replace.
+    pub modified: types::Revision,
 }
 
 impl SiteAdmin {
@@ -98,7 +100,7 @@ impl SiteAdmin {
 
     /// Changes a site, if it is usable afterwards.
     pub async fn update(&self, id: SiteId, update: SiteUpdate) -> Result<types::Site, Failure> {
-        let SiteUpdate { organization, location, settings, credentials: given } = update;
+        let SiteUpdate { organization, location, settings, credentials: given, modified } = update;
         let current = self.record(id).await?;
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
         let check = async {
@@ -119,7 +121,8 @@ impl SiteAdmin {
             return Ok(current);
         }
         let types::Site { organization, location, settings, .. } = record;
-        self.register(Registration::UpdateSite { site: id, organization, location, settings, credentials }).await
+        self.register(Registration::UpdateSite { site: id, organization, location, settings, credentials, modified })
+            .await
     }
 
     /// Tests whether this node can use a site.

@@ -113,7 +113,7 @@ impl SiteSecrets for Secrets {
         let written = match name {
             SharedSecret::Authority => return Err(name.mismatch()),
             SharedSecret::Credentials(id) => {
-                let offered = Credentials::decode(bytes).map_err(|_| name.mismatch())?;
+                let offered = Credentials::decode(bytes).ok_or_else(|| name.mismatch())?;
                 if stored(keystore, id).is_some_and(|stored| stored != offered) {
                     return Err(name.mismatch());
                 }
@@ -201,7 +201,7 @@ pub fn site_credentials(keystore: &Keystore, record: &types::Site) -> Result<Cre
 fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
     let read = keystore.site_credentials(id).inspect_err(|error| tracing::warn!(%error, "cannot read credentials"));
     let json = read.ok()?.filter(|json| !json.expose().is_empty())?;
-    Credentials::decode(json.expose().as_bytes()).ok()
+    Credentials::decode(json.expose().as_bytes())
 }
 
 fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {

@@ -244,7 +244,7 @@ impl Verification {
         };
         v1::SiteVerification {
             site: site.name.clone(),
-            interval_seconds: self.interval.as_secs(),
+            interval: Some(wire::duration_message(self.interval)),
             read_data: Some(self.read_data.into()),
             verified: time(&self.verified),
             data_read: time(&self.data_read),

@@ -28,7 +28,7 @@ pub fn price_list(settings: &Settings, pricing: &Pricing) -> v1::PriceList {
         currency: settings.currency.clone(),
         decimals: settings.decimals,
         automatic: settings.automatic,
-        interval_seconds: settings.interval_seconds,
+        interval: Some(wire::seconds_message(settings.interval_seconds)),
         lent_rate: settings.lent_rate.to_string(),
         used_rate: settings.used_rate.to_string(),
         ranks: RANKS.map(price).to_vec(),

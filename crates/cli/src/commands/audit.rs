@@ -28,13 +28,13 @@ pub struct Arguments {
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let Arguments { since, before, limit } = arguments;
-    let request = v1::ListAuditRequest { before, since: since.map(Into::into), limit };
+    let request = v1::ListAuditRequest { before, since: since.map(Into::into), page_size: limit, ..Default::default() };
     let client = invocation.connect().await?;
     let log = client.audit_log(request).await?;
     let names = NodeNames::fetch(&client).await.unwrap_or_default();
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
-    let is_last_page = log.records.len() < limit as usize;
+    let is_last_page = log.next_page_token.is_empty();
     if is_last_page && since.is_none() && log.truncated > 0 {
         let v1::ListAuditResponse { truncated, truncated_until, .. } = log;
         let line = format!("the log was truncated up to revision {truncated_until} ({truncated} events)");

@@ -1,7 +1,9 @@
 //! `holdfast console`: prints a one-time login link to the web console.
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde_json::json;
+use types::UserRole;
 
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -11,16 +13,17 @@ use crate::ui::output::{Format, Verbosity, print_stderr};
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Limit the session to this role [default: your own]
-    #[arg(long, value_parser = ["admin", "operator", "viewer"])]
-    role: Option<String>,
+    #[arg(long, value_parser = PossibleValuesParser::new(["admin", "operator", "viewer"]).try_map(|role| role.parse::<UserRole>()))]
+    role: Option<UserRole>,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let link = invocation.connect().await?.console_link(arguments.role.as_deref()).await?;
+    let link = invocation.connect().await?.console_link(arguments.role).await?;
+    let valid_seconds = link.lifetime.map_or(0, wire::whole_seconds);
     let value = json!({
         "url": link.url,
-        "role": link.role,
-        "valid_seconds": link.valid_seconds,
+        "role": link.role().name(),
+        "valid_seconds": valid_seconds,
         "certificate_sha256": link.certificate_sha256,
     });
     let output = &mut invocation.output;
@@ -32,8 +35,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     output.flush()?;
     print_stderr(format_args!(
         "Open this link within {} minutes to sign in as {}. It works once.",
-        link.valid_seconds / 60,
-        link.role
+        valid_seconds / 60,
+        link.role().name()
     ));
     if let Some(address) = &link.loopback_address {
         let port = address.rsplit(':').next().unwrap_or_default();

@@ -60,6 +60,7 @@ pub struct Create {
 
 /// Arguments of `export update`.
 #[derive(Debug, Args)]
+#[group(required = true, multiple = true, args = ["clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash"])]
 pub struct Update {
     /// Export name
     name: String,
@@ -88,7 +89,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let exports = match command {
         Command::Create(arguments) => vec![create(arguments, &client).await?],
         Command::Update(arguments) => vec![client.update_export(arguments.into()).await?],
-        Command::List => client.exports(v1::ListExportsRequest {}).await?.exports,
+        Command::List => client.exports().await?,
         Command::Show { name } => return show(name, &client, invocation).await,
         Command::Delete { name } => {
             return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
@@ -116,14 +117,15 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
 
 impl From<Update> for v1::UpdateExportRequest {
     fn from(update: Update) -> Self {
-        let setting = |on: bool, off: bool| (on || off).then_some(on);
-        let has_clients = update.no_clients || !update.clients.is_empty();
-        Self {
-            name: update.name,
-            clients: has_clients.then(|| v1::ClientNetworks { networks: texts(update.clients) }),
-            read_only: setting(update.read_only, update.read_write),
-            root_squash: setting(update.root_squash, update.no_root_squash),
-        }
+        let given = [
+            ("clients", update.no_clients || !update.clients.is_empty()),
+            ("read_only", update.read_only || update.read_write),
+            ("root_squash", update.root_squash || update.no_root_squash),
+        ];
+        let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
+        let Update { name, clients, read_only, root_squash, .. } = update;
+        let export = v1::Export { name, clients: texts(clients), read_only, root_squash, ..v1::Export::default() };
+        Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
     }
 }
 
@@ -132,10 +134,9 @@ fn texts(networks: Vec<Network>) -> Vec<String> {
 }
 
 async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
-    let v1::ListExportsResponse { exports, nfs_addresses } = client.exports(v1::ListExportsRequest {}).await?;
-    let export =
-        exports.iter().find(|export| export.name == name).ok_or(CliError::NotFound { what: "export", name })?;
-    let nfs: Vec<_> = nfs_addresses.iter().filter_map(|address| nfs_mount_command(export, address)).collect();
+    let export = &client.get_export(v1::GetExportRequest { name }).await?;
+    let nodes = client.status().await?.nodes;
+    let nfs: Vec<_> = nodes.iter().filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
     let fuse = format!("holdfast mount /mnt/{0} --export {0}", export.name);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();

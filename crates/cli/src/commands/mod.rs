@@ -265,8 +265,7 @@ fn examples(lines: &[&str]) -> String {
 
 /// Finds a site by name.
 async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
-    let found = client.sites().await?.into_iter().find(|site| site.name == name);
-    found.ok_or_else(|| CliError::NotFound { what: "site", name: name.to_owned() })
+    Ok(client.get_site(name).await?)
 }
 
 #[cfg(test)]

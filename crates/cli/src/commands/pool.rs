@@ -66,7 +66,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let request = v1::UpdatePoolRequest {
                 name,
                 replicas: settings.replicas,
-                down_timeout_seconds: settings.down_timeout.map(|timeout| timeout.as_secs()),
+                down_timeout: settings.down_timeout.map(wire::duration_message),
                 recovery_share_percent: settings.recovery_share,
             };
             let all = client.update_pool(&request).await?;
@@ -125,7 +125,7 @@ fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<
 fn summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> String {
     let replicas = text::count(pool.replicas.into(), "replica", "replicas");
     let automatic = if pool.replicas_fixed { "" } else { " (automatic)" };
-    let timeout = text::exact_duration(Duration::from_secs(all.down_timeout_seconds));
+    let timeout = text::exact_duration(Duration::from_secs(all.down_timeout.map_or(0, wire::whole_seconds)));
     let problem = if pool.problem.is_empty() { String::new() } else { format!("\n! {}", pool.problem) };
     format!(
         "pool {}: {replicas}{automatic} on {}; down timeout {timeout}, recovery share {}%{problem}",
@@ -148,7 +148,7 @@ fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
         "replicas": pool.replicas,
         "replicas_fixed": pool.replicas_fixed,
         "constraint": pool.constraint,
-        "down_timeout_seconds": all.down_timeout_seconds,
+        "down_timeout_seconds": all.down_timeout.map_or(0, wire::whole_seconds),
         "recovery_share_percent": all.recovery_share_percent,
         "placement_groups": pool.placement_groups,
         "blocks": pool.blocks,

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Value, json};
 use types::{Credentials, Timestamp, UserRole};
-use wire::v1;
+use wire::{Numbered as _, v1};
 
 use super::examples;
 use crate::config::ClusterOptions;
@@ -80,11 +80,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let users = match command {
         Command::Create(arguments) => return create(arguments, &client, invocation).await,
         Command::Renew { name, output } => return renew(name, output, &client, invocation).await,
-        Command::List => client.users(v1::ListUsersRequest {}).await?.users,
-        Command::Show { name } => {
-            let found = client.users(v1::ListUsersRequest {}).await?.users.into_iter().find(|user| user.name == name);
-            vec![found.ok_or(CliError::NotFound { what: "user", name })?]
-        }
+        Command::List => client.users().await?,
+        Command::Show { name } => vec![client.get_user(v1::GetUserRequest { name }).await?],
         Command::Revoke { name } => vec![client.revoke_user(v1::RevokeUserRequest { name }).await?],
     };
     let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
@@ -99,10 +96,10 @@ async fn create(arguments: Create, client: &Client, invocation: &mut Invocation)
     let key = NodeKey::generate()?;
     let request = v1::CreateUserRequest {
         name,
-        role: role.to_string(),
+        role: role.number(),
         exports,
         run_as: run_as.map(|credentials| credentials.to_string()),
-        lifetime_seconds: valid_for,
+        lifetime: Some(wire::seconds_message(valid_for)),
         certificate_request_pem: key.signing_request()?,
     };
     target.save(client.create_user(request).await?, &key, invocation)
@@ -164,7 +161,7 @@ impl Target {
             if is_own_file { format!("--config {}", file.display()) } else { format!("--context {}", self.context) };
         let line = format!(
             "issued a certificate for {} {}, valid until {}\nsaved it as context {:?} in {}; use it with `holdfast {selection}`",
-            user.role,
+            user.role().name(),
             user.name,
             expires(&user).map(text::time).unwrap_or_default(),
             self.context,
@@ -195,13 +192,13 @@ fn cells(user: &v1::User) -> Vec<String> {
     let name = client::printable(user.name.as_bytes());
     let run_as = user.run_as.clone().unwrap_or_default();
     let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-    [name, user.role.clone(), user.exports.join(","), run_as, expires].map(or_dash).into()
+    [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires].map(or_dash).into()
 }
 
 fn value(user: &v1::User) -> Value {
     json!({
         "name": user.name,
-        "role": user.role,
+        "role": user.role().name(),
         "exports": user.exports,
         "run_as": user.run_as,
         "expires": expires(user).map(text::decimal),

@@ -1,7 +1,9 @@
 //! Exports and users.
 
-use wire::{Connection, v1};
+use types::UserRole;
+use wire::{Connection, Numbered as _, v1};
 
+use super::all_pages;
 use crate::{Client, ClientError};
 
 /// Defines a method that sends a request unchanged, with retries, and returns the response.
@@ -27,13 +29,23 @@ impl Client {
     ///
     /// # Errors
     /// `Denied` if `role` exceeds the caller's; `Conflict` if the console is disabled.
-    pub async fn console_link(&self, role: Option<&str>) -> Result<v1::ConsoleLink, ClientError> {
+    pub async fn console_link(&self, role: Option<UserRole>) -> Result<v1::ConsoleLink, ClientError> {
         let send = |to: Connection| {
-            let request = v1::CreateLinkRequest { role: role.map(str::to_owned) };
+            let request = v1::CreateLinkRequest { role: role.map_or(0, UserRole::number) };
             async move { to.console().create_link(request).await }
         };
         // Retrying is safe: a link from a lost response is never disclosed, and expires.
         self.router().call("create a console link", send).await
+    }
+
+    /// Lists the exports by name.
+    pub async fn exports(&self) -> Result<Vec<v1::Export>, ClientError> {
+        Ok(all_pages!(self, "list the exports", exports.list(ListExportsRequest).exports).exports)
+    }
+
+    /// Lists the users by name, including revoked ones.
+    pub async fn users(&self) -> Result<Vec<v1::User>, ClientError> {
+        Ok(all_pages!(self, "list the users", users.list(ListUsersRequest).users).users)
     }
 
     rpc! {
@@ -45,8 +57,8 @@ impl Client {
         update_export(UpdateExportRequest) -> Export = exports.update, "update the export"
     }
     rpc! {
-        /// Lists the exports, and the addresses that serve them over NFS.
-        exports(ListExportsRequest) -> ListExportsResponse = exports.list, "list the exports"
+        /// Returns an export.
+        get_export(GetExportRequest) -> Export = exports.get, "get the export"
     }
     rpc! {
         /// Deletes an export, but not its files.
@@ -61,8 +73,8 @@ impl Client {
         renew_user(RenewUserRequest) -> UserCertificate = users.renew, "renew the certificate"
     }
     rpc! {
-        /// Lists the users, including revoked ones.
-        users(ListUsersRequest) -> ListUsersResponse = users.list, "list the users"
+        /// Returns a user.
+        get_user(GetUserRequest) -> User = users.get, "get the user"
     }
     rpc! {
         /// Revokes all certificates of a user.

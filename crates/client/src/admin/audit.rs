@@ -5,9 +5,10 @@ use wire::{Connection, v1};
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Lists audit records, newest first.
+    /// Lists one page of audit records, newest first.
     pub async fn audit_log(&self, request: v1::ListAuditRequest) -> Result<v1::ListAuditResponse, ClientError> {
-        let send = |to: Connection| async move { to.audit().list(request).await };
+        let request = &request;
+        let send = |to: Connection| async move { to.audit().list(request.clone()).await };
         self.router().call("read the audit log", send).await
     }
 }

@@ -22,8 +22,6 @@ use wire::{Connection, Failure, InvalidMessage, each, v1};
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
-const JOBS_PER_CALL: u32 = 1024;
-
 /// Calls a `List` method for every page, and returns the last response with the items of all.
 macro_rules! all_pages {
     ($client:expr, $action:expr, $service:ident.$method:ident($request:ident).$items:ident) => {{
@@ -128,8 +126,15 @@ impl Client {
     /// Lists all snapshots.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
-        let send = |to: Connection| async move { to.snapshots().list(v1::ListSnapshotsRequest {}).await };
-        checked(action, each(self.router().call(action, send).await?.snapshots))
+        checked(action, each(all_pages!(self, action, snapshots.list(ListSnapshotsRequest).snapshots).snapshots))
+    }
+
+    /// Returns a snapshot by name.
+    pub async fn get_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
+        let action = "get the snapshot";
+        let send =
+            |to: Connection| async move { to.snapshots().get(v1::GetSnapshotRequest { name: name.to_owned() }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
     }
 
     /// Starts to list the paths that differ between an older and a newer snapshot.
@@ -189,8 +194,14 @@ impl Client {
     /// Lists all sites.
     pub async fn sites(&self) -> Result<Vec<Site>, ClientError> {
         let action = "list the sites";
-        let send = |to: Connection| async move { to.sites().list(v1::ListSitesRequest {}).await };
-        checked(action, each(self.router().call(action, send).await?.sites))
+        checked(action, each(all_pages!(self, action, sites.list(ListSitesRequest).sites).sites))
+    }
+
+    /// Returns a site by name.
+    pub async fn get_site(&self, name: &str) -> Result<Site, ClientError> {
+        let action = "get the site";
+        let send = |to: Connection| async move { to.sites().get(v1::GetSiteRequest { name: name.to_owned() }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
     }
 
     /// Removes a site and leaves its repository in place.
@@ -239,11 +250,15 @@ impl Client {
         checked(action, self.router().call(action, send).await?.try_into())
     }
 
-    /// Lists backup jobs, newest first, optionally of one policy only.
+    /// Lists the newest page of backup jobs, optionally of one policy only.
     pub async fn backup_jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
         let action = "list the jobs";
-        let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_PER_CALL };
-        let send = |to: Connection| async move { to.backups().list(request).await };
+        let request = &v1::ListBackupsRequest {
+            policy: policy.map(PolicyId::get),
+            page_size: wire::PAGE_SIZE_MAX,
+            ..Default::default()
+        };
+        let send = |to: Connection| async move { to.backups().list(request.clone()).await };
         checked(action, each(self.router().call(action, send).await?.jobs))
     }
 }

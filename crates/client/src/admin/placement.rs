@@ -3,6 +3,7 @@
 use types::{Constraint, Lin, NodeId, SnapshotId};
 use wire::{Connection, v1};
 
+use super::all_pages;
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
@@ -39,8 +40,10 @@ impl Client {
 
     /// Lists the placement rules by path.
     pub async fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClientError> {
-        let send = |to: Connection| async move { to.placement().list_rules(v1::ListRulesRequest {}).await };
-        Ok(self.router().call("list the placement rules", send).await?.rules)
+        let mut rules =
+            all_pages!(self, "list the placement rules", placement.list_rules(ListRulesRequest).rules).rules;
+        rules.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(rules)
     }
 
     /// Returns the rule that governs an inode, and where a file's data is.

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use types::{Account, Limits, Quota};
 use wire::{Connection, InvalidMessage, v1};
 
+use super::all_pages;
 use crate::{Client, ClientError};
-
-const QUOTAS_PER_CALL: u32 = 1024;
 
 /// A quota and the path of its directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,28 +34,16 @@ impl Client {
     /// `NotFound` if the account has no quota.
     pub async fn quota(&self, account: Account) -> Result<NamedQuota, ClientError> {
         let action = "get the quota";
-        let request = v1::ShowQuotaRequest { account: Some(account.into()) };
-        let send = |to: Connection| async move { to.quotas().show(request).await };
+        let request = v1::GetQuotaRequest { account: Some(account.into()) };
+        let send = |to: Connection| async move { to.quotas().get(request).await };
         named(action, self.router().call(action, send).await?)
     }
 
     /// Lists directory quotas by LIN, then user quotas by UID.
     pub async fn quotas(&self) -> Result<Vec<NamedQuota>, ClientError> {
         let action = "list the quotas";
-        let mut quotas: Vec<NamedQuota> = Vec::new();
-        loop {
-            let after = quotas.last().map(|last| last.quota.account.into());
-            let request = v1::ListQuotasRequest { after, limit: QUOTAS_PER_CALL };
-            let send = |to: Connection| async move { to.quotas().list(request).await };
-            let page = self.router().call(action, send).await?.quotas;
-            let is_last = page.len() < QUOTAS_PER_CALL as usize;
-            for quota in page {
-                quotas.push(named(action, quota)?);
-            }
-            if is_last {
-                return Ok(quotas);
-            }
-        }
+        let quotas = all_pages!(self, action, quotas.list(ListQuotasRequest).quotas).quotas;
+        quotas.into_iter().map(|quota| named(action, quota)).collect()
     }
 
     /// Removes a quota.
@@ -64,9 +51,9 @@ impl Client {
     /// # Errors
     /// `NotFound` if the account has no quota.
     pub async fn remove_quota(&self, account: Account) -> Result<(), ClientError> {
-        let request = v1::RemoveQuotaRequest { account: Some(account.into()) };
-        let send = |to: Connection| async move { to.quotas().remove(request).await };
-        self.router().call("remove the quota", send).await.map(drop)
+        let request = v1::DeleteQuotaRequest { account: Some(account.into()) };
+        let send = |to: Connection| async move { to.quotas().delete(request).await };
+        self.router().call("delete the quota", send).await.map(drop)
     }
 }
 

@@ -3,20 +3,29 @@
 use wire::{Connection, v1};
 
 use super::access::rpc;
+use super::all_pages;
 use crate::{Client, ClientError};
 
 impl Client {
+    /// Lists the share links that the caller may manage, newest first.
+    pub async fn shares(&self) -> Result<Vec<v1::Share>, ClientError> {
+        Ok(all_pages!(self, "list the share links", shares.list(ListSharesRequest).shares).shares)
+    }
+
+    /// Lists the sponsor slots, the most viewed first.
+    pub async fn slots(&self) -> Result<v1::ListSlotsResponse, ClientError> {
+        let mut list = all_pages!(self, "list the slots", shares.list_slots(ListSlotsRequest).slots);
+        list.slots.sort_by_key(|slot| std::cmp::Reverse(slot.total.unwrap_or_default().views));
+        Ok(list)
+    }
+
     rpc! {
         /// Publishes a file or directory, and returns the secret link.
         create_share(CreateShareRequest) -> CreateShareResponse = shares.create, "share the path"
     }
     rpc! {
-        /// Lists the share links that the caller may manage.
-        shares(ListSharesRequest) -> ListSharesResponse = shares.list, "list the share links"
-    }
-    rpc! {
         /// Returns a share link with its figures by content and region.
-        share(ShareRequest) -> Share = shares.show, "show the share link"
+        share(ShareRequest) -> Share = shares.get, "show the share link"
     }
     rpc! {
         /// Revokes a share link.
@@ -29,10 +38,6 @@ impl Client {
     rpc! {
         /// Withdraws the offer of a sponsor slot.
         withdraw_slot(ShareRequest) -> Slot = shares.withdraw_slot, "withdraw the slot"
-    }
-    rpc! {
-        /// Lists the sponsor slots.
-        slots(ListSlotsRequest) -> ListSlotsResponse = shares.list_slots, "list the slots"
     }
     rpc! {
         /// Books a sponsor slot.

@@ -57,14 +57,14 @@ pub async fn update_pool(
     principal: Principal,
     request: v1::UpdatePoolRequest,
 ) -> Result<(), ClusterError> {
-    let v1::UpdatePoolRequest { name, replicas, down_timeout_seconds, recovery_share_percent } = request;
+    let v1::UpdatePoolRequest { name, replicas, down_timeout, recovery_share_percent } = request;
     let read =
         |view: View| Ok::<_, ClusterError>((view.pools()?, view.record::<RecoverySettings>(RecoverySettings::NAME)?));
     let (pools, stored) = state.read(read).await?;
     let pool = pools.iter().find(|pool| pool.name() == name).ok_or_else(|| no_pool(&name))?.id;
     let before = stored.as_ref().map(|stored| stored.value).unwrap_or_default();
     let settings = RecoverySettings {
-        down_timeout_seconds: down_timeout_seconds.unwrap_or(before.down_timeout_seconds),
+        down_timeout_seconds: down_timeout.map_or(before.down_timeout_seconds, wire::whole_seconds),
         share_percent: recovery_share_percent.unwrap_or(before.share_percent),
     };
     check_settings(settings)?;
@@ -122,7 +122,7 @@ pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::
     let topology = with_space(topology, &statuses);
     Ok(v1::ListPoolsResponse {
         pools: topology.pools.iter().map(|pool| describe(&topology, &nodes, pool)).collect(),
-        down_timeout_seconds: settings.down_timeout_seconds,
+        down_timeout: Some(wire::seconds_message(settings.down_timeout_seconds)),
         recovery_share_percent: settings.share_percent,
     })
 }

@@ -3,7 +3,7 @@
 use namespace::{Destination, Destinations, View};
 use policy::schedule::{Timing, utc};
 use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp};
-use wire::v1;
+use wire::{Numbered as _, v1};
 
 use crate::ClusterError;
 
@@ -126,7 +126,7 @@ impl From<ScheduleStatus> for v1::ScheduleStatus {
             warnings.push("the webhook has not been notified yet; delivery errors are in the leader's log".to_owned());
         }
         Self {
-            health: status.health.name().to_owned(),
+            health: status.health.number(),
             warnings,
             last_success: status.schedule.state.last_success.map(Into::into),
             next_run: status.timing.next_run.map(Into::into),

@@ -26,12 +26,10 @@ struct Position {
 }
 
 async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageResult {
-    // The extra event tells whether there is another page.
-    let request = v1::ListAuditRequest { before, since: None, limit: EVENTS_PER_PAGE + 1 };
-    let v1::ListAuditResponse { mut records, truncated, .. } =
+    let request = v1::ListAuditRequest { before, page_size: EVENTS_PER_PAGE, ..Default::default() };
+    let v1::ListAuditResponse { records, truncated, next_page_token, .. } =
         AuditClient::new(page.api()).list(request).await?.into_inner();
-    let has_more = records.len() > EVENTS_PER_PAGE as usize;
-    records.truncate(EVENTS_PER_PAGE as usize);
+    let has_more = !next_page_token.is_empty();
     let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
     let rows = html! { @for record in &records { (row(record, &nodes)) } };
     let body = html! {

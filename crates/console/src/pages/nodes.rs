@@ -38,7 +38,7 @@ pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup
     if recovery.under_replicated_bytes == 0 && recovery.misplaced_bytes == 0 {
         return html! {};
     }
-    let pace = match recovery.seconds_left {
+    let pace = match recovery.time_left.map(wire::whole_seconds) {
         Some(left) => format!("{}/s, about {} left", format::bytes(recovery.bytes_per_second), format::duration(left)),
         None => "Nothing is being copied".to_owned(),
     };

@@ -163,7 +163,7 @@ fn unprotected(exposure: &v1::Exposure) -> Markup {
         @if exposure.changed {
             @if exposure.truncated { "at least " }
             (format::plural(exposure.files, "file", "files")) ", " (format::bytes(exposure.bytes))
-            span.muted { ", for up to " (format::duration(exposure.seconds)) }
+            span.muted { ", for up to " (format::duration(exposure.age.map_or(0, wire::whole_seconds))) }
         } @else {
             span.muted { "none" }
         }

@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse as _;
 use axum::routing::{get, post};
-use client::Sheet;
+use invoice::Sheet;
 use maud::{Markup, html};
 use web::format;
 use wire::{Connection, Failure, code, v1};

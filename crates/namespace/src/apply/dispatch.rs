@@ -161,8 +161,8 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::RemoveVolume { node, volume } => registry::remove_volume(tx, *node, *volume),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::AddSite(site) => site::add(tx, site),
-        Registration::UpdateSite { site, organization, location, settings, credentials } => {
-            site::update(tx, *site, organization, location, settings, *credentials)
+        Registration::UpdateSite { site, organization, location, settings, credentials, modified } => {
+            site::update(tx, *site, organization, location, settings, *credentials, *modified)
         }
         Registration::RemoveSite { site } => site::remove(tx, *site),
         Registration::KitExported { site } => site::kit_exported(tx, *site),

@@ -1,8 +1,8 @@
 //! Backup sites.
 
-use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, SiteState, UseKind};
+use types::{OperationError, Outcome, RecordKind, Revision, Site, SiteId, SiteSettings, SiteState, UseKind};
 
-use crate::error::{Failure, no_record, record_exists};
+use crate::error::{Failure, no_record, record_exists, record_modified};
 use crate::schema::keys::{KeyRange, NameKey, Named};
 use crate::schema::tables::{Names, Policies, Sites, Tiered};
 use crate::schema::validate::check_record_name;
@@ -35,8 +35,13 @@ pub fn update(
     location: &str,
     settings: &SiteSettings,
     credentials: Option<u64>,
+    modified: Revision,
 ) -> Result<Outcome, Failure> {
-    let current = existing(tx, id)?;
+    let mut current = existing(tx, id)?;
+    if current.state.modified != modified {
+        return Err(record_modified(RecordKind::Site, &current.name).into());
+    }
+    current.state.modified = tx.revision();
     let site = Site {
         organization: organization.to_owned(),
         location: location.to_owned(),

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{
-    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Stored,
-    Subject, Timestamp,
-};
+use types::{Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Stored, Subject, Timestamp, Revision};
 use web::name::display;
+use wire::Page;
 use wire::v1;
 
 use super::{Actor, Shares, failure, figures, invalid, slots};
@@ -37,7 +35,7 @@ impl Shares {
         request: v1::CreateShareRequest,
     ) -> Result<v1::CreateShareResponse, ClusterError> {
         let names = parse_path(&request.path)?;
-        let lifetime = request.lifetime_seconds.map(lifetime).transpose()?;
+        let lifetime = request.lifetime.map(wire::whole_seconds).map(lifetime).transpose()?;
         let base = self.public_url().await?;
         let token = Token::generate(&self.seed);
         let principal = actor.principal.clone();
@@ -75,22 +73,24 @@ impl Shares {
     }
 
     /// Lists the links that the caller may manage, newest first.
-    pub async fn list(&self, actor: Actor) -> Result<v1::ListSharesResponse, ClusterError> {
+    pub async fn list(&self, actor: Actor, page: Page<Revision>) -> Result<v1::ListSharesResponse, ClusterError> {
         self.read(move |view, now| {
             let mut links = view.records::<Link>()?;
+            links.retain(|link| actor.may_manage(&link.value) && page.after.is_none_or(|after| link.created < after));
             links.sort_by_key(|link| Reverse(link.created));
+            let next_page_token = page.truncate(&mut links, |link| link.created);
             let mut shares = Vec::new();
-            for link in links.iter().filter(|link| actor.may_manage(&link.value)) {
+            for link in &links {
                 let share = message(view, now, &actor, &link.name, &link.value)?;
                 shares.push(v1::Share { contents: Default::default(), regions: Default::default(), ..share });
             }
-            Ok(v1::ListSharesResponse { shares })
+            Ok(v1::ListSharesResponse { shares, next_page_token })
         })
         .await
     }
 
     /// Returns a link with all its figures.
-    pub async fn show(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
+    pub async fn get(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
         self.read(move |view, now| {
             let link = actor.find(view, &request.link)?;
             message(view, now, &actor, &link.name, &link.value)
@@ -192,9 +192,9 @@ fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) ->
     let (state, path) = match link.open(view, now)? {
         Ok(reader) => {
             let base = if actor.is_client() { reader.export_root() } else { Lin::ROOT };
-            ("active", current_path(view, base, link.root)?)
+            (v1::ShareState::Active, current_path(view, base, link.root)?)
         }
-        Err(inactive) => (inactive.name(), None),
+        Err(inactive) => (inactive.state(), None),
     };
     let figures = figures(view, id)?;
     Ok(v1::Share {
@@ -202,7 +202,7 @@ fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) ->
         path: path.unwrap_or_else(|| link.path.clone()).into(),
         creator: link.creator.clone(),
         owner: link.owner,
-        state: state.to_owned(),
+        state: state.into(),
         created: Some(link.created.into()),
         expires: link.expires.map(Into::into),
         total: Some(figures.total().into()),

@@ -1,6 +1,5 @@
 //! Offering, listing and booking sponsor slots. A booking and its credit are written together.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use cluster::ClusterError;
@@ -55,8 +54,8 @@ impl Shares {
     }
 
     /// Lists the slots that are on offer or booked, without their tokens or paths.
-    pub async fn list_slots(&self) -> Result<v1::ListSlotsResponse, ClusterError> {
-        self.read(|view, now| {
+    pub async fn list_slots(&self, page: wire::Page<String>) -> Result<v1::ListSlotsResponse, ClusterError> {
+        self.read(move |view, now| {
             let mut slots = Vec::new();
             for Stored { name: id, value: link, .. } in view.records::<Link>()? {
                 if let Some(slot) = &link.slot
@@ -66,8 +65,8 @@ impl Shares {
                     slots.push(message(&id, &link, slot, &figures(view, &id)?, now));
                 }
             }
-            slots.sort_by_key(|slot| Reverse(slot.total.unwrap_or_default().views));
-            Ok(v1::ListSlotsResponse { slots, currency: billing::currency(view)?.unwrap_or_default() })
+            let next_page_token = page.select(&mut slots, |slot| slot.id.clone());
+            Ok(v1::ListSlotsResponse { slots, next_page_token, currency: billing::currency(view)?.unwrap_or_default() })
         })
         .await
     }
@@ -140,7 +139,11 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
 
 fn require_active(view: &View, now: Timestamp, id: &str, link: &Link) -> Result<(), ClusterError> {
     link.open(view, now)?.map(drop).map_err(|inactive| {
-        failure(ErrorKind::Conflict, "share_inactive", format!("share link {id} is not active: {}", inactive.name()))
+        failure(
+            ErrorKind::Conflict,
+            "share_inactive",
+            format!("share link {id} is not active: {}", inactive.state().name()),
+        )
     })
 }
 

@@ -1,5 +1,6 @@
 //! The backup model: sites, policies, schedules and jobs.
 
+pub(crate) mod credentials;
 pub(crate) mod import;
 pub(crate) mod job;
 pub(crate) mod maintenance;

@@ -83,6 +83,9 @@ pub struct SiteState {
     pub maintenance: Option<Box<Maintenance>>,
     /// When the last prune ended or, before the first, when the first backup did; in state time. Not sent to clients.
     pub pruned: Option<Timestamp>,
+    /// The revision of the last update of the site's settings. An update must quote it.
+    #[serde(default)]
+    pub modified: crate::Revision,
 }
 
 impl SiteState {

@@ -79,6 +79,7 @@ impl From<v1::SiteSettings> for types::SiteSettings {
 impl From<Site> for v1::Site {
     fn from(site: Site) -> Self {
         Self {
+            etag: site.state.modified.to_string(),
             id: site.id.0,
             name: site.name,
             url: site.url,
@@ -111,7 +112,10 @@ impl TryFrom<v1::Site> for Site {
             generation: Generation(site.generation),
             data_key_public: bytes32("data_key_public", &site.data_key_public)?,
             keys_fingerprint: bytes32("keys_fingerprint", &site.keys_fingerprint)?,
-            state: required("site.state", site.state)?.into(),
+            state: SiteState {
+                modified: crate::etag_revision(&site.etag, types::Revision::default())?,
+                ..required("site.state", site.state)?.into()
+            },
         })
     }
 }

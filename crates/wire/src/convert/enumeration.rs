@@ -38,6 +38,8 @@ numbered!(ReplicaState: Backfilling, Active, Rebuilding);
 numbered!(SnapshotState: Live, Deleting);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);
+numbered!(UserRole: Admin, Operator, Viewer, Client);
+numbered!(Health: Ok, Partial, Overdue, Failed, Blocked, Degraded);
 numbered!(Rank: A, B, C);
 numbered!(Seek: Data, Hole);
 numbered!(RenameMode: Replace, NoReplace, Exchange);

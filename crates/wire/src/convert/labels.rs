@@ -1,6 +1,8 @@
+use std::time::Duration;
+
 use types::{Constraint, ErrorKind, InvalidLabel, Labels, Rank};
 
-use crate::{Failure, InvalidMessage, Numbered as _, v1};
+use crate::{Failure, InvalidMessage, Numbered as _, duration, duration_message, v1};
 
 /// The locations, or the organizations, that a constraint may list.
 const NAMES_MAX: usize = 256;
@@ -39,7 +41,8 @@ impl From<Constraint> for v1::PlacementConstraint {
     fn from(Constraint { rank, locations, organizations, max_distance_us }: Constraint) -> Self {
         let locations = Vec::from_iter(locations);
         let organizations = Vec::from_iter(organizations);
-        Self { rank: rank.number(), locations, organizations, max_distance_us }
+        let max_distance = max_distance_us.map(|micros| duration_message(Duration::from_micros(micros)));
+        Self { rank: rank.number(), locations, organizations, max_distance }
     }
 }
 
@@ -47,7 +50,8 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
     type Error = Failure;
 
     fn try_from(message: v1::PlacementConstraint) -> Result<Self, Failure> {
-        let v1::PlacementConstraint { rank, locations, organizations, max_distance_us } = message;
+        let v1::PlacementConstraint { rank, locations, organizations, max_distance } = message;
+        let max_distance = duration("max_distance", max_distance)?;
         for (field, names) in [("locations", &locations), ("organizations", &organizations)] {
             if names.len() > NAMES_MAX {
                 return Err(InvalidMessage::Range { field, value: names.len() as u64 }.into());
@@ -58,7 +62,7 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
             rank: rank_or("rank", rank, Rank::C)?,
             locations: locations.into_iter().collect(),
             organizations: organizations.into_iter().collect(),
-            max_distance_us,
+            max_distance_us: max_distance.map(|limit| u64::try_from(limit.as_micros()).unwrap_or(u64::MAX)),
         })
     }
 }

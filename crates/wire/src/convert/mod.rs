@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod change;
 mod cluster;
+mod credentials;
 mod enumeration;
 mod extent;
 mod labels;

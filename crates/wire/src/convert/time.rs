@@ -44,6 +44,16 @@ pub fn duration_message(duration: std::time::Duration) -> prost_types::Duration 
     prost_types::Duration { seconds, nanos: duration.subsec_nanos().cast_signed() }
 }
 
+/// Converts whole seconds to send them.
+pub fn seconds_message(seconds: u64) -> prost_types::Duration {
+    duration_message(std::time::Duration::from_secs(seconds))
+}
+
+/// Returns the whole seconds of a duration; 0 if it is negative.
+pub fn whole_seconds(duration: prost_types::Duration) -> u64 {
+    duration.seconds.try_into().unwrap_or(0)
+}
+
 impl From<Timestamp> for v1::FileTime {
     fn from(time: Timestamp) -> Self {
         Self { seconds: time.seconds, nanoseconds: time.nanoseconds }

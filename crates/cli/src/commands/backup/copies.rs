@@ -60,8 +60,9 @@ async fn check_copies(policy: &Policy, jobs: &[Job], client: &Client) -> Result<
         return jobs.iter().filter(is_copy).try_for_each(check_outcome);
     }
     let statuses = client.schedule_status().await?.policies;
-    let is_degraded = |health: &str| health == types::Health::Degraded.name();
-    let status = statuses.into_iter().find(|status| status.name == policy.spec.name && is_degraded(&status.health));
+    let status = statuses
+        .into_iter()
+        .find(|status| status.name == policy.spec.name && status.health() == wire::v1::Health::Degraded);
     let reason = status.and_then(|status| status.problem).unwrap_or_else(|| {
         let others = if made < jobs.len() { "failed (see above)" } else { "are busy with an earlier backup" };
         format!("the other eligible sites {others}")

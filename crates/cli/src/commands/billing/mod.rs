@@ -195,7 +195,7 @@ impl Settings {
             lent_rate: self.lent_rate,
             used_rate: self.used_rate,
             factors: self.factor,
-            interval_seconds: self.interval.map(|interval| interval.as_secs()),
+            interval: self.interval.map(wire::duration_message),
             names: self.name.into_iter().collect(),
         }
     }

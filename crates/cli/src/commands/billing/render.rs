@@ -1,6 +1,7 @@
 //! Prints invoices, payouts and prices as tables, JSON or CSV.
 
-use client::{Sheet, printable};
+use client::printable;
+use invoice::Sheet;
 use serde_json::{Value, json};
 use types::{Rank, Timestamp};
 use wire::{Numbered as _, v1};
@@ -159,7 +160,7 @@ fn prices_value(list: &v1::PriceList) -> Value {
     };
     json!({
         "enabled": list.enabled, "currency": list.currency, "decimals": list.decimals, "automatic": list.automatic,
-        "interval_seconds": list.interval_seconds, "lent_rate": list.lent_rate, "used_rate": list.used_rate,
+        "interval_seconds": list.interval.map(wire::whole_seconds), "lent_rate": list.lent_rate, "used_rate": list.used_rate,
         "prices": list.ranks.iter().map(price).collect::<Vec<_>>(),
         "notices": list.notices.iter().map(notice).collect::<Vec<_>>(),
     })

@@ -14,12 +14,12 @@ pub fn lines(status: &v1::ClusterStatus) -> Vec<String> {
 }
 
 fn recovery_line(recovery: v1::RecoveryProgress) -> Option<String> {
-    let v1::RecoveryProgress { under_replicated_bytes, misplaced_bytes, bytes_per_second, seconds_left, .. } = recovery;
+    let v1::RecoveryProgress { under_replicated_bytes, misplaced_bytes, bytes_per_second, time_left, .. } = recovery;
     if under_replicated_bytes == 0 && misplaced_bytes == 0 {
         return None;
     }
     let at = |seconds: u64| Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanoseconds: 0 };
-    let pace = seconds_left.map_or_else(
+    let pace = time_left.map(wire::whole_seconds).map_or_else(
         || "nothing is being copied".to_owned(),
         |left| format!("copying {}/s, about {} left", text::bytes(bytes_per_second), text::between(at(0), at(left))),
     );
@@ -35,7 +35,7 @@ pub fn recovery_value(status: &v1::ClusterStatus) -> Value {
         "under_replicated_bytes": recovery.under_replicated_bytes,
         "misplaced_bytes": recovery.misplaced_bytes,
         "bytes_per_second": recovery.bytes_per_second,
-        "seconds_left": recovery.seconds_left,
+        "seconds_left": recovery.time_left.map(wire::whole_seconds),
         "moving_groups": recovery.moving_groups,
     })
 }

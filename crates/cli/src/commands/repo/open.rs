@@ -154,7 +154,7 @@ impl RepositoryOptions {
             settings: Some(settings.into()),
             repository: repository.to_string(),
             private_key: private.expose().to_vec().into(),
-            credentials: SiteOptions::from((*self.access).clone()).credentials(&location)?.encode().into(),
+            credentials: Some(SiteOptions::from((*self.access).clone()).credentials(&location)?.into()),
             scope: Some(scope),
             site: None,
         })

@@ -68,7 +68,7 @@ impl SweepArguments {
 }
 
 fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
-    let time = Timestamp { seconds: backup.time_seconds, nanoseconds: 0 };
+    let time = Timestamp { seconds: backup.time.unwrap_or_default().seconds, nanoseconds: 0 };
     let (action, reason) = match backup.reasons.as_slice() {
         [] => ("remove", "no retention rule selects it".to_owned()),
         reasons => ("keep", reasons.join(", ")),

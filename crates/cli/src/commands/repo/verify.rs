@@ -35,7 +35,11 @@ impl Arguments {
         let site = find_site(&client, &self.site).await?.id.0;
         let read_data = self.read_data.map(|amount| v1::ReadData { amount: Some(amount) });
         if let Some(interval_seconds) = self.every {
-            let request = v1::ScheduleVerificationRequest { site, interval_seconds, read_data };
+            let request = v1::ScheduleVerificationRequest {
+                site,
+                interval: Some(wire::seconds_message(interval_seconds)),
+                read_data,
+            };
             let status = client.schedule_verification(request).await?;
             let line = format!("verification of site {}: {}", self.site, repositories::schedule(&status));
             return output.result(line, &repositories::value(&status));

@@ -73,7 +73,7 @@ impl From<Link> for v1::ShareRequest {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let shares = match command {
         Command::Create(arguments) => return create(arguments, invocation).await,
-        Command::List => invocation.connect().await?.shares(v1::ListSharesRequest {}).await?.shares,
+        Command::List => invocation.connect().await?.shares().await?,
         Command::Show(link) => {
             let share = invocation.connect().await?.share(link.into()).await?;
             return show(&share, &mut invocation.output);
@@ -83,7 +83,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     };
     let rows: Vec<_> = shares.iter().map(|share| (cells(share), value(share))).collect();
     invocation.output.table(&HEADINGS, &rows)?;
-    if invocation.output.format() == Format::Text && shares.iter().any(|share| share.state == "removed") {
+    if invocation.output.format() == Format::Text && shares.iter().any(|share| share.state() == v1::ShareState::Removed)
+    {
         invocation.output.summary(format!("\n{REMOVED}"), &Value::Null)?;
     }
     Ok(())
@@ -101,10 +102,10 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
     invocation.select_export(export)?;
     let client = invocation.connect().await?;
     let is_confined = invocation.has_export();
-    let lifetime_seconds = expires.map(|lifetime| lifetime.as_secs());
+    let lifetime = expires.map(wire::duration_message);
     // Only selects the advice. The server reports what is wrong with the path.
     let kind = client.resolve(&path, LastLink::Keep, None).await.ok().map(|attributes| attributes.kind);
-    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime_seconds };
+    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime };
     let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
     let share = share.unwrap_or_default();
     let output = &mut invocation.output;
@@ -138,7 +139,7 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     let field = |(heading, cell): (&&str, String)| format!("{:11}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(share)).map(field).collect();
     lines.push(format!("creator:   {}", share.creator));
-    if share.state == "removed" {
+    if share.state() == v1::ShareState::Removed {
         lines.push(format!("\n{REMOVED}"));
     }
     if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
@@ -165,7 +166,7 @@ const HEADINGS: [&str; 7] = ["ID", "PATH", "STATE", "EXPIRES", "VIEWS", "DOWNLOA
 
 fn cells(share: &v1::Share) -> Vec<String> {
     let expires = time(share.expires).unwrap_or_else(|| "never".to_owned());
-    let link = vec![share.id.clone(), printable(&share.path), share.state.clone(), expires];
+    let link = vec![share.id.clone(), printable(&share.path), share.state().name(), expires];
     [link, count_cells(share.total.unwrap_or_default())].concat()
 }
 
@@ -179,7 +180,7 @@ fn value(share: &v1::Share) -> Value {
         ("path", text::name(&share.path)),
         ("creator", json!(share.creator)),
         ("owner", json!(share.owner)),
-        ("state", json!(share.state)),
+        ("state", json!(share.state().name())),
         ("created", json!(time(share.created))),
         ("expires", json!(time(share.expires))),
         ("slot", json!(share.slot.as_ref().map(slot::value))),

@@ -80,7 +80,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             print_slots(&[client.offer_slot(request).await?], output)
         }
         Command::Withdraw(link) => print_slots(&[client.withdraw_slot(link.into()).await?], output),
-        Command::List => print_slots(&client.slots(v1::ListSlotsRequest {}).await?.slots, output),
+        Command::List => print_slots(&client.slots().await?.slots, output),
         Command::Book(Book { link: Link { link }, text, url, days, from }) => {
             let request = v1::BookSlotRequest { link, text, url, start: from.map(Into::into), days };
             print_booking(&client.book_slot(request).await?, output)

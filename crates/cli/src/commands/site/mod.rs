@@ -140,7 +140,7 @@ pub async fn add(
         objects: initial_objects(repository, cluster, object),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),
         digest_key: keys.writer.digest.expose().to_vec().into(),
-        credentials: credentials.encode().into(),
+        credentials: Some(credentials.into()),
     };
     Ok(client.add_site(request).await?)
 }
@@ -165,11 +165,17 @@ async fn send_update(
     credentials: &Credentials,
 ) -> Result<Site, CliError> {
     let request = v1::UpdateSiteRequest {
-        site: site.id.0,
-        organization: spec.organization,
-        location: spec.location,
-        settings: Some(spec.settings.into()),
-        credentials: credentials.encode().into(),
+        site: Some(
+            Site {
+                organization: spec.organization,
+                location: spec.location,
+                settings: Box::new(spec.settings),
+                ..site.clone()
+            }
+            .into(),
+        ),
+        update_mask: Some(wire::mask(&["organization", "location", "settings"])),
+        credentials: Some(credentials.clone().into()),
     };
     Ok(client.update_site(request).await?)
 }

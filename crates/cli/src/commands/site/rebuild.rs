@@ -63,9 +63,9 @@ impl Rebuild {
         let mut bytes = 0;
         let mut skipped = 0;
         let show = |event| match event {
-            Event::Copied(v1::CopiedBackup { backup, policy, time_seconds, source, bytes_uploaded }) => {
+            Event::Copied(v1::CopiedBackup { backup, policy, time, source, bytes_uploaded }) => {
                 (copied, bytes) = (copied + 1, bytes + bytes_uploaded);
-                let time = text::time(Timestamp { seconds: time_seconds, nanoseconds: 0 });
+                let time = text::time(Timestamp { seconds: time.unwrap_or_default().seconds, nanoseconds: 0 });
                 notify(format, &format!("backup {backup}: policy {policy} as of {time}, from site {source}"));
             }
             Event::Skipped(reason) => {
@@ -162,7 +162,7 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<
         site: site.id.0,
         metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
         digest_key: Bytes::copy_from_slice(keys.digest.expose()),
-        credentials: credentials.encode().into(),
+        credentials: Some(credentials.into()),
     };
     client.adopt_site(&request).await?;
     Ok(site.name)

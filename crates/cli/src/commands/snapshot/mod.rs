@@ -74,19 +74,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
         }
         Command::Diff { from, to } => {
-            let from = find(&client, from).await?;
-            let to = find(&client, to).await?;
+            let from = client.get_snapshot(&from).await?;
+            let to = client.get_snapshot(&to).await?;
             diff::run(&client, &from, &to, &mut invocation.output).await
         }
         Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
-        Command::Delete { name } => Ok(client.delete_snapshot(find(&client, name).await?.id).await?),
+        Command::Delete { name } => Ok(client.delete_snapshot(client.get_snapshot(&name).await?.id).await?),
     }
-}
-
-async fn find(client: &client::Client, name: String) -> Result<Snapshot, CliError> {
-    let mut snapshots = client.snapshots().await?.into_iter();
-    let found = snapshots.find(|snapshot| snapshot.state == SnapshotState::Live && snapshot.name == name);
-    found.ok_or(CliError::NotFound { what: "snapshot", name })
 }
 
 const fn state(state: SnapshotState) -> &'static str {

@@ -35,7 +35,11 @@ pub fn summary(exposure: &Exposure) -> String {
     }
     let files = text::count(exposure.files, "file", "files");
     let bytes = text::bytes(exposure.bytes);
-    format!("{} s, {}{files}, {bytes}", exposure.seconds, if exposure.truncated { "at least " } else { "" })
+    format!(
+        "{} s, {}{files}, {bytes}",
+        exposure.age.map_or(0, wire::whole_seconds),
+        if exposure.truncated { "at least " } else { "" }
+    )
 }
 
 pub fn value(exposure: &Exposure) -> Value {
@@ -45,7 +49,7 @@ pub fn value(exposure: &Exposure) -> Value {
         "continuous": exposure.continuous,
         "recovery_point": recovery_point(exposure).map(text::exact_time),
         "changed": exposure.changed,
-        "unprotected_seconds": exposure.seconds,
+        "unprotected_seconds": exposure.age.map_or(0, wire::whole_seconds),
         "unprotected_files": exposure.files,
         "unprotected_bytes": exposure.bytes,
         "truncated": exposure.truncated,

@@ -108,7 +108,7 @@ pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
 pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
     let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
     vec![
-        ("health", json!(status.health)),
+        ("health", json!(status.health_name())),
         ("problem", json!(status.problem)),
         ("warnings", json!(status.warnings)),
         ("consecutive_failures", json!(status.consecutive_failures)),

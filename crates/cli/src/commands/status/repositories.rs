@@ -38,7 +38,7 @@ fn cells(site: &v1::SiteVerification) -> Vec<String> {
 
 /// Describes how often a site is verified and how much is read.
 pub fn schedule(site: &v1::SiteVerification) -> String {
-    match jiff::SignedDuration::try_from(Duration::from_secs(site.interval_seconds)) {
+    match jiff::SignedDuration::try_from(Duration::from_secs(site.interval.map_or(0, wire::whole_seconds))) {
         Ok(interval) if !interval.is_zero() => format!("{} every {interval:#}", amount(site)),
         _ => "manual".to_owned(),
     }
@@ -57,7 +57,7 @@ pub fn value(site: &v1::SiteVerification) -> Value {
         "name": site.site,
         "health": site.health(),
         "problems": site.problems,
-        "interval_seconds": site.interval_seconds,
+        "interval_seconds": site.interval.map_or(0, wire::whole_seconds),
         "read_data": amount(site),
         "last_verified": time(site.verified),
         "all_data_read_since": time(site.data_read),

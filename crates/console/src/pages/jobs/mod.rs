@@ -68,7 +68,8 @@ async fn cancel(page: Page, Path(job): Path<u64>) -> PageResult {
 
 /// Returns the newest jobs, newest first, optionally of one policy only.
 pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>, PageError> {
-    let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_MAX };
+    let request =
+        v1::ListBackupsRequest { policy: policy.map(PolicyId::get), page_size: JOBS_MAX, ..Default::default() };
     Ok(wire::each(BackupsClient::new(page.api()).list(request).await?.into_inner().jobs)?)
 }
 

@@ -141,7 +141,7 @@ fn decisions(oldest_first: &[v1::RetentionDecision], zone: &TimeZone) -> Markup 
         @for backup in oldest_first.iter().rev().take(ROWS_MAX) {
             tr {
                 td.num { (backup.backup) }
-                td.nowrap { (local(backup.time_seconds, zone)) }
+                td.nowrap { (local(backup.time.unwrap_or_default().seconds, zone)) }
                 td { @if backup.reasons.is_empty() { (ui::badge(Tone::Bad, "expires")) } (backup.reasons.join(", ")) }
             }
         }

@@ -38,7 +38,7 @@ pub async fn withdraw(page: Page, Path(link): Path<String>) -> PageResult {
 }
 
 async fn details(page: &Page, link: String, error: Option<PageError>) -> PageResult {
-    let share = client(page).show(v1::ShareRequest { link }).await?.into_inner();
+    let share = client(page).get(v1::ShareRequest { link }).await?.into_inner();
     let facts = ui::facts(&[
         ("Path", ui::name(&share.path)),
         ("State", state(&share)),
@@ -51,7 +51,7 @@ async fn details(page: &Page, link: String, error: Option<PageError>) -> PageRes
         nav.crumbs { a href="/shares" { "All links" } }
         div.columns {
             (ui::card("Link", html! { (facts) (revoke_button(page, &share)) }))
-            @if share.state == "active" { (ui::card("Sponsor slot", offer_form(page, &share))) }
+            @if share.state() == v1::ShareState::Active { (ui::card("Sponsor slot", offer_form(page, &share))) }
         }
         (ui::live("figures", tables))
     };

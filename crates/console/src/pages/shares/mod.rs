@@ -74,12 +74,12 @@ async fn submit(page: &Page, form: &NewLink) -> Result<v1::CreateShareResponse, 
     let path = form.chosen.as_deref().map_or_else(|| form.path.clone().into_bytes(), name::decode);
     let expires = Some(form.expires.trim()).filter(|text| !text.is_empty());
     let lifetime = expires.map(policy::parse_duration).transpose().map_err(PageError::invalid)?;
-    let request = v1::CreateShareRequest { path: path.into(), lifetime_seconds: lifetime.map(|time| time.as_secs()) };
+    let request = v1::CreateShareRequest { path: path.into(), lifetime: lifetime.map(wire::duration_message) };
     Ok(client(page).create(request).await?.into_inner())
 }
 
 async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> PageResult {
-    let shares = client(page).list(v1::ListSharesRequest {}).await?.into_inner().shares;
+    let shares = page.client().await?.shares().await?;
     let rows = html! { @for share in &shares { (row(page, share)) } };
     let links = match shares.is_empty() {
         true => ui::empty("No share links", "A link publishes a file or directory on a read-only page."),
@@ -126,19 +126,19 @@ fn row(page: &Page, share: &v1::Share) -> Markup {
 fn revoke_button(page: &Page, share: &v1::Share) -> Markup {
     let question = "Revoke this link for good, and cancel its bookings?";
     html! {
-        @if !matches!(share.state.as_str(), "revoked" | "expired") {
+        @if !matches!(share.state(), v1::ShareState::Revoked | v1::ShareState::Expired) {
             (page.button(&format!("/shares/links/{}/revoke", share.id), "Revoke", Some(question)))
         }
     }
 }
 
 fn state(share: &v1::Share) -> Markup {
-    let tone = match share.state.as_str() {
-        "active" => Tone::Good,
-        "revoked" | "expired" => Tone::Neutral,
+    let tone = match share.state() {
+        v1::ShareState::Active => Tone::Good,
+        v1::ShareState::Revoked | v1::ShareState::Expired => Tone::Neutral,
         _ => Tone::Warn,
     };
-    ui::badge(tone, &share.state)
+    ui::badge(tone, share.state().name())
 }
 
 fn expiry(page: &Page, expires: Option<v1::Timestamp>) -> Markup {

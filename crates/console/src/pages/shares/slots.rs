@@ -19,8 +19,7 @@ pub struct NewBooking {
 }
 
 pub async fn list(page: Page) -> PageResult {
-    let v1::ListSlotsResponse { slots, currency } =
-        client(&page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let v1::ListSlotsResponse { slots, currency, .. } = page.client().await?.slots().await?;
     let rows = html! {
         @for slot in &slots {
             tr {
@@ -73,8 +72,7 @@ async fn submit(page: &Page, id: &str, form: &NewBooking) -> Result<v1::Booking,
 }
 
 async fn details(page: &Page, id: &str, form: &NewBooking, error: Option<PageError>) -> PageResult {
-    let v1::ListSlotsResponse { slots, currency } =
-        client(page).list_slots(v1::ListSlotsRequest {}).await?.into_inner();
+    let v1::ListSlotsResponse { slots, currency, .. } = page.client().await?.slots().await?;
     let slot =
         slots.iter().find(|slot| slot.id == id).ok_or_else(|| PageError::not_found("This slot is not on offer."))?;
     let facts = ui::facts(&[

@@ -2,14 +2,11 @@
 
 use cluster::ClusterError;
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, Job, JobOperation, Outcome, PolicyId, Shrinkage};
+use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
-use wire::{Failure, v1};
+use wire::{Failure, Page, v1};
 
 use crate::rpc::{idempotency_key, principal, service};
-
-/// Jobs per response.
-const JOBS_MAX: u32 = 1024;
 
 service!(BackupsService);
 
@@ -44,20 +41,22 @@ impl Backups for BackupsService {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let v1::ListBackupsRequest { policy, limit } = request.into_inner();
-        let limit = limit.clamp(1, JOBS_MAX) as usize;
+        let v1::ListBackupsRequest { policy, page_size, page_token } = request.into_inner();
+        let page = Page::new(page_size, &page_token)?;
         let policy = policy.map(PolicyId);
-        let jobs = self.daemon.member()?.state.read(move |view| newest_jobs(&view, policy, limit)).await?;
-        Ok(Response::new(v1::ListBackupsResponse { jobs: jobs.into_iter().map(Into::into).collect() }))
+        let mut jobs = self.daemon.member()?.state.read(move |view| newest_jobs(&view, policy, page)).await?;
+        let next_page_token = page.truncate(&mut jobs, |job| job.id);
+        Ok(Response::new(v1::ListBackupsResponse { jobs: jobs.into_iter().map(Into::into).collect(), next_page_token }))
     }
 }
 
-/// Returns the newest `limit` jobs, newest first.
-fn newest_jobs(view: &namespace::View, policy: Option<PolicyId>, limit: usize) -> Result<Vec<Job>, ClusterError> {
+/// Returns the jobs of a page and one more, newest first.
+fn newest_jobs(view: &namespace::View, policy: Option<PolicyId>, page: Page<JobId>) -> Result<Vec<Job>, ClusterError> {
+    let limit = page.limit();
     let mut newest = std::collections::VecDeque::with_capacity(limit);
     for job in view.jobs() {
         let job = job?;
-        if policy.is_none_or(|policy| job.policy == policy) {
+        if policy.is_none_or(|policy| job.policy == policy) && page.after.is_none_or(|after| job.id < after) {
             if newest.len() == limit {
                 newest.pop_front();
             }

@@ -4,10 +4,10 @@ use cluster::ClusterError;
 use namespace::View;
 use tonic::{Request, Response, Status};
 use types::{
-    Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot,
+    Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot, Stored,
 };
 use wire::v1::exports_server::Exports;
-use wire::{EXPORT_HEADER, Failure, InvalidMessage, v1};
+use wire::{EXPORT_HEADER, Failure, InvalidMessage, Page, v1};
 
 use crate::daemon::Member;
 use crate::rpc::fs::admission::{Admission, admit, check};
@@ -40,17 +40,18 @@ impl Exports for ExportsService {
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> Result<Response<v1::Export>, Status> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::UpdateExportRequest { name, clients, read_only, root_squash } = request.into_inner();
-        let clients = clients.map(|clients| networks(&clients.networks)).transpose()?;
-        let stored = member.state.read(move |view| existing::<Export>(&view, &name)).await?;
-        let old = stored.value;
-        let export = Export {
-            clients: clients.unwrap_or(old.clients),
-            read_only: read_only.unwrap_or(old.read_only),
-            root_squash: root_squash.unwrap_or(old.root_squash),
-            ..old
+        let v1::UpdateExportRequest { export, update_mask } = request.into_inner();
+        let update = export.unwrap_or_default();
+        let name = update.name.clone();
+        let read = move |view: View| {
+            let stored = existing::<Export>(&view, &name)?;
+            Ok::<_, ClusterError>((message(&view, stored.clone())?, stored))
         };
-        let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(stored.modified));
+        let (current, stored) = member.state.read(read).await?;
+        let modified = wire::etag_revision(&update.etag, stored.modified)?;
+        let v1::Export { clients, read_only, root_squash, .. } = wire::apply_mask(&current, update, update_mask)?;
+        let export = Export { clients: networks(&clients)?, read_only, root_squash, ..stored.value };
+        let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders().await?;
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
@@ -58,15 +59,22 @@ impl Exports for ExportsService {
         show(member, export.name).await
     }
 
-    async fn list(&self, _: Request<v1::ListExportsRequest>) -> Result<Response<v1::ListExportsResponse>, Status> {
-        let member = self.daemon.member()?;
-        let read = |view: View| -> Result<Vec<_>, ClusterError> {
-            view.records::<Export>()?.into_iter().map(|export| message(&view, export.value)).collect()
+    async fn get(&self, request: Request<v1::GetExportRequest>) -> Result<Response<v1::Export>, Status> {
+        show(self.daemon.member()?, request.into_inner().name).await
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListExportsRequest>,
+    ) -> Result<Response<v1::ListExportsResponse>, Status> {
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let mut exports = view.records::<Export>()?;
+            let next_page_token = page.select(&mut exports, |export| export.name.clone());
+            let exports = exports.into_iter().map(|export| message(&view, export)).collect::<Result<_, _>>()?;
+            Ok(v1::ListExportsResponse { exports, next_page_token })
         };
-        let exports = member.state.read(read).await?;
-        let nfs_addresses = member.survey.nodes().await?.into_iter().map(|node| node.nfs_address);
-        let nfs_addresses = nfs_addresses.filter(|address| !address.is_empty()).collect();
-        Ok(Response::new(v1::ListExportsResponse { exports, nfs_addresses }))
+        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
     async fn delete(
@@ -107,24 +115,34 @@ impl Exports for ExportsService {
         admit(member, &request).await?;
         let snapshots = member.state.read(|view| view.snapshots()).await?;
         let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
-        Ok(Response::new(v1::ListSnapshotsResponse { snapshots }))
+        Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token: String::new() }))
     }
 }
 
 async fn show(member: &Member, name: String) -> Result<Response<v1::Export>, Status> {
-    let read = move |view: View| message(&view, existing::<Export>(&view, &name)?.value);
+    let read = move |view: View| message(&view, existing::<Export>(&view, &name)?);
     Ok(Response::new(member.state.read(read).await?))
 }
 
-fn message(view: &View, export: Export) -> Result<v1::Export, ClusterError> {
-    let Export { name, id, root, path, clients, read_only, root_squash } = export;
+fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
+    let Export { name, id, root, path, clients, read_only, root_squash } = export.value;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
     };
     let current_path = current_path.unwrap_or_default();
     let clients = clients.into_iter().map(Into::into).collect();
-    Ok(v1::Export { name, id, root: root.0, path, current_path, clients, read_only, root_squash })
+    Ok(v1::Export {
+        name,
+        id,
+        root: root.0,
+        path,
+        current_path,
+        clients,
+        read_only,
+        root_squash,
+        etag: export.modified.to_string(),
+    })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.

@@ -5,7 +5,7 @@ use namespace::{StoreError, View};
 use tonic::{Request, Response, Status};
 use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
 use wire::v1::placement_server::Placement;
-use wire::{Failure, v1};
+use wire::{Failure, Page, v1};
 
 use crate::rpc::fs::admission::admit;
 use crate::rpc::{principal, service, too_many};
@@ -61,9 +61,15 @@ impl Placement for PlacementService {
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }
 
-    async fn list_rules(&self, _: Request<v1::ListRulesRequest>) -> Result<Response<v1::ListRulesResponse>, Status> {
+    async fn list_rules(
+        &self,
+        request: Request<v1::ListRulesRequest>,
+    ) -> Result<Response<v1::ListRulesResponse>, Status> {
         let member = self.daemon.member()?;
-        Ok(Response::new(v1::ListRulesResponse { rules: rules::list(&member.state).await? }))
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let mut rules = rules::list(&member.state).await?;
+        let next_page_token = page.select(&mut rules, |rule| rule.directory);
+        Ok(Response::new(v1::ListRulesResponse { rules, next_page_token }))
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::Explanation>, Status> {

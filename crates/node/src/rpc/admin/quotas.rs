@@ -1,23 +1,24 @@
 //! The `Quotas` service: manages user and directory quotas.
 
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
 use tonic::{Request, Response, Status};
 use types::{Account, Limits, Operation, Quota, QuotaOperation};
 use wire::v1::quotas_server::Quotas;
-use wire::{InvalidMessage, v1};
+use wire::{InvalidMessage, Page, v1};
 
 use crate::rpc::{principal, service};
-
-/// Quotas per response; each can have a path of a few KiB.
-const QUOTAS_MAX: u32 = 1024;
 
 service!(QuotasService);
 
 impl QuotasService {
     /// Returns a quota with its current usage. Lease holders also learn of changed limits by the flush request.
-    async fn get(&self, account: Account) -> Result<Response<v1::Quota>, Status> {
+    async fn current(&self, account: Account) -> Result<Response<v1::Quota>, Status> {
         self.daemon.member()?.state.flush_holders().await?;
         let read =
             move |view: View| view.quota(account).map_err(ClusterError::from).and_then(|quota| with_path(&view, quota));
@@ -37,30 +38,29 @@ impl Quotas for QuotasService {
         // Changes that were buffered under the old limits must not be rejected under the new ones.
         state.flush_holders().await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
-        self.get(account).await
+        self.current(account).await
     }
 
-    async fn show(&self, request: Request<v1::ShowQuotaRequest>) -> Result<Response<v1::Quota>, Status> {
-        self.get(account_of(request.into_inner().account)?).await
+    async fn get(&self, request: Request<v1::GetQuotaRequest>) -> Result<Response<v1::Quota>, Status> {
+        self.current(account_of(request.into_inner().account)?).await
     }
 
     async fn list(&self, request: Request<v1::ListQuotasRequest>) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        let v1::ListQuotasRequest { after, limit } = request.into_inner();
-        let after = after.map(Account::try_from).transpose()?;
-        let limit = limit.clamp(1, QUOTAS_MAX) as usize;
-        let read = move |view: View| {
-            let quotas = view.quotas(after, limit)?;
-            quotas.into_iter().map(|quota| with_path(&view, quota)).collect::<Result<Vec<_>, ClusterError>>()
+        let page = Page::<AccountKey>::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let mut quotas = view.quotas(page.after.map(|key| key.0), page.limit())?;
+            let next_page_token = page.truncate(&mut quotas, |quota| AccountKey(quota.account));
+            let quotas = quotas.into_iter().map(|quota| with_path(&view, quota)).collect::<Result<_, _>>()?;
+            Ok(v1::ListQuotasResponse { quotas, next_page_token })
         };
         self.daemon.member()?.state.flush_holders().await?;
-        let quotas = self.daemon.member()?.state.read(read).await?;
-        Ok(Response::new(v1::ListQuotasResponse { quotas }))
+        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
-    async fn remove(
+    async fn delete(
         &self,
-        request: Request<v1::RemoveQuotaRequest>,
-    ) -> Result<Response<v1::RemoveQuotaResponse>, Status> {
+        request: Request<v1::DeleteQuotaRequest>,
+    ) -> Result<Response<v1::DeleteQuotaResponse>, Status> {
         let principal = principal(&request)?;
         let account = account_of(request.into_inner().account)?;
         self.daemon
@@ -69,7 +69,31 @@ impl Quotas for QuotasService {
             .propose_for(principal, Operation::Quota(QuotaOperation::Remove { account }))
             .await?;
         self.daemon.member()?.state.flush_holders().await?;
-        Ok(Response::new(v1::RemoveQuotaResponse {}))
+        Ok(Response::new(v1::DeleteQuotaResponse {}))
+    }
+}
+
+/// An account in a page token: a LIN, or `u` and a UID.
+#[derive(Clone, Copy)]
+struct AccountKey(Account);
+
+impl fmt::Display for AccountKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Account::Directory(lin) => write!(f, "{}", lin.0),
+            Account::User(uid) => write!(f, "u{uid}"),
+        }
+    }
+}
+
+impl FromStr for AccountKey {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        Ok(Self(match text.strip_prefix('u') {
+            Some(uid) => Account::User(uid.parse()?),
+            None => Account::Directory(text.parse()?),
+        }))
     }
 }
 

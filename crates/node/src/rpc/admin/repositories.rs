@@ -126,7 +126,7 @@ fn progress(event: RebuildEvent) -> v1::RebuildProgress {
         RebuildEvent::Copied(backup, source) => Event::Copied(v1::CopiedBackup {
             backup: backup.epoch.0,
             policy: backup.policy.clone(),
-            time_seconds: backup.snapshot_time.seconds,
+            time: Some(backup.snapshot_time.into()),
             source,
             bytes_uploaded: backup.totals.bytes_uploaded,
         }),

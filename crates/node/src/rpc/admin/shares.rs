@@ -3,7 +3,7 @@
 use auth::Caller;
 use share::{Actor, Shares};
 use tonic::{Request, Response, Status};
-use wire::v1;
+use wire::{Page, v1};
 
 use crate::rpc::fs::admission::{Admission, admit};
 use crate::rpc::{principal, service};
@@ -29,13 +29,13 @@ impl v1::shares_server::Shares for SharesService {
     }
 
     async fn list(&self, request: Request<v1::ListSharesRequest>) -> Result<Response<v1::ListSharesResponse>, Status> {
-        let (shares, actor, _) = self.split(request)?;
-        Ok(Response::new(shares.list(actor).await?))
+        let (shares, actor, request) = self.split(request)?;
+        Ok(Response::new(shares.list(actor, Page::new(request.page_size, &request.page_token)?).await?))
     }
 
-    async fn show(&self, request: Request<v1::ShareRequest>) -> Result<Response<v1::Share>, Status> {
+    async fn get(&self, request: Request<v1::ShareRequest>) -> Result<Response<v1::Share>, Status> {
         let (shares, actor, request) = self.split(request)?;
-        Ok(Response::new(shares.show(actor, request).await?))
+        Ok(Response::new(shares.get(actor, request).await?))
     }
 
     async fn revoke(&self, request: Request<v1::ShareRequest>) -> Result<Response<v1::Share>, Status> {
@@ -53,9 +53,14 @@ impl v1::shares_server::Shares for SharesService {
         Ok(Response::new(shares.withdraw_slot(actor, request).await?))
     }
 
-    async fn list_slots(&self, _: Request<v1::ListSlotsRequest>) -> Result<Response<v1::ListSlotsResponse>, Status> {
+    async fn list_slots(
+        &self,
+        request: Request<v1::ListSlotsRequest>,
+    ) -> Result<Response<v1::ListSlotsResponse>, Status> {
         let shares = self.daemon.member()?.shares();
-        Ok(Response::new(shares.list_slots().await?))
+        Ok(Response::new(
+            shares.list_slots(Page::new(request.get_ref().page_size, &request.get_ref().page_token)?).await?,
+        ))
     }
 
     async fn book_slot(&self, request: Request<v1::BookSlotRequest>) -> Result<Response<v1::Booking>, Status> {

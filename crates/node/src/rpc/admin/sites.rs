@@ -6,11 +6,10 @@ use std::time::Duration;
 use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
-use site::Credentials;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{Failure, InvalidMessage, Page, code, v1};
 
 use crate::daemon::Member;
 use crate::rpc::{idempotency_key, is_from_node, principal, service, too_many};
@@ -47,16 +46,27 @@ impl Sites for SitesService {
         }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
-        let add = admin.add(record, &keys, decode(&credentials)?, objects);
+        let add = admin.add(record, &keys, credentials.unwrap_or_default().into(), objects);
         Ok(Response::new(key.scope(Box::pin(add)).await?.into()))
     }
 
     async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> Result<Response<v1::Site>, Status> {
         let admin = self.admin(&request)?;
-        let v1::UpdateSiteRequest { site, organization, location, settings, credentials } = request.into_inner();
-        let settings = settings.ok_or(InvalidMessage::Missing { field: "settings" })?.into();
-        let update = SiteUpdate { organization, location, settings, credentials: decode(&credentials)? };
-        Ok(Response::new(Box::pin(admin.update(SiteId(site), update)).await?.into()))
+        let v1::UpdateSiteRequest { site, update_mask, credentials } = request.into_inner();
+        let update = site.ok_or(InvalidMessage::Missing { field: "site" })?;
+        let id = SiteId(update.id);
+        let current = self.daemon.member()?.state.read(move |view| view.site(id)).await?;
+        let modified = wire::etag_revision(&update.etag, current.state.modified)?;
+        let v1::Site { organization, location, settings, .. } = wire::apply_mask(&current.into(), update, update_mask)?;
+        let settings = settings.unwrap_or_default().into();
+        let update = SiteUpdate {
+            organization,
+            location,
+            settings,
+            credentials: credentials.unwrap_or_default().into(),
+            modified,
+        };
+        Ok(Response::new(Box::pin(admin.update(id, update)).await?.into()))
     }
 
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> Result<Response<v1::Site>, Status> {
@@ -64,12 +74,19 @@ impl Sites for SitesService {
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.state.read(move |view| view.site(SiteId(site))).await?;
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
-        Ok(Response::new(Box::pin(admin.adopt(record, &keys, decode(&credentials)?)).await?.into()))
+        Ok(Response::new(Box::pin(admin.adopt(record, &keys, credentials.unwrap_or_default().into())).await?.into()))
     }
 
-    async fn list(&self, _request: Request<v1::ListSitesRequest>) -> Result<Response<v1::ListSitesResponse>, Status> {
-        let sites = self.daemon.member()?.state.read(|view| view.sites()).await?;
-        Ok(Response::new(v1::ListSitesResponse { sites: sites.into_iter().map(Into::into).collect() }))
+    async fn get(&self, request: Request<v1::GetSiteRequest>) -> Result<Response<v1::Site>, Status> {
+        let name = request.into_inner().name;
+        Ok(Response::new(self.daemon.member()?.state.read(move |view| view.site_by_name(&name)).await?.into()))
+    }
+
+    async fn list(&self, request: Request<v1::ListSitesRequest>) -> Result<Response<v1::ListSitesResponse>, Status> {
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let mut sites = self.daemon.member()?.state.read(|view| view.sites()).await?;
+        let next_page_token = page.select(&mut sites, |site| site.id);
+        Ok(Response::new(v1::ListSitesResponse { sites: sites.into_iter().map(Into::into).collect(), next_page_token }))
     }
 
     async fn remove(
@@ -126,8 +143,4 @@ async fn test_remote(member: &Member, node: Node, site: SiteId) -> v1::SiteTest 
         problem: error.to_string(),
         ..Default::default()
     })
-}
-
-fn decode(credentials: &[u8]) -> Result<Credentials, Failure> {
-    Credentials::decode(credentials).map_err(|error| Failure::new(error.kind(), "site", error.to_string()))
 }

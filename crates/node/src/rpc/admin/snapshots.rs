@@ -1,5 +1,7 @@
 //! The `Snapshots` service: creates, lists, compares and deletes file system snapshots.
 
+use std::collections::BTreeMap;
+
 use cluster::ClusterError;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use namespace::{PathChange, StoreError, View};
@@ -7,7 +9,7 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Change, Lin, Operation, Outcome, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
-use wire::{Numbered as _, v1};
+use wire::{Numbered as _, Page, v1};
 
 use crate::rpc::{idempotency_key, invalid_setting, principal, service};
 
@@ -37,18 +39,23 @@ impl Snapshots for SnapshotsService {
         }
     }
 
+    async fn get(&self, request: Request<v1::GetSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
+        let name = request.into_inner().name;
+        let read =
+            move |view: View| Ok::<_, ClusterError>(with_readers(view.snapshot_by_name(&name)?, &view.pin_counts()?));
+        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
+    }
+
     async fn list(
         &self,
-        _request: Request<v1::ListSnapshotsRequest>,
+        request: Request<v1::ListSnapshotsRequest>,
     ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let read = |view: View| Ok::<_, StoreError>((view.snapshots()?, view.pin_counts()?));
-        let (snapshots, readers) = self.daemon.member()?.state.read(read).await?;
-        let with_readers = |snapshot: Snapshot| {
-            let readers = readers.get(&snapshot.id).copied().unwrap_or_default();
-            v1::Snapshot::from(Snapshot { pins: snapshot.pins.saturating_add(readers), ..snapshot })
-        };
-        let snapshots = snapshots.into_iter().map(with_readers).collect();
-        Ok(Response::new(v1::ListSnapshotsResponse { snapshots }))
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let (mut snapshots, readers) = self.daemon.member()?.state.read(read).await?;
+        let next_page_token = page.select(&mut snapshots, |snapshot| snapshot.id);
+        let snapshots = snapshots.into_iter().map(|snapshot| with_readers(snapshot, &readers)).collect();
+        Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token }))
     }
 
     async fn delete(
@@ -83,6 +90,12 @@ impl Snapshots for SnapshotsService {
             .map(|chunk| chunk.map(|changes| v1::DiffSnapshotsResponse { changes }).map_err(|error| error.1.into()));
         Ok(Response::new(Box::pin(responses)))
     }
+}
+
+/// Counts the sessions that read a snapshot among its pins.
+fn with_readers(snapshot: Snapshot, readers: &BTreeMap<SnapshotId, u32>) -> v1::Snapshot {
+    let readers = readers.get(&snapshot.id).copied().unwrap_or_default();
+    Snapshot { pins: snapshot.pins.saturating_add(readers), ..snapshot }.into()
 }
 
 fn changed_inodes(view: View, from: SnapshotId, to: SnapshotId) -> BoxStream<'static, Result<Lin, ClusterError>> {

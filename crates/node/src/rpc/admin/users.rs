@@ -12,7 +12,7 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
 use wire::v1::users_server::Users;
-use wire::{Failure, v1};
+use wire::{Failure, Numbered as _, Page, v1};
 
 use crate::NodeError;
 use crate::daemon::Member;
@@ -53,9 +53,18 @@ impl Users for UsersService {
         signer.sign(member, user)
     }
 
-    async fn list(&self, _: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersResponse>, Status> {
-        let users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
-        Ok(Response::new(v1::ListUsersResponse { users: users.into_iter().map(|user| message(user.value)).collect() }))
+    async fn get(&self, request: Request<v1::GetUserRequest>) -> Result<Response<v1::User>, Status> {
+        let name = request.into_inner().name;
+        let stored = self.daemon.member()?.state.read(move |view| existing::<User>(&view, &name)).await?;
+        Ok(Response::new(message(stored.value)))
+    }
+
+    async fn list(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersResponse>, Status> {
+        let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let mut users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
+        let next_page_token = page.select(&mut users, |user| user.name.clone());
+        let users = users.into_iter().map(|user| message(user.value)).collect();
+        Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
     }
 
     async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> Result<Response<v1::User>, Status> {
@@ -108,7 +117,7 @@ impl Signer {
 
 fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Failure> {
     check_name("user", &request.name)?;
-    let role: UserRole = request.role.parse().map_err(invalid_setting)?;
+    let role = UserRole::from_number("role", request.role)?;
     let run_as = request.run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid_setting)?;
     if role == UserRole::Client && request.exports.is_empty() {
         return Err(invalid_setting("a client needs at least one export: use --export"));
@@ -116,7 +125,7 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     if role != UserRole::Client && (!request.exports.is_empty() || run_as.is_some()) {
         return Err(invalid_setting("only a client can be limited to exports or to a user ID: use --role client"));
     }
-    let lifetime = Some(Duration::from_secs(request.lifetime_seconds)).filter(|lifetime| !lifetime.is_zero());
+    let lifetime = wire::duration("lifetime", request.lifetime)?.filter(|lifetime| lifetime.as_secs() > 0);
     let lifetime = lifetime.unwrap_or(DEFAULT_LIFETIME);
     if lifetime > auth::CERTIFICATE_LIFETIME_MAX {
         return Err(invalid_setting("a certificate can be valid for at most 3650 days"));
@@ -166,5 +175,5 @@ fn renewable(view: &View, caller: &Caller, name: &str) -> Result<Stored<User>, C
 
 fn message(User { name, role, exports, run_as, expires, revoked, .. }: User) -> v1::User {
     let run_as = run_as.map(|credentials| credentials.to_string());
-    v1::User { name, role: role.to_string(), exports, run_as, expires: Some(expires.into()), revoked }
+    v1::User { name, role: role.number(), exports, run_as, expires: Some(expires.into()), revoked }
 }

@@ -45,11 +45,12 @@ impl Verification for VerificationService {
     ) -> Result<Response<v1::SiteVerification>, Status> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::ScheduleVerificationRequest { site, interval_seconds, read_data } = request.into_inner();
+        let v1::ScheduleVerificationRequest { site, interval, read_data } = request.into_inner();
+        let interval = wire::duration("interval", interval)?.unwrap_or_default();
         let read = read_data.map(ReadData::try_from).transpose()?;
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
         let change = move |record: &mut verify::Verification| {
-            record.interval = Duration::from_secs(interval_seconds.min(u32::MAX.into()));
+            record.interval = Duration::from_secs(interval.as_secs().min(u32::MAX.into()));
             record.read_data = read.unwrap_or(record.read_data);
         };
         let by = By::user(principal, Action::ScheduleVerification, site.name.clone());

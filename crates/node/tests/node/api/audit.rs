@@ -13,7 +13,7 @@ const FAR: Timestamp = Timestamp { seconds: 1 << 40, nanoseconds: 0 };
 
 /// Returns the audit records of an action, oldest first.
 async fn records(client: &client::Client, action: &str) -> Vec<v1::AuditRecord> {
-    let request = v1::ListAuditRequest { limit: 1024, ..Default::default() };
+    let request = v1::ListAuditRequest { page_size: 1024, ..Default::default() };
     let records = client.audit_log(request).await.unwrap().records;
     records.into_iter().rev().filter(|record| record.action == action).collect()
 }

@@ -159,7 +159,7 @@ async fn silent_holder_is_revoked_and_fenced_across_a_leader_change() {
     assert!(listed.is_empty());
     assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 1, recalls: Vec::new() });
     let late = holder.log(vec![create(Lin::ROOT, "late")]).await;
-    assert!(matches!(&late[..], [Err(failure)] if failure.code == code::FENCED), "{late:?}");
+    assert!(matches!(&late[..], [Err(failure)] if failure.code == code::LOG_FENCED), "{late:?}");
     holder.position = LogPosition { epoch: 1, index: 0 };
     assert!(holder.log(vec![create(Lin::ROOT, "again")]).await[0].is_ok());
 }

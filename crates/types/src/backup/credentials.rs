@@ -2,13 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::SiteError;
-
 /// What a keystore holds for a site. In an update, `None` keeps the current value.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credentials {
-    /// Who signs requests; by default [`Identity::Ambient`].
-    pub identity: Option<Identity>,
+pub struct SiteCredentials {
+    /// Who signs requests; by default [`SiteIdentity::Ambient`].
+    pub identity: Option<SiteIdentity>,
     /// The `user:password@` of the proxy's URL, or empty.
     pub proxy_login: Option<String>,
 }
@@ -16,7 +14,7 @@ pub struct Credentials {
 /// Who signs requests.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Identity {
+pub enum SiteIdentity {
     /// Each process discovers its own: environment and files first, then its workload or instance role.
     Ambient,
     /// An AWS access key.
@@ -45,21 +43,19 @@ pub enum Identity {
     GoogleKey(String),
 }
 
-impl Credentials {
-    /// Encodes the credentials as JSON, for requests and keystores.
+impl SiteCredentials {
+    /// Encodes the credentials as JSON, for keystores.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings serialize to JSON")
     }
 
     /// Decodes the output of [`Self::encode`]. Empty input yields the default.
-    ///
-    /// # Errors
-    /// [`SiteError::Config`], without the parser's message, which may quote a secret.
-    pub fn decode(bytes: &[u8]) -> Result<Self, SiteError> {
+    /// Returns `None` for malformed input, without the parser's message, which may quote a secret.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() {
-            return Ok(Self::default());
+            return Some(Self::default());
         }
-        serde_json::from_slice(bytes).map_err(|_| SiteError::config("the site's credentials are malformed"))
+        serde_json::from_slice(bytes).ok()
     }
 
     /// Fills what this update leaves unset from `current`.
@@ -69,9 +65,9 @@ impl Credentials {
     }
 }
 
-impl Identity {
+impl SiteIdentity {
     /// The values that go into requests or their signatures, and that a server might echo.
-    pub(crate) fn values(&self) -> Vec<&String> {
+    pub fn values(&self) -> Vec<&String> {
         match self {
             Self::Ambient | Self::GoogleKey(_) => Vec::new(),
             Self::AwsKey { id, secret, token } => token.iter().chain([secret, id]).collect(),
