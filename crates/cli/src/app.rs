@@ -3,11 +3,11 @@
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches as _;
 use runtime::telemetry::{self, LogFormat, TelemetryOptions};
 use serde_json::json;
 
-use crate::commands::{Arguments, Command};
+use crate::commands::{self, Arguments, Command};
 use crate::error::CliError;
 use crate::exit::{Exit, Signal};
 use crate::invocation::Invocation;
@@ -20,10 +20,11 @@ const DEFAULT_LOG: &str = "error,site=warn";
 /// Runs `holdfast` with the arguments of the process and returns its exit code.
 pub fn main() -> ExitCode {
     wire::install_crypto_provider();
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => return report_parse_error(&error).into(),
-    };
+    let arguments =
+        match commands::command().try_get_matches().and_then(|matches| Arguments::from_arg_matches(&matches)) {
+            Ok(arguments) => arguments,
+            Err(error) => return report_parse_error(&error).into(),
+        };
     let format = if arguments.json { Format::Json } else { Format::Text };
     match run(arguments, format) {
         Ok(()) | Err(CliError::OutputClosed) => Exit::Success.into(),

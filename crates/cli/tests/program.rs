@@ -81,9 +81,9 @@ mod tests {
         );
         stdout(&["context", "use", "work"]);
         assert!(stdout(&["context", "show", "work", "--json"]).contains(r#""current":true"#));
-        stdout(&["context", "remove", "home"]);
+        stdout(&["context", "delete", "home"]);
         assert!(!dir.join("home").exists());
-        for command in ["show", "use", "remove"] {
+        for command in ["show", "use", "delete"] {
             assert_eq!(holdfast(home.path(), &["context", command, "home"]).status.code(), Some(3), "{command}");
         }
     }
@@ -106,7 +106,7 @@ mod tests {
     fn completions_include_every_command_group() {
         let home = tempfile::tempdir().unwrap();
         for shell in ["bash", "zsh", "fish"] {
-            let script = String::from_utf8(holdfast(home.path(), &["completions", shell]).stdout).unwrap();
+            let script = String::from_utf8(holdfast(home.path(), &["generate", shell]).stdout).unwrap();
             for group in ["cluster", "fs", "snapshot", "site", "policy", "backup", "repo", "restore", "context"] {
                 assert!(script.contains(group), "{shell} lacks {group}");
             }
@@ -117,7 +117,7 @@ mod tests {
     fn closed_pipe_succeeds_and_full_disk_fails() {
         let home = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-        command.env("HOME", home.path()).args(["completions", "zsh"]);
+        command.env("HOME", home.path()).args(["generate", "zsh"]);
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         drop(process.stdout.take());
         let output = process.wait_with_output().unwrap();
@@ -150,7 +150,7 @@ mod tests {
             let (reader, writer) = std::io::pipe().unwrap();
             // Standard error shares the pipe, as in `holdfast … 2>&1 | less`.
             let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-            command.env("HOME", home.path()).args(["completions", "zsh"]).stderr(writer.try_clone().unwrap());
+            command.env("HOME", home.path()).args(["generate", "zsh"]).stderr(writer.try_clone().unwrap());
             let mut process = command.stdout(writer).spawn().unwrap();
             drop(command);
             // The completion script exceeds the pipe's capacity.

@@ -89,7 +89,7 @@ fn control_failures(status: &v1::ClusterStatus) -> Vec<String> {
     if 2 * online <= voters {
         reasons.push(format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1));
     } else if status.leader.is_none() {
-        reasons.push("No leader: a majority of the voters must be online and connected.".to_owned());
+        reasons.push("No leader: a majority of the voters must be up and connected.".to_owned());
     }
     if status.pools.is_empty() {
         let joined = status.nodes.len();

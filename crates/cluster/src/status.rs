@@ -212,7 +212,7 @@ impl Records {
     fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
         let mut warnings = Vec::new();
         if leader.is_none() {
-            warnings.push("No leader: a majority of the voters must be online and connected.".to_owned());
+            warnings.push("No leader: a majority of the voters must be up and connected.".to_owned());
         }
         if self.pools.is_empty() {
             let joined = self.nodes.len();

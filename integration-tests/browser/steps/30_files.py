@@ -154,7 +154,7 @@ def restore_from_snapshot(b, snapshot):
     b.press("Start restore")
     b.expect("paths could not be restored")
     b.shot("restore-partial")
-    b.cli("quota", "remove", "/limited")
+    b.cli("quota", "delete", "/limited")
 
 
 def failing_site(b, backup):

@@ -15,7 +15,7 @@ def run(b):
         file.truncate(10 * 10**9)
     b.cli("fs", "put", str(source), "/billed")
     owner = b.json("billing", "invoice")["invoices"][0]["owner"]
-    b.cli("billing", "set", "--name", f"{owner}=<b>ada</b>", "--price", "A=550")
+    b.cli("billing", "update", "--name", f"{owner}=<b>ada</b>", "--price", "A=550")
     b.goto("/usage")
     b.expect("<b>ada</b>", "tr.total")
     b.expect("A 500 to 550, B 300, C 200")

@@ -15,7 +15,7 @@ def run(b):
     b.shot("overview")
 
     b.press("Nodes")
-    b.expect("online")
+    b.expect("up")
     b.expect("leader")
     b.shot("nodes")
 

@@ -181,7 +181,7 @@ fn a_second_name_is_refused_and_a_slow_site_delays_no_other() {
     proxy.set(move |_| {
         if stalled.load(Ordering::Relaxed) { Action::Reply(Response::error(503, "SlowDown")) } else { Action::Forward }
     });
-    let started = f.cli.rows("backup run p --no-wait");
+    let started = f.cli.rows("backup run p --detach");
     assert!(started.len() == 2 && started.iter().all(|job| job["base"].is_u64()), "{started:?}");
     f.cli.rows(&format!("job wait {}", started[0]["job"].as_str().unwrap()));
     assert_eq!(f.back_up(1, &["only 1 of 2 copies", "busy"]), "b");
@@ -196,7 +196,7 @@ fn a_second_name_is_refused_and_a_slow_site_delays_no_other() {
 #[test]
 fn too_few_eligible_sites_are_reported() {
     let f = Fixture::new(1, &[]);
-    f.cli.rows("node set n1 --organization home --location tokyo");
+    f.cli.rows("node update n1 --organization home --location tokyo");
     f.add_directory("a", "--organization acme --location tokyo");
     f.add_directory("b", "--organization acme");
     f.cli.run_json("policy create p /data --site a --site b --copies 3").assert_code(2).assert_stderr("too few sites");

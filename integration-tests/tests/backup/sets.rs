@@ -229,7 +229,7 @@ fn throttled_backup_can_be_cancelled_or_sped_up() {
     // At this rate the first object is due in hours.
     f.cli.ok("policy create p --site cloud /d --bandwidth-limit 100");
     let start = || {
-        f.cli.ok("backup run p --no-wait");
+        f.cli.ok("backup run p --detach");
         let planned = || if f.cli.json("job show")["units"] == 0 { Err("no units yet") } else { Ok(()) };
         wait_for("the first progress report", Duration::from_mins(1), planned).unwrap();
     };

@@ -345,7 +345,9 @@ fn locks_are_extended_and_outlast_delete_markers() {
         let uploaded = requests.iter().filter(|request| is_data_upload(request)).map(|request| request.target.clone());
         let first: Value =
             serde_json::from_str(fixture.cli.ok("--json repo list --kit DIR/kit").lines().last().unwrap()).unwrap();
-        let days = (first["locked_until"].as_str().unwrap().parse::<f64>().unwrap() - now()) / DAY;
+        let days = (first["locked_until"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second() as f64
+            - now())
+            / DAY;
         (days.round(), extended.collect::<BTreeSet<_>>(), uploaded.collect::<BTreeSet<_>>())
     };
     let (days, extended, data) = back_up(&fixture);

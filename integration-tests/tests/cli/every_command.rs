@@ -6,7 +6,7 @@ use std::fs;
 use testkit::cluster::{Cli, Cluster, Daemon, Output, free_ports};
 
 /// Commands whose output is raw text or bytes even with `--json`.
-const RAW: [&str; 4] = ["completions", "fs cat", "repo cat", "repo keys duckdb"];
+const RAW: [&str; 4] = ["generate fish", "fs cat", "repo cat", "repo show --duckdb"];
 
 /// The steps to run: node, command line, and the keys that every printed object must have. `DIR` is the test directory;
 /// the other capitals come from the output of earlier steps.
@@ -24,24 +24,24 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "pool set default --replicas 1 --down-timeout 10m", &["down_timeout_seconds", "name", "replicas"]),
     (1, "pool list", &["available_bytes", "name", "replicas"]),
     (1, "pool show default", &["name", "volumes"]),
-    (1, "node set n1 --location tokyo --rank A", &["labels", "name", "node"]),
+    (1, "node update n1 --location tokyo --rank A", &["labels", "name", "node"]),
     (1, "node diagnose", &["criteria", "name", "probers", "rank"]),
     (1, "placement set /a/b --rank A --locations tokyo --wait", &["locations", "path", "rank", "state"]),
     (1, "placement list", &["path", "pool", "problem", "state"]),
     (1, "placement show /a/b", &["complies", "nodes", "rule"]),
-    (1, "placement unset /a/b", &[]),
+    (1, "placement delete /a/b", &[]),
     (1, "quota set /a --bytes 1GiB --inodes 1000", &["bytes_limit", "path", "state"]),
     (1, "quota set --user 4242 --inodes 1", &["inodes_limit", "state", "user"]),
     (1, "quota list", &["bytes_used", "inodes_used", "state"]),
     (1, "quota show /a", &["bytes_used", "path"]),
     (1, "fs df /a", &["available_bytes", "quota"]),
-    (1, "billing enable --currency EUR", &["currency", "enabled", "prices"]),
-    (1, "billing set --price A=550", &["notices", "prices"]),
+    (1, "billing update --enable --currency EUR", &["currency", "enabled", "prices"]),
+    (1, "billing update --price A=550", &["notices", "prices"]),
     (1, "billing invoice", &["closed", "currency", "invoices", "month"]),
     (1, "billing payout", &["closed", "currency", "month", "payouts"]),
-    (1, "billing prices", &["automatic", "notices", "prices"]),
-    (1, "billing disable", &["enabled"]),
-    (1, "quota remove --user 4242", &[]),
+    (1, "billing show", &["automatic", "notices", "prices"]),
+    (1, "billing update --disable", &["enabled"]),
+    (1, "quota delete --user 4242", &[]),
     (1, "export create home /a --clients 192.0.2.0/24", &["clients", "id", "name", "path", "root_squash"]),
     (1, "export update home --read-only", &["name", "read_only"]),
     (1, "export list", &["current_path", "name"]),
@@ -68,6 +68,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs append /a/b/log", &["bytes", "lin"]),
     (1, "snapshot create monday", &["name", "revision", "state"]),
     (1, "fs rm /a/tree/file", &[]),
+    (1, "snapshot show monday", &["created", "name", "pins"]),
     (1, "snapshot list", &["name", "revision", "state"]),
     (1, "snapshot diff monday monday", &[]),
     (1, "fs ls --at monday /a/tree", &["path"]),
@@ -79,6 +80,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot delete monday", &[]),
     (1, "site add cloud file://DIR/bucket --passphrase-file DIR/passphrase", &["name", "repository", "url"]),
     (1, "site update cloud --upload-concurrency 3", &["name", "settings"]),
+    (1, "site show cloud", &["name", "settings", "url"]),
     (1, "site list", &["name", "repository", "url"]),
     (1, "site test cloud", &["can_overwrite", "node", "problem"]),
     (1, "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit", &["file", "repository"]),
@@ -90,13 +92,14 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule update yearly --keep-last 3", &["keep_last", "name"]),
     (1, "snapshot schedule pause yearly", &["name", "paused"]),
     (1, "snapshot schedule resume yearly", &["name", "paused"]),
+    (1, "snapshot schedule show yearly", &["keep_last", "name", "schedule"]),
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
     (1, "status", &["cluster", "healthy", "policies", "snapshot_schedules"]),
     (1, "snapshot schedule delete yearly", &[]),
     (1, "policy list", &["name", "paths", "site"]),
     (1, "policy show daily", &["name", "paths", "site"]),
-    (1, "backup run daily --no-wait", &["job", "phase"]),
+    (1, "backup run daily --detach", &["job", "phase"]),
     (1, "job cancel JOB", &["job", "phase"]),
     (1, "backup run daily", &["commit", "job", "phase"]),
     (1, "job wait", &["commit", "job", "phase"]),
@@ -109,6 +112,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs unpin /a/tree", &["path", "pinned"]),
     (1, "repo kit --verify DIR/kit", &["backups", "repository"]),
     (1, "repo list --kit DIR/kit", &["backup", "commit", "roots"]),
+    (1, "repo list --site cloud --passphrase-file DIR/passphrase", &["backup", "commit", "roots"]),
+    (1, "repo verify --kit DIR/kit", &["bytes_read", "errors", "objects"]),
     (1, "repo diff --kit DIR/kit BACKUP BACKUP", &[]),
     (1, "repo ls -lR --kit DIR/kit /a", &["kind", "name", "path"]),
     (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
@@ -118,12 +123,12 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "site adopt cloud --kit DIR/kit", &["generation", "name"]),
     (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),
     (1, "repo cat --kit DIR/kit /a/b/second", &[]),
-    (1, "repo stats --kit DIR/kit", &["backups", "bytes_stored", "newest"]),
-    (1, "repo keys change --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
-    (1, "repo keys add --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
-    (1, "repo keys list --kit DIR/kit", &["current", "id", "label"]),
-    (1, "repo keys remove --kit DIR/kit KEY_ID", &["id"]),
-    (1, "repo keys duckdb --kit DIR/kit", &[]),
+    (1, "repo show --kit DIR/kit", &["backups", "bytes_stored", "newest"]),
+    (1, "repo key create --replace --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
+    (1, "repo key create --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
+    (1, "repo key list --kit DIR/kit", &["current", "id", "label"]),
+    (1, "repo key delete --kit DIR/kit KEY_ID", &["id"]),
+    (1, "repo show --duckdb --kit DIR/kit", &[]),
     (1, "restore --kit DIR/kit --dry-run DIR/nothing", &["bytes", "files", "requests"]),
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),
     (1, "restore --kit DIR/kit DIR/all", &["bytes", "failed", "files"]),
@@ -143,28 +148,32 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster accept-time 2026-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
+    (1, "node show n2", &["health", "mode", "name"]),
     (1, "node list", &["health", "mode", "name", "role"]),
     (1, "node maintenance n2 --force", &["name", "state"]),
     (1, "node resume n2", &["name", "state"]),
     (2, "disk add DIR/disk", &["directory", "volume"]),
     (1, "disk list", &["directory", "state", "volume"]),
-    (2, "disk retire n2 DIR/disk", &["state", "volume"]),
+    (2, "disk remove n2 DIR/disk", &["state", "volume"]),
     (1, "node drain n2", &["name", "state"]),
     (1, "node remove n2", &["name", "state"]),
     (1, "context list", &["cluster", "current", "endpoints", "name"]),
     (1, "context use holdfast", &[]),
     (1, "context show holdfast", &["cluster", "current", "endpoints", "name"]),
-    (1, "context remove holdfast", &[]),
-    (1, "completions fish", &[]),
-    (1, "manpages DIR/man", &["directory", "pages"]),
+    (1, "context delete holdfast", &[]),
+    (1, "generate fish", &[]),
+    (1, "generate man DIR/man", &["directory", "pages"]),
 ];
 
 /// Returns the leaf commands under `group`, according to `--help`.
 fn commands(cli: &Cli, group: &[&str]) -> Vec<String> {
     let help = cli.ok(&[group, &["--help"]].concat());
-    let Some((_, list)) = help.split_once("\nCommands:\n") else { return vec![group.join(" ")] };
-    let list = list.split("\n\n").next().unwrap();
-    let names = list.lines().filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
+    let lists: Vec<_> = help.split("ommands:\n").skip(1).filter_map(|list| list.split("\n\n").next()).collect();
+    if lists.is_empty() {
+        return vec![group.join(" ")];
+    }
+    let lines = lists.into_iter().flat_map(str::lines).filter(|line| !line.starts_with("   "));
+    let names = lines.filter_map(|line| line.split_whitespace().next());
     names.filter(|name| *name != "help").flat_map(|name| commands(cli, &[group, &[name]].concat())).collect()
 }
 
@@ -182,6 +191,9 @@ fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::V
     assert_eq!(objects.is_empty(), fields.is_empty(), "{line}: {text}");
     for object in &objects {
         assert!(fields.iter().all(|field| object.get(field).is_some()), "{line}: {object}");
+        for time in ["time", "created", "expires", "mtime"].into_iter().filter_map(|field| object[field].as_str()) {
+            assert!(time.parse::<jiff::Timestamp>().is_ok(), "{line}: {time} is not RFC 3339");
+        }
     }
     objects.into_iter().next()
 }
@@ -216,7 +228,7 @@ fn every_command_succeeds_and_prints_json() {
         let output = cluster.cli(node).run(&arguments);
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");
         let command = command_of(line, &all);
-        if RAW.contains(&&*command) {
+        if RAW.iter().any(|raw| line.starts_with(raw)) {
             assert!(!output.stdout.is_empty(), "{line}");
         } else if let Some(first) = objects(line, &output, fields) {
             token = first["tokens"][0].as_str().map_or(token, str::to_owned);

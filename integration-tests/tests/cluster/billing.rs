@@ -27,7 +27,7 @@ fn node_name(cli: &Cli, node: usize) -> String {
 /// Stores sparse files of 4, 6 and 10 GB at ranks A, B and C.
 fn store_files(cluster: &Cluster) {
     let cli = cluster.cli(1);
-    (1..=3).for_each(|node| drop(cli.ok(&format!("node set {node} --rank A --organization acme"))));
+    (1..=3).for_each(|node| drop(cli.ok(&format!("node update {node} --rank A --organization acme"))));
     cli.ok("fs mkdir -p /a/exempt /b");
     for (directory, rank) in [("/a", "A"), ("/a/exempt", "C"), ("/b", "B")] {
         cli.ok(&format!("placement set {directory} --rank {rank}"));
@@ -59,7 +59,7 @@ fn check_first_statements(cli: &Cli) {
     assert_eq!(column(&invoice["lines"], "gb"), ["4", "6", "10"], "{invoice}");
     assert_eq!(column(&invoice["lines"], "monthly"), ["2000", "1800", "2000"]);
     assert_eq!(invoice["monthly"], "5800");
-    cli.ok(&format!("billing set --name {}=@ada", invoice["owner"]));
+    cli.ok(&format!("billing update --name {}=@ada", invoice["owner"]));
     let table = cli.ok("billing invoice --owner @ada");
     assert!(
         table.lines().any(|line| line.contains("@ada") && line.contains("total") && line.contains(" 5800 ")),
@@ -79,8 +79,8 @@ fn check_first_statements(cli: &Cli) {
 
 /// Waits until there are `count` notices, and returns the price list.
 fn wait_for_notices(cli: &Cli, count: usize) -> Value {
-    eventually("a notice", || cli.json("billing prices")["notices"].as_array().unwrap().len() >= count);
-    let prices = cli.json("billing prices");
+    eventually("a notice", || cli.json("billing show")["notices"].as_array().unwrap().len() >= count);
+    let prices = cli.json("billing show");
     assert_eq!(prices["notices"].as_array().unwrap().len(), count, "{prices}");
     prices
 }
@@ -107,10 +107,10 @@ fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
     });
     let closed = cli.json(&statement);
     assert_billed_once(&closed, enabled);
-    let refused = cli.run("billing set --currency EUR");
+    let refused = cli.run("billing update --currency EUR");
     assert!(refused.code == Some(2) && refused.stderr.contains("already billed in points"), "{refused:?}");
-    assert_eq!(cli.json("billing set --currency points")["currency"], "points");
-    cli.ok("billing set --price C=1 --currency EUR --relabel");
+    assert_eq!(cli.json("billing update --currency points")["currency"], "points");
+    cli.ok("billing update --price C=1 --currency EUR --relabel");
     cli.ok("fs rm /file");
     let later = cli.json(&statement);
     assert_eq!((&later["invoices"], &later["currency"]), (&closed["invoices"], &json!("points")));
@@ -122,9 +122,9 @@ fn close_month(cli: &Cli, clocks: &[WallClock], enabled: i64) {
 fn usage_is_billed_once_at_the_prices_in_force() {
     let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
     let off = cluster.cli(1).run("billing invoice");
-    assert!(off.code == Some(4) && off.stderr.contains("holdfast billing enable"), "{off:?}");
+    assert!(off.code == Some(4) && off.stderr.contains("holdfast billing update --enable"), "{off:?}");
     store_files(&cluster);
-    let enabled = seconds(&cluster.cli(2).json("billing enable --interval 1s")["notices"][0]["effective"]);
+    let enabled = seconds(&cluster.cli(2).json("billing update --enable --interval 1s")["notices"][0]["effective"]);
     check_first_statements(&cluster.cli(3));
 
     let leader = usize::try_from(cluster.cli(1).json("cluster status")["leader"].as_u64().unwrap()).unwrap();
@@ -137,10 +137,10 @@ fn usage_is_billed_once_at_the_prices_in_force() {
     cluster.node(leader).start().unwrap();
     eventually("the return", || cli.rows("node list").iter().all(|node| node["health"] == "up"));
 
-    cli.ok(&format!("node set {name} --rank B"));
+    cli.ok(&format!("node update {name} --rank B"));
     let prices = wait_for_notices(&cli, 2);
     assert_eq!(column(&prices["prices"], "unit_price"), ["800", "300", "200"]);
-    assert!(cli.ok("billing prices").contains(&format!("node {name} changed from rank A to B")));
+    assert!(cli.ok("billing show").contains(&format!("node {name} changed from rank A to B")));
     let quote = &cli.json(&format!("node diagnose {name}"))["quote"];
     assert_eq!((&quote["lent_rate"], &quote["used_rate"]), (&json!("140"), &json!("210")), "its building is class C");
 

@@ -169,7 +169,7 @@ fn disks_are_added_and_retired_and_certificates_renewed() {
     let old = cluster.path("n1/volume");
     let new = cluster.path("new");
     let add = format!("disk add {}", new.display());
-    let retire = format!("disk retire n1 {}", old.display());
+    let retire = format!("disk remove n1 {}", old.display());
     cli.fails(&retire, "last disk");
     cli.fails(&add, "cannot use");
     cli.fails(&format!("disk add {}", cluster.path("tree").display()), "not empty");

@@ -140,14 +140,14 @@ fn rule_decides_placement_of_old_and_new_data_and_after_failures() {
 }
 
 fn report_and_remove_unmet_rule(cli: &Cli, demoted: u64) {
-    cli.ok(&format!("node set n{demoted} --rank B"));
+    cli.ok(&format!("node update n{demoted} --rank B"));
     let rule = cli.json("placement list");
     assert!(rule["state"] == "not met" && rule["problem"].as_str().unwrap().contains("but has 2"), "{rule}");
     assert!(cli.ok("cluster status").contains("placement rule of /finance"));
     let explained = cli.ok("fs stat /finance/2025/new");
     assert!(explained.contains("(not allowed)") && explained.contains("against the rule"), "{explained}");
 
-    cli.ok("placement unset /finance");
+    cli.ok("placement delete /finance");
     wait_for("the rule's pool to be emptied and deleted", DEADLINE, || {
         std::thread::sleep(POLL_INTERVAL);
         let pools = cli.ok("pool list");
@@ -232,7 +232,7 @@ fn distant_node_is_diagnosed_and_avoided() {
     let refuse = || {
         let output = cli.run("placement set /near --locations orbit,annex --max-distance 150ms");
         if output.code == Some(0) {
-            cli.ok("placement unset /near");
+            cli.ok("placement delete /near");
         }
         if output.stderr.contains("cannot be met") { Ok(()) } else { Err(output.stderr) }
     };

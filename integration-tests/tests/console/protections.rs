@@ -177,7 +177,7 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     cluster.node(3).kill().unwrap();
     admin.expect("/", &["verdict bad", "cluster (degraded)", "2 of 3"]);
     assert_eq!(cli.run("status").code, Some(1));
-    admin.expect("/nodes", &["offline", "<h2>Recovery</h2>"]);
+    admin.expect("/nodes", &[">down<", "<h2>Recovery</h2>"]);
     cluster.node(2).kill().unwrap();
     let late = Session::open(cli.ok("console").trim());
     late.expect("/", &["200 OK", "The cluster is unavailable", "1 of 3"]);

@@ -244,7 +244,7 @@ fn check_client(cli: &Cli, others: &Link) {
 fn check_sponsor(cli: &Cli, link: &Link) {
     let book = format!("share slot book {} --text <b>Bread</b> --url", link.id);
     cli.fails(&format!("{book} https://bakery.example --days 3"), "offers no sponsor slot");
-    cli.ok("billing enable");
+    cli.ok("billing update --enable");
     cli.ok(&format!("--context ann share slot offer {} --price 0.10 --title Photos", link.id));
     cli.fails(&format!("--context ann {book} https://bakery.example --days 3"), "may not call");
     cli.fails(&format!("{book} javascript:alert(1) --days 3"), "http or https");

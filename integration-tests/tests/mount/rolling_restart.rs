@@ -40,7 +40,7 @@ fn restart_all(cluster: &mut Cluster, more_files: impl Fn()) {
     for node in 1..=3 {
         // At this rate the backup is still running when the node stops.
         limit("100");
-        admin.ok("backup run all --full --no-wait");
+        admin.ok("backup run all --full --detach");
         assert!(admin.json("job show")["finished"].is_null());
         assert!(cluster.node(node).terminate(DEADLINE).unwrap().unwrap().success());
         limit("1GiB");

@@ -71,7 +71,7 @@ fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
         });
         listed.unwrap();
     };
-    new.ok("cluster recover --kit DIR/kit --no-wait");
+    new.ok("cluster recover --kit DIR/kit --detach");
     wait_for_thaw(&new);
     new.ok("fs cat /d/warm");
     let cancelled = new.run("job cancel restore-2");

@@ -102,7 +102,7 @@ fn diff_cat_and_stats(fixture: &Fixture) {
     fixture.cli.exits(2, "repo cat --kit kit --policy p /tree/link").assert_stderr("symbolic link to docs");
     fixture.cli.exits(2, "repo cat --kit kit /tree/large").assert_stderr("--policy");
 
-    let stats = &fixture.cli.rows("repo stats --kit kit")[0];
+    let stats = &fixture.cli.rows("repo show --kit kit")[0];
     let sizes = fixture.objects("").into_iter().map(|name| fixture.repository.join(name).metadata().unwrap().len());
     assert_eq!([&stats["backups"], &stats["bytes_stored"]], [4, sizes.sum::<u64>()].map(Value::from).each_ref());
     assert_eq!([&stats["newest"][0]["files"], &stats["newest"][1]["files"]], [305, 1].map(Value::from).each_ref());
@@ -159,7 +159,7 @@ print(db.execute("SELECT backup, policy, path, size FROM files WHERE path SIMILA
 print(db.execute("SELECT backup, count(*) FROM files WHERE kind = 'file' AND year(mtime) > 2000 GROUP BY ALL ORDER BY ALL").fetchall())
 "#;
     let output =
-        Command::new(python).args(["-c", script, &fixture.cli.ok("repo keys duckdb --kit kit")]).output().unwrap();
+        Command::new(python).args(["-c", script, &fixture.cli.ok("repo show --duckdb --kit kit")]).output().unwrap();
     let expected = "[(1, 'p', '/tree/build/a.o', 7), (1, 'p', '/tree/docs/report', 4), (2, 'p', '/tree/docs/report', 4), \
                     (3, 'p', '/tree/papers/report', 4)]\n[(1, 306), (2, 305), (3, 305), (4, 1)]\n";
     assert_eq!(text(&output.stdout), expected, "{}", text(&output.stderr));
@@ -244,17 +244,18 @@ fn passphrases_are_added_changed_and_removed() {
     fixture.shell("echo second passphrase > second; echo third passphrase > third; echo short > short");
     let with = |file: &str| format!("--url file://{} --passphrase-file {file}", fixture.repository.display());
     let id = |row: &Value| row["id"].as_str().unwrap().to_owned();
-    let first = id(&fixture.cli.rows("repo keys list --kit kit")[0]);
-    fixture.cli.exits(4, &format!("repo keys remove --kit kit {first}")).assert_stderr("last one");
-    fixture.cli.exits(2, "repo keys add --kit kit --new-passphrase-file short");
+    let first = id(&fixture.cli.rows("repo key list --kit kit")[0]);
+    fixture.cli.exits(4, &format!("repo key delete --kit kit {first}")).assert_stderr("last one");
+    fixture.cli.exits(2, "repo key create --kit kit --new-passphrase-file short");
 
-    fixture.cli.ok(&format!("repo keys add {} --new-passphrase-file second --label bob", with("passphrase")));
-    let third = id(&fixture.cli.rows(&format!("repo keys change {} --new-passphrase-file third", with("second")))[0]);
-    let keys = fixture.cli.rows(&format!("repo keys list {}", with("third")));
+    fixture.cli.ok(&format!("repo key create {} --new-passphrase-file second --label bob", with("passphrase")));
+    let third =
+        id(&fixture.cli.rows(&format!("repo key create --replace {} --new-passphrase-file third", with("second")))[0]);
+    let keys = fixture.cli.rows(&format!("repo key list {}", with("third")));
     let keys: Value = keys.iter().map(|key| json!([key["id"], key["current"], key["label"]])).collect();
     assert_eq!(keys, json!([[first, false, null], [third, true, "bob"]]));
-    fixture.cli.exits(2, &format!("repo keys remove {} {third}", with("third"))).assert_stderr("in use");
-    fixture.cli.ok(&format!("repo keys remove {} {}", with("third"), &first[..8]));
+    fixture.cli.exits(2, &format!("repo key delete {} {third}", with("third"))).assert_stderr("in use");
+    fixture.cli.ok(&format!("repo key delete {} {}", with("third"), &first[..8]));
 
     for old in ["passphrase", "second"] {
         fixture.cli.exits(9, &format!("repo list {}", with(old)));

@@ -30,7 +30,7 @@ impl Fixture {
         self.shell("head -c 4M /dev/urandom > tree/large");
         self.cli.ok("fs put tree/large /tree");
         self.cli.ok("policy update p --bandwidth-limit 1");
-        self.cli.ok("backup run p --no-wait");
+        self.cli.ok("backup run p --detach");
     }
 }
 

@@ -89,7 +89,7 @@ pub fn disabled() -> Failure {
     Failure::new(
         ErrorKind::Conflict,
         code::BILLING_DISABLED,
-        "billing is off: run `holdfast billing enable` to start it",
+        "billing is off: run `holdfast billing update --enable` to start it",
     )
 }
 

@@ -90,7 +90,7 @@ fn value(record: &v1::AuditRecord) -> Value {
     let error = record.error.as_ref();
     json!({
         "revision": record.revision,
-        "time": time(record).map(text::decimal),
+        "time": time(record).map(text::exact_time),
         "principal": principal,
         "node": record.node,
         "request_id": record.request_id,

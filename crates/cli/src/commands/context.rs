@@ -26,11 +26,11 @@ pub enum Command {
         /// Context name
         name: String,
     },
-    /// Remove a context and delete its certificate and key
+    /// Delete a context with its certificate and key
     ///
     /// Without another context, the cluster can then be managed only through a node's admin socket.
-    #[command(after_help = examples(&["holdfast context remove office"]))]
-    Remove {
+    #[command(after_help = examples(&["holdfast context delete office"]))]
+    Delete {
         /// Context name
         name: String,
     },
@@ -48,7 +48,7 @@ pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError
             found
         }
         Command::Use { name } => return invocation.cluster.set_current(&name),
-        Command::Remove { name } => return invocation.cluster.remove(&name),
+        Command::Delete { name } => return invocation.cluster.remove(&name),
     };
     let rows: Vec<_> = contexts.iter().map(|entry| (cells(entry), value(entry))).collect();
     invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], &rows)

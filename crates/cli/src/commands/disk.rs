@@ -30,8 +30,8 @@ pub enum Command {
     /// Move all replicas off a disk, whether it works or has failed, and remove it from its node
     ///
     /// The retirement continues if this command is interrupted; cancel it with `node resume`.
-    #[command(after_help = examples(&["holdfast disk retire nas-2 /srv/disk3"]))]
-    Retire {
+    #[command(after_help = examples(&["holdfast disk remove nas-2 /srv/disk3"]))]
+    Remove {
         /// Name or ID of the node
         node: String,
         /// Directory or UUID of the disk, as shown by `disk list`
@@ -41,7 +41,7 @@ pub enum Command {
         accept_loss: bool,
         /// Return once the retirement has started
         #[arg(long)]
-        no_wait: bool,
+        detach: bool,
     },
 }
 
@@ -64,8 +64,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 .output
                 .summary(format!("added disk {dir} as {volume}"), &json!({ "volume": volume, "directory": dir }))
         }
-        Command::Retire { node, disk, accept_loss, no_wait } => {
-            retire(&node, disk, accept_loss, !no_wait, invocation).await
+        Command::Remove { node, disk, accept_loss, detach } => {
+            retire(&node, disk, accept_loss, !detach, invocation).await
         }
     }
 }
@@ -106,7 +106,7 @@ fn row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> (Vec<String>, Value)
     let state = match failure {
         _ if volume.retiring => "retiring",
         _ if volume.out => "out",
-        _ if !node.reachable => "unreachable",
+        _ if !node.reachable => node.health_name(),
         Some(_) => "failed",
         None if volume.free_bytes == 0 => "full",
         None => "ok",

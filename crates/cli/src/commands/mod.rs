@@ -8,7 +8,6 @@ mod audit;
 mod backup;
 mod billing;
 mod cluster;
-mod completions;
 mod console;
 mod context;
 mod disk;
@@ -16,9 +15,10 @@ mod drain;
 mod export;
 mod fs;
 mod fsck;
+mod generate;
+mod help;
 mod job;
 mod labels;
-mod manpages;
 mod mount;
 mod node;
 mod node_names;
@@ -46,6 +46,7 @@ use client::Client;
 use types::Site;
 use wire::v1::namespace_server::SERVICE_NAME;
 
+pub use self::help::command;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;
@@ -113,9 +114,9 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast node list", "holdfast node remove nas-3"]))]
     Node(node::Command),
-    /// List, add and retire the disks of nodes
+    /// List, add and remove the disks of nodes
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast disk list", "holdfast disk retire nas-2 /srv/disk3"]))]
+    #[command(after_help = examples(&["holdfast disk list", "holdfast disk remove nas-2 /srv/disk3"]))]
     Disk(disk::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
@@ -163,7 +164,7 @@ pub enum Command {
     Quota(quota::Command),
     /// Charge owners for the capacity that they use, and pay the lenders of nodes
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast billing enable", "holdfast billing invoice"]))]
+    #[command(after_help = examples(&["holdfast billing update --enable", "holdfast billing invoice"]))]
     Billing(billing::Command),
     /// Run, list, hold and delete backups
     #[command(subcommand)]
@@ -202,14 +203,12 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast context list"]))]
     Context(context::Command),
-    /// Generate a shell completion script
+    /// Generate a shell completion script or the manual pages
     #[command(after_help = examples(&[
-        "holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast",
+        "holdfast generate bash > ~/.local/share/bash-completion/completions/holdfast",
+        "holdfast generate man ~/.local/share/man/man1",
     ]))]
-    Completions(completions::Arguments),
-    /// Generate a manual page for every command
-    #[command(after_help = examples(&["holdfast manpages ~/.local/share/man/man1"]))]
-    Manpages(manpages::Arguments),
+    Generate(generate::Arguments),
 }
 
 impl Command {
@@ -251,8 +250,7 @@ impl Command {
             Self::Repo(command) => Box::pin(repo::run(command, invocation)).await,
             Self::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
             Self::Context(command) => context::run(command, invocation),
-            Self::Completions(arguments) => completions::run(&arguments, invocation),
-            Self::Manpages(arguments) => manpages::run(&arguments, invocation),
+            Self::Generate(arguments) => generate::run(&arguments, invocation),
         }
     }
 }
@@ -323,6 +321,59 @@ mod tests {
                 assert!(argument.get_help().is_some(), "{path:?}: {}", argument.get_id());
                 assert_eq!(argument.is_global_set(), argument.get_help_heading() == Some("Global options"));
             }
+        }
+    }
+
+    #[test]
+    fn help_lists_every_command_in_one_group() {
+        let root = Arguments::command();
+        let mut commands: Vec<_> = root.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped: Vec<_> = help::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, commands);
+        assert!(command().render_help().to_string().contains("Recovery commands:\n  repo "));
+    }
+
+    #[test]
+    fn commands_follow_the_grammar() {
+        let all = all_commands(&Arguments::command(), &[]);
+        let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
+        assert!(count <= 136, "{count} commands: prefer an option of an existing one");
+        for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
+            let group = path.join(" ");
+            let has = |verb: &str| command.find_subcommand(verb).is_some();
+            for synonym in ["new", "edit", "change", "unset", "info", "stats", "retire", "enable"] {
+                assert!(!has(synonym), "{group} {synonym}: use create, list, show, update or delete");
+            }
+            // These exist outside the cluster, which only starts and stops using them.
+            assert_eq!(has("remove"), ["node", "disk", "site"].contains(&&*group), "{group}");
+            assert!(!has("add") || has("remove"), "{group}");
+            // `set` creates or updates.
+            assert!(!has("set") || !(has("create") || has("update")), "{group}");
+            if has("create") {
+                // A revoked link or user stays on record.
+                assert!(has("list") && (has("delete") || has("revoke")), "{group}");
+            }
+            // The lists of these show everything.
+            let needs_show = has("list") && !["disk", "backup", "share slot", "repo key"].contains(&&*group);
+            assert!(has("show") || !needs_show, "{group}");
+        }
+    }
+
+    #[test]
+    fn every_repo_command_takes_a_site_name_or_a_kit() {
+        let all = all_commands(&Arguments::command(), &[]).into_iter();
+        for (path, command) in
+            all.filter(|(path, command)| path.starts_with(&["repo".into()]) && !command.has_subcommands())
+        {
+            let takes = |name: &str| {
+                command.get_arguments().any(|argument| {
+                    let mut longs = argument.get_long_and_visible_aliases().into_iter().flatten();
+                    argument.get_id() == name || longs.any(|long| long == name)
+                })
+            };
+            assert!(takes("site") && takes("kit"), "{path:?}");
         }
     }
 

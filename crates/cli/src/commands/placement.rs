@@ -50,9 +50,9 @@ pub enum Command {
         /// File or directory in the cluster
         path: OsString,
     },
-    /// Remove a directory's rule, so that it inherits its parent's
-    #[command(after_help = examples(&["holdfast placement unset /finance"]))]
-    Unset {
+    /// Delete a directory's rule, so that it inherits its parent's
+    #[command(after_help = examples(&["holdfast placement delete /finance"]))]
+    Delete {
         /// Directory in the cluster
         path: OsString,
     },
@@ -100,7 +100,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let found = client.explain(resolve(&client, &path).await?, None).await?;
             return invocation.output.result(explanation_lines(&found).join("\n"), &explanation_value(&found));
         }
-        Command::Unset { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),
+        Command::Delete { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),
     };
     let cells =
         |rule: &v1::PlacementRule| vec![path(rule), constraint(rule).to_string(), rule.pool.clone(), state(rule)];
@@ -202,7 +202,7 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
         let labels = labels::of(holder.labels.as_ref());
         let marks = [
             (!holder.allowed).then(|| " (not allowed)".to_owned()),
-            holder.offline.then(|| " (offline)".to_owned()),
+            holder.offline.then(|| " (down)".to_owned()),
             (holder.missing_bytes > 0).then(|| format!(" ({} to copy)", text::bytes(holder.missing_bytes))),
         ];
         let marks: String = marks.into_iter().flatten().collect();
@@ -232,7 +232,7 @@ pub fn explanation_value(found: &v1::Explanation) -> Value {
             "bytes": holder.bytes,
             "missing_bytes": holder.missing_bytes,
             "allowed": holder.allowed,
-            "offline": holder.offline,
+            "down": holder.offline,
         })
     };
     json!({

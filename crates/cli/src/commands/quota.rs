@@ -44,9 +44,9 @@ pub enum Command {
     /// List quotas
     #[command(after_help = examples(&["holdfast quota list"]))]
     List,
-    /// Remove a quota
-    #[command(after_help = examples(&["holdfast quota remove /photos"]))]
-    Remove {
+    /// Delete a quota
+    #[command(after_help = examples(&["holdfast quota delete /photos"]))]
+    Delete {
         #[command(flatten)]
         target: Target,
     },
@@ -72,7 +72,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Show { target } => vec![client.quota(target.account(&client).await?).await?],
         Command::List => client.quotas().await?,
-        Command::Remove { target } => {
+        Command::Delete { target } => {
             let account = target.account(&client).await?;
             return Ok(client.remove_quota(account).await?);
         }

@@ -201,7 +201,7 @@ fn value(user: &v1::User) -> Value {
         "role": user.role().name(),
         "exports": user.exports,
         "run_as": user.run_as,
-        "expires": expires(user).map(text::decimal),
+        "expires": expires(user).map(text::exact_time),
         "revoked": user.revoked,
     })
 }

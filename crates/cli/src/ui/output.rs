@@ -80,6 +80,11 @@ impl Output {
         written.map_err(error)
     }
 
+    /// Prints an object: as JSON, or with a line for each field that is set.
+    pub fn record(&mut self, object: &Value) -> Result<(), CliError> {
+        self.result(field_lines("", object).join("\n"), object)
+    }
+
     /// Writes aligned columns, or one JSON object per row.
     pub fn table(&mut self, headings: &[&str], rows: &[(Vec<String>, Value)]) -> Result<(), CliError> {
         if self.format == Format::Json {
@@ -148,6 +153,21 @@ fn error(source: io::Error) -> CliError {
         io::ErrorKind::BrokenPipe => CliError::OutputClosed,
         _ => CliError::Output { source },
     }
+}
+
+/// Formats the fields of a value, with dotted names for nested ones.
+fn field_lines(name: &str, value: &Value) -> Vec<String> {
+    let text = match value {
+        Value::Object(fields) => {
+            let prefix = if name.is_empty() { String::new() } else { format!("{name}.") };
+            return fields.iter().flat_map(|(key, value)| field_lines(&format!("{prefix}{key}"), value)).collect();
+        }
+        Value::Null => String::new(),
+        Value::Array(items) if items.is_empty() => String::new(),
+        Value::String(text) => printable(text.as_bytes()),
+        other => other.to_string(),
+    };
+    if text.is_empty() { Vec::new() } else { vec![format!("{name:28} {text}")] }
 }
 
 #[cfg(test)]

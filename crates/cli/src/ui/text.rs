@@ -32,7 +32,7 @@ pub fn between(begin: Timestamp, end: Timestamp) -> String {
 }
 
 /// Formats a time as Unix seconds with nine decimals, as accepted by `touch -d @...`.
-pub fn decimal(time: Timestamp) -> String {
+fn decimal(time: Timestamp) -> String {
     if time.seconds < 0 && time.nanoseconds > 0 {
         // For example, -2 s + 0.75 s is -1.25 s.
         format!("-{}.{:09}", -(time.seconds + 1), 1_000_000_000 - time.nanoseconds)
@@ -114,7 +114,7 @@ pub fn long(attributes: &Attributes, device: Option<Device>) -> String {
     format!("{} {nlink:>3} {uid:>5} {gid:>5} {size:>12} {} ", mode(attributes), time(*mtime))
 }
 
-/// Returns file attributes as JSON. Times are decimal strings, because JSON numbers would lose precision.
+/// Returns file attributes as JSON.
 pub fn attributes(attributes: &Attributes) -> Value {
     json!({
         "lin": attributes.lin,
@@ -124,9 +124,9 @@ pub fn attributes(attributes: &Attributes) -> Value {
         "gid": attributes.gid,
         "nlink": attributes.nlink,
         "size": attributes.size,
-        "atime": decimal(attributes.atime),
-        "mtime": decimal(attributes.mtime),
-        "ctime": decimal(attributes.ctime),
+        "atime": exact_time(attributes.atime),
+        "mtime": exact_time(attributes.mtime),
+        "ctime": exact_time(attributes.ctime),
     })
 }
 
@@ -138,7 +138,7 @@ pub fn parse_time(input: &str) -> Result<Timestamp, String> {
     Ok(Timestamp { seconds: time.as_secs(), nanoseconds })
 }
 
-/// Parses a time in RFC 3339, a date and time in the local zone, or Unix seconds as in JSON output.
+/// Parses a time in RFC 3339, a date and time in the local zone, or Unix seconds.
 pub fn parse_local_time(input: &str) -> Result<Timestamp, String> {
     let seconds = input.trim_start_matches('@');
     let time =

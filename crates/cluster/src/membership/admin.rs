@@ -177,7 +177,7 @@ impl ClusterView {
         }
         let name = &self.node.name;
         let reason = format!(
-            "node {name} is needed for quorum: {needed} of the other nodes must be online and in service, not {online}"
+            "node {name} is needed for quorum: {needed} of the other nodes must be up and in service, not {online}"
         );
         Err(refusal("quorum", format!("{reason}; join a node or bring one back first")))
     }

@@ -112,11 +112,8 @@ fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
 }
 
 fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
-    let health = match status.health() {
-        v1::NodeHealth::Out => (Tone::Bad, "out"),
-        _ if status.reachable => (Tone::Good, "online"),
-        _ => (Tone::Bad, "offline"),
-    };
+    let name = status.health_name();
+    let health = (if name == "up" { Tone::Good } else { Tone::Bad }, name);
     let others = [
         (status.mode() == v1::NodeMode::Maintenance).then_some((Tone::Warn, "maintenance")),
         (status.mode() == v1::NodeMode::Draining).then_some((Tone::Warn, "draining")),

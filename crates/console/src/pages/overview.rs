@@ -121,7 +121,7 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
     let unknown = if status.cluster.ready { "None" } else { "Unknown" };
     html! {
         div.stats {
-            (ui::stat("Nodes online", format!("{online} of {}", nodes.len()), html! {
+            (ui::stat("Nodes up", format!("{online} of {}", nodes.len()), html! {
                 a href="/nodes" { "Cluster " (status.cluster.health_name()) }
             }))
             (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("in blocks, with {count}"))))

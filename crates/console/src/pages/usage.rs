@@ -64,7 +64,7 @@ async fn show(page: Page) -> PageResult {
     };
     let body = html! {
         @if !period.enabled {
-            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing enable` resumes it.")))
+            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing update --enable` resumes it.")))
         }
         (months(&period))
         (history(&invoices.history))
@@ -78,7 +78,7 @@ async fn show(page: Page) -> PageResult {
 
 fn disabled(page: &Page) -> Markup {
     let hint = html! {
-        p { (ui::message("Run `holdfast billing enable` to meter usage by owner and rank, and to get invoices.")) }
+        p { (ui::message("Run `holdfast billing update --enable` to meter usage by owner and rank, and to get invoices.")) }
         @if page.may("Billing/Configure") { (page.button("/usage/enable", "Enable billing", None)) }
     };
     ui::empty("Billing is off", hint)

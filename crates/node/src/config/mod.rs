@@ -87,7 +87,7 @@ pub struct AdminConfig {
     pub socket: PathBuf,
 }
 
-/// The node's initial [`Labels`]. Once it is a member, only `holdfast node set` changes them.
+/// The node's initial [`Labels`]. Once it is a member, only `holdfast node update` changes them.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LabelsConfig {

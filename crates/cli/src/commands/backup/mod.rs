@@ -20,7 +20,7 @@ use crate::ui::text;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a backup and wait for it to finish
-    #[command(after_help = examples(&["holdfast backup run nightly", "holdfast backup run nightly --full --no-wait"]))]
+    #[command(after_help = examples(&["holdfast backup run nightly", "holdfast backup run nightly --full --detach"]))]
     Run {
         /// Policy name
         policy: String,
@@ -32,7 +32,7 @@ pub enum Command {
         accept_shrunk: bool,
         /// Return as soon as the job has started
         #[arg(long)]
-        no_wait: bool,
+        detach: bool,
     },
     /// List the backups that the sites retain, newest first; needs no recovery kit
     #[command(after_help = examples(&["holdfast backup list", "holdfast backup list --site cloud --policy nightly"]))]
@@ -53,15 +53,15 @@ pub enum Command {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     match command {
-        Command::Run { policy, full, accept_shrunk, no_wait } => {
+        Command::Run { policy, full, accept_shrunk, detach } => {
             let policy = client.policy(&policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
             let started = client.run_backup(policy.id, shrinkage, full).await?;
             let name = JobName::backup(started.id);
-            match (policy.targets.len() == 1, no_wait) {
+            match (policy.targets.len() == 1, detach) {
                 (true, true) => job::show(&client.job(&name).await?, &client, &mut invocation.output).await,
                 (true, false) => job::wait(&name, &client, &mut invocation.output).await,
-                (false, _) => Box::pin(copies::follow(&policy, &started, !no_wait, &client, invocation)).await,
+                (false, _) => Box::pin(copies::follow(&policy, &started, !detach, &client, invocation)).await,
             }
         }
         Command::List(arguments) => arguments.run(&client, &mut invocation.output).await,

@@ -18,21 +18,13 @@ use crate::ui::text;
 /// Billing commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start metering usage by owner and rank
-    #[command(after_help = examples(&[
-        "holdfast billing enable",
-        "holdfast billing enable --currency EUR --price A=0.05,B=0.03,C=0.02 --lent-rate 0.002 --used-rate 0.003",
-    ]))]
-    Enable(Settings),
-    /// Stop metering; the invoices so far are kept
-    #[command(after_help = examples(&["holdfast billing disable"]))]
-    Disable,
-    /// Change prices, rates or other settings from now on
+    /// Start or stop metering usage, or change prices, rates and other settings from now on
     #[command(arg_required_else_help = true, after_help = examples(&[
-        "holdfast billing set --price A=550 --factor C=0.6",
-        "holdfast billing set --name 1000=ada",
+        "holdfast billing update --enable --currency EUR --price A=0.05,B=0.03,C=0.02 --lent-rate 0.002",
+        "holdfast billing update --price A=550 --factor C=0.6",
+        "holdfast billing update --name 1000=ada",
     ]))]
-    Set(Settings),
+    Update(Settings),
     /// Show what the owners of files are charged
     ///
     /// A file is billed by its size, to its owner, at the rank of its placement rule; without a rule, at rank C. A GB is
@@ -53,7 +45,7 @@ pub enum Command {
     },
     /// Show what the lenders of nodes are paid
     ///
-    /// The lender of a node is its organization; see `holdfast node set`. The payout is (lent GB x lent rate + used GB x
+    /// The lender of a node is its organization; see `holdfast node update`. The payout is (lent GB x lent rate + used GB x
     /// used rate) x the factor of the node's rank.
     #[command(after_help = examples(&["holdfast billing payout", "holdfast billing payout --lender acme --format csv"]))]
     Payout {
@@ -67,8 +59,8 @@ pub enum Command {
         layout: LayoutOption,
     },
     /// Show the prices in force, and the notices of their changes
-    #[command(after_help = examples(&["holdfast billing prices", "holdfast billing prices --notices --format csv"]))]
-    Prices {
+    #[command(after_help = examples(&["holdfast billing show", "holdfast billing show --notices --format csv"]))]
+    Show {
         /// Show all notices instead of the prices
         #[arg(long)]
         notices: bool,
@@ -92,8 +84,14 @@ pub enum Layout {
 }
 
 /// Settings; those that are omitted keep their values.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub struct Settings {
+    /// Start metering usage by owner and rank
+    #[arg(long)]
+    enable: bool,
+    /// Stop metering; the invoices so far are kept
+    #[arg(long, conflicts_with = "enable")]
+    disable: bool,
     /// Name of the currency; prices and rates are not converted [initially: points]
     #[arg(long)]
     currency: Option<String>,
@@ -131,10 +129,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let output = &mut invocation.output;
     let format = output.format();
     let layout_of = |option: LayoutOption| if format == Format::Json { Layout::Json } else { option.format };
-    let (settings, enabled) = match command {
-        Command::Enable(settings) => (settings, Some(true)),
-        Command::Disable => (Settings::default(), Some(false)),
-        Command::Set(settings) => (settings, None),
+    let settings = match command {
+        Command::Update(settings) => settings,
         Command::Invoice { owner, month, layout } => {
             let request = v1::InvoicesRequest { month: month.unwrap_or_default(), owner: owner.unwrap_or_default() };
             let list = client.invoices(&request).await?;
@@ -147,7 +143,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             warn_if_disabled(format, list.period.as_ref().is_some_and(|period| period.enabled));
             return render::payouts(output, layout_of(layout), &list);
         }
-        Command::Prices { notices, layout } => {
+        Command::Show { notices, layout } => {
             let list = client.prices().await?;
             warn_if_disabled(format, list.enabled);
             return render::prices(output, layout_of(layout), &list, notices);
@@ -156,7 +152,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     if let Some(currency) = settings.currency.as_deref().filter(|_| !settings.relabel) {
         check_currency(&client, currency).await?;
     }
-    render::settings(output, &client.configure_billing(&settings.request(enabled)).await?)
+    render::settings(output, &client.configure_billing(&settings.request()).await?)
 }
 
 /// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
@@ -180,14 +176,14 @@ async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
 
 fn warn_if_disabled(format: Format, is_enabled: bool) {
     if !is_enabled {
-        warn(format, &"billing is off, so nothing accrues: run `holdfast billing enable` to resume");
+        warn(format, &"billing is off, so nothing accrues: run `holdfast billing update --enable` to resume");
     }
 }
 
 impl Settings {
-    fn request(self, enabled: Option<bool>) -> v1::ConfigureBillingRequest {
+    fn request(self) -> v1::ConfigureBillingRequest {
         v1::ConfigureBillingRequest {
-            enabled,
+            enabled: (self.enable || self.disable).then_some(self.enable),
             currency: self.currency,
             decimals: self.decimals,
             base_prices: self.price,

@@ -82,7 +82,7 @@ pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliErro
     let summary = if list.enabled {
         format!("billing is on; prices in {} per GB and month: {prices}", list.currency)
     } else {
-        "billing is off; `holdfast billing enable` starts it".to_owned()
+        "billing is off; `holdfast billing update --enable` starts it".to_owned()
     };
     output.summary(summary, &prices_value(list))
 }

@@ -221,7 +221,7 @@ fn summary(status: &v1::ClusterStatus) -> String {
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
     );
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
-    format!("cluster {}: {state}; {reachable} of {members} nodes online, {leader}", status.cluster)
+    format!("cluster {}: {state}; {reachable} of {members} nodes up, {leader}", status.cluster)
 }
 
 fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {
@@ -258,8 +258,8 @@ fn state(node: &v1::NodeStatus) -> String {
     };
     let diverged = node.diverged.then(|| "state diverged".to_owned());
     match (node.reachable, [secrets, failed, missing, diverged].into_iter().flatten().collect::<Vec<_>>()) {
-        (false, _) => "offline".to_owned(),
-        (true, problems) if problems.is_empty() => "ok".to_owned(),
+        (false, _) => node.health_name().to_owned(),
+        (true, problems) if problems.is_empty() => node.health_name().to_owned(),
         (true, problems) => problems.join("; "),
     }
 }
@@ -287,6 +287,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
             "address": record.address,
             "volumes": record.volumes,
             "role": role_name(node.role()),
+            "health": node.health_name(),
             "reachable": node.reachable,
             "version": node.reachable.then_some(&node.version),
             "format_level": node.reachable.then_some(node.format_level),

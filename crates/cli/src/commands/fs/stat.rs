@@ -74,7 +74,7 @@ fn value(path: &FilePath, inode: &Inode) -> Value {
             object.insert("target".to_owned(), text::name(&inode.target));
         }
         if let Some(time) = inode.last_access {
-            object.insert("last_read".to_owned(), text::decimal(time).into());
+            object.insert("last_read".to_owned(), text::exact_time(time).into());
         }
         if let Some(device) = inode.device {
             object.insert("device".to_owned(), device.to_string().into());

@@ -71,7 +71,7 @@ fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     } else if labels.rank == rank {
         found
     } else {
-        format!("{found}\nits rank is {}; to change that, run: holdfast node set {name} {options}", labels.rank)
+        format!("{found}\nits rank is {}; to change that, run: holdfast node update {name} {options}", labels.rank)
     }
 }
 

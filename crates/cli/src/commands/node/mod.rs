@@ -2,7 +2,7 @@
 
 mod diagnose;
 mod maintenance;
-mod set;
+mod update;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -23,6 +23,12 @@ pub enum Command {
     /// List the nodes with their roles, states and data
     #[command(after_help = examples(&["holdfast node list"]))]
     List,
+    /// Show a node
+    #[command(after_help = examples(&["holdfast node show nas-1"]))]
+    Show {
+        /// Name or ID of the node
+        node: String,
+    },
     /// Move all replicas and the vote off a node, which stays a member
     ///
     /// The drain continues if this command is interrupted; repeat the command to follow it again, or undo it with
@@ -33,7 +39,7 @@ pub enum Command {
         node: String,
         /// Return once the drain has started
         #[arg(long)]
-        no_wait: bool,
+        detach: bool,
     },
     /// Drain a node, whether it is running or lost, and remove it from the cluster for good
     ///
@@ -47,7 +53,7 @@ pub enum Command {
         accept_loss: bool,
         /// Return once the drain has started
         #[arg(long)]
-        no_wait: bool,
+        detach: bool,
     },
     /// Prepare to stop a node: its replicas and its vote stay however long it is down
     ///
@@ -70,8 +76,8 @@ pub enum Command {
         node: String,
     },
     /// Change a node's labels; data moves if a placement rule requires it
-    #[command(after_help = examples(&["holdfast node set nas-1 --organization acme --location tokyo --rank A"]))]
-    Set(set::Arguments),
+    #[command(after_help = examples(&["holdfast node update nas-1 --organization acme --location tokyo --rank A"]))]
+    Update(update::Arguments),
     /// Have peers measure a member, or a node that has not joined yet, and show the rank that it qualifies for
     ///
     /// Measures disks, network and CPU for a few seconds, and changes nothing. Label options apply to this diagnosis
@@ -86,10 +92,11 @@ pub enum Command {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let (node, mode, force, wait) = match command {
         Command::List => return list(invocation).await,
-        Command::Set(arguments) => return set::run(arguments, invocation).await,
+        Command::Show { node } => return show(node, invocation).await,
+        Command::Update(arguments) => return update::run(arguments, invocation).await,
         Command::Diagnose(arguments) => return diagnose::run(arguments, invocation).await,
-        Command::Drain { node, no_wait } => (node, NodeMode::Draining, false, !no_wait),
-        Command::Remove { node, accept_loss, no_wait } => (node, NodeMode::Removing, accept_loss, !no_wait),
+        Command::Drain { node, detach } => (node, NodeMode::Draining, false, !detach),
+        Command::Remove { node, accept_loss, detach } => (node, NodeMode::Removing, accept_loss, !detach),
         Command::Maintenance { node, force, wait } => (node, NodeMode::Maintenance, force, wait),
         Command::Resume { node } => (node, NodeMode::InService, false, false),
     };
@@ -162,18 +169,20 @@ async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
     )
 }
 
+async fn show(name: String, invocation: &mut Invocation) -> Result<(), CliError> {
+    let status = invocation.connect().await?.status().await?;
+    let id = NodeNames::of(&status).resolve(&name)?.0;
+    let found = status.nodes.iter().find(|found| found.node.as_ref().is_some_and(|node| node.id == id));
+    let (_, value) = row(found.ok_or(CliError::NotFound { what: "node", name })?, status.leader);
+    invocation.output.record(&value)
+}
+
 fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
     let v1::Node { id, name, address, .. } = status.node.clone().unwrap_or_default();
     let role = if leader == Some(id) { "leader" } else { role_name(status.role()) };
     let mode = mode_name(status.mode());
     let groups = status.volumes.iter().map(|volume| volume.placement_groups).sum::<u32>();
-    let health = match status.health() {
-        v1::NodeHealth::Out => "out",
-        v1::NodeHealth::Down => "down",
-        // Its peers have not agreed that it is down, or there is no leader to record that.
-        _ if !status.reachable => "unreachable",
-        _ => "up",
-    };
+    let health = status.health_name();
     let size = |bytes: u64| if status.reachable { text::bytes(bytes) } else { "?".to_owned() };
     let labels = super::labels::of(status.labels.as_ref());
     let value = json!({

@@ -30,7 +30,7 @@ pub struct Arguments {
     #[command(flatten)]
     passphrase: PassphraseSource,
     /// Verify that this kit opens its repository
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["output", "passphrase_file"])]
+    #[arg(long, visible_alias = "kit", value_name = "FILE", conflicts_with_all = ["output", "passphrase_file"])]
     verify: Option<PathBuf>,
     #[command(flatten)]
     access: Box<AccessOptions>,

@@ -1,4 +1,4 @@
-//! `holdfast repo`: inspects and checks repositories. Only `drill`, `heal` and the commands that take a site name need a cluster.
+//! `holdfast repo`: inspects and checks repositories. Each command takes a site name or a kit.
 
 mod cat;
 mod check;
@@ -6,7 +6,7 @@ mod diff;
 mod drill;
 mod find;
 mod heal;
-mod keys;
+mod key;
 pub(super) mod kit;
 pub(super) mod kits;
 mod ls;
@@ -14,8 +14,8 @@ mod mount;
 pub(super) mod open;
 mod points;
 pub(super) mod prune;
+mod show;
 pub(super) mod spool;
-mod stats;
 pub(super) mod verify;
 
 use clap::Subcommand;
@@ -66,8 +66,8 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast repo cat --kit cloud.kit --backup 3 /etc/fstab"]))]
     Cat(cat::Arguments),
     /// Show the size of a repository, and of the newest backup of each policy
-    #[command(after_help = examples(&["holdfast repo stats --kit cloud.kit"]))]
-    Stats(stats::Arguments),
+    #[command(after_help = examples(&["holdfast repo show --site cloud", "holdfast repo show --duckdb --kit cloud.kit > tables.sql"]))]
+    Show(show::Arguments),
     /// Mount the backups read-only, as POLICY/NUMBER and POLICY/latest
     #[command(after_help = examples(&["holdfast repo mount --kit cloud.kit /mnt/backups"]))]
     Mount(mount::Arguments),
@@ -119,10 +119,10 @@ pub enum Command {
         "holdfast repo kit --verify cloud.kit",
     ]))]
     Kit(kit::Arguments),
-    /// Manage the passphrases of a repository, or print its keys for external tools
-    #[command(subcommand, alias = "key")]
-    #[command(after_help = examples(&["holdfast repo keys list --kit cloud.kit"]))]
-    Keys(keys::Command),
+    /// Manage the passphrases of a repository
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast repo key list --kit cloud.kit"]))]
+    Key(key::Command),
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -140,9 +140,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Find(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Diff(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Cat(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Stats(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Show(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Mount(arguments) => Box::pin(arguments.run(invocation)).await,
-        Command::Keys(command) => keys::run(command, &mut invocation.output).await,
+        Command::Key(command) => key::run(command, &mut invocation.output).await,
         Command::Prune(arguments) => arguments.run(invocation).await,
         Command::Sweep(arguments) => arguments.run(invocation).await,
         Command::Kit(arguments) => arguments.run(invocation).await,
@@ -198,8 +198,8 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
         "partial": !backup.unreadable.is_empty(),
         "held": backup.held,
         "files_unreadable": backup.unreadable.len(),
-        "time": text::decimal(backup.snapshot_time),
-        "locked_until": locked_until.map(text::decimal),
+        "time": text::exact_time(backup.snapshot_time),
+        "locked_until": locked_until.map(text::exact_time),
         "commit": backup.commit,
         "commit_number": backup.number,
         "objects": backup.totals.objects,

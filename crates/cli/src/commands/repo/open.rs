@@ -5,15 +5,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use client::Client;
 use repo::{Backup, BackupInfo, Journals, Listed, RebuildOptions, RecoveryKit, RepoError, Repository, Unlock};
-use runtime::{Clock, Files, Seed, blocking};
-use site::settings::from_kit_url;
+use runtime::{Clock, Files, Seed, Tasks, blocking};
+use site::settings::{from_kit_url, to_kit_url};
 use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
 use super::spool::Spool;
-use crate::commands::site::{AccessOptions, SiteOptions};
+use crate::commands::find_site;
+use crate::commands::site::{AccessOptions, SiteOptions, site_of_kit};
+use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -30,7 +33,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_mins(5);
 
 /// Options that select a repository.
 #[derive(Clone, Debug, Args)]
-#[group(required = true, multiple = true, args = ["kit", "url"])]
+#[group(required = true, multiple = true, args = ["kit", "url", "site_name"])]
 pub struct RepositoryOptions {
     /// Locate and unlock the repository with this recovery kit; `restore`, `cluster recover` and `repo drill` take several
     #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
@@ -38,6 +41,11 @@ pub struct RepositoryOptions {
     /// Open the repository at this URL with its passphrase; with --kit, override the kit's URL
     #[arg(long)]
     url: Option<String>,
+    /// Open the repository of this site of the cluster with its passphrase, and with your own credentials
+    #[arg(long = "site", value_name = "NAME", conflicts_with_all = ["kit", "url"])]
+    site_name: Option<String>,
+    #[command(flatten)]
+    cluster: SelectedCluster,
     /// Read the repository as of this commit, which shows backups that later commits removed
     #[arg(long, value_name = "NUMBER")]
     at_commit: Option<u64>,
@@ -45,6 +53,37 @@ pub struct RepositoryOptions {
     passphrase: PassphraseSource,
     #[command(flatten)]
     access: Box<AccessOptions>,
+}
+
+/// The global options that select the cluster in which `--site` is looked up.
+#[derive(Clone, Debug, Args)]
+struct SelectedCluster {
+    #[arg(from_global)]
+    socket: Option<PathBuf>,
+    #[arg(from_global)]
+    context: Option<String>,
+    #[arg(from_global)]
+    config: Option<PathBuf>,
+}
+
+/// A site of the cluster, for the commands that the cluster runs.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct SiteSelector {
+    /// Site name
+    site: Option<String>,
+    /// Select the site by its recovery kit instead
+    #[arg(long, value_name = "FILE")]
+    kit: Option<PathBuf>,
+}
+
+impl SiteSelector {
+    pub async fn find(&self, client: &Client) -> Result<types::Site, CliError> {
+        match &self.kit {
+            Some(kit) => Ok(site_of_kit(client, kit).await?.0),
+            None => find_site(client, self.site.as_deref().unwrap_or_default()).await,
+        }
+    }
 }
 
 /// Options that select a backup in a repository.
@@ -105,6 +144,21 @@ impl RepositoryOptions {
         Ok(self.kit.first().map(PathBuf::as_path))
     }
 
+    /// Returns the cluster's record of the site that `--site` names.
+    pub async fn named_site(&self) -> Result<Option<types::Site>, CliError> {
+        let Some(name) = &self.site_name else { return Ok(None) };
+        let SelectedCluster { socket, context, config } = self.cluster.clone();
+        let endpoints = ClusterOptions { socket, context, config }.endpoints()?;
+        let client = Client::connect(client::Options::new(endpoints, Tasks::new("site lookup"))).await?;
+        find_site(&client, name).await.map(Some)
+    }
+
+    /// Returns the URL of `--url` or `--site`.
+    async fn given_url(&self) -> Result<Option<String>, CliError> {
+        let named = Box::pin(self.named_site()).await?;
+        Ok(named.map(|site| to_kit_url(&site.url, &site.settings)).or_else(|| self.url.clone()))
+    }
+
     /// Returns the options that name credentials.
     pub fn access(&self) -> SiteOptions {
         (*self.access).clone().into()
@@ -121,9 +175,9 @@ impl RepositoryOptions {
     /// Connects to the repository's site.
     pub async fn site(&self) -> Result<Site, CliError> {
         let in_kit = self.kit()?.map(read_kit).transpose()?.map(|kit| kit.url);
-        let url = self.url.as_ref().or(in_kit.as_ref());
-        let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit or --url".to_owned() })?;
-        open_site(url, in_kit.as_deref(), &self.access).await
+        let url = self.given_url().await?.or_else(|| in_kit.clone());
+        let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit, --site or --url".to_owned() })?;
+        open_site(&url, in_kit.as_deref(), &self.access).await
     }
 
     /// Builds the request that lets the nodes read the repository for one job. `key` is the repository's ID and
@@ -140,8 +194,9 @@ impl RepositoryOptions {
         }
         let kit = self.kit()?.map(read_kit).transpose()?;
         let in_kit = kit.as_ref().map(|kit| kit.url.as_str());
-        let usage = || CliError::Usage { message: "specify --kit or --url".to_owned() };
-        let (location, settings) = locate(self.url.as_deref().or(in_kit).ok_or_else(usage)?, in_kit, &self.access)?;
+        let usage = || CliError::Usage { message: "specify --kit, --site or --url".to_owned() };
+        let url = self.given_url().await?;
+        let (location, settings) = locate(url.as_deref().or(in_kit).ok_or_else(usage)?, in_kit, &self.access)?;
         let (repository, private) = match key.or(kit.map(|kit| (kit.repository, kit.private))) {
             Some(key) => key,
             None => {

@@ -10,7 +10,7 @@ use types::Timestamp;
 use wire::v1;
 
 use super::open::{RepositoryOptions, warn_about_damage};
-use crate::commands::{find_site, job};
+use crate::commands::job;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -19,8 +19,8 @@ use crate::ui::text;
 /// Arguments of `repo prune`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Site name
-    site: String,
+    #[command(flatten)]
+    site: super::open::SiteSelector,
     #[command(flatten)]
     deletion: Deletion,
     /// Return as soon as the job has started
@@ -50,7 +50,7 @@ struct Deletion {
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
-        let site = find_site(&client, &self.site).await?;
+        let site = self.site.find(&client).await?;
         let started = client.prune(site.id, self.deletion.grace, self.deletion.dry_run).await?;
         Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
     }
@@ -76,7 +76,7 @@ fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
     let value = json!({
         "backup": backup.backup,
         "policy": backup.policy,
-        "time": text::decimal(time),
+        "time": text::exact_time(time),
         "bytes_uploaded": backup.bytes_uploaded,
         "action": action,
         "reason": reason,

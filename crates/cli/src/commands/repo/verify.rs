@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use wire::v1;
 use wire::v1::read_data::Amount;
 
+use crate::commands::job;
 use crate::commands::status::repositories;
-use crate::commands::{find_site, job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
@@ -15,8 +15,8 @@ use crate::ui::text;
 /// Arguments of `repo verify`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Site name
-    site: String,
+    #[command(flatten)]
+    site: super::open::SiteSelector,
     /// Also read this much of the data (5%, 10GiB), continuing where the last verification stopped
     #[arg(long, value_name = "AMOUNT", num_args = 0..=1, default_missing_value = "100%", value_parser = parse_amount)]
     read_data: Option<Amount>,
@@ -32,7 +32,7 @@ impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
         let output = &mut invocation.output;
-        let site = find_site(&client, &self.site).await?.id.0;
+        let site = self.site.find(&client).await?.id.0;
         let read_data = self.read_data.map(|amount| v1::ReadData { amount: Some(amount) });
         if let Some(interval_seconds) = self.every {
             let request = v1::ScheduleVerificationRequest {
@@ -41,7 +41,7 @@ impl Arguments {
                 read_data,
             };
             let status = client.schedule_verification(request).await?;
-            let line = format!("verification of site {}: {}", self.site, repositories::schedule(&status));
+            let line = format!("verification of site {}: {}", status.site, repositories::schedule(&status));
             return output.result(line, &repositories::value(&status));
         }
         let started = client.verify(v1::VerifyRequest { site, read_data }).await?;

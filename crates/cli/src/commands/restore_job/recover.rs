@@ -40,7 +40,7 @@ pub struct Recover {
     no_adopt: bool,
     /// Start the job and return
     #[arg(long)]
-    no_wait: bool,
+    detach: bool,
 }
 
 pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -59,7 +59,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         warn(invocation.output.format(), &advice);
     }
     let name = JobName::restore(client.start_restore(request).await?.id);
-    if arguments.no_wait {
+    if arguments.detach {
         return job::show(&client.job(&name).await?, &client, &mut invocation.output).await;
     }
     wait(&name, Until::Serving, &client, &mut invocation.output).await?;

@@ -53,6 +53,12 @@ pub enum Command {
     /// List sites
     #[command(after_help = examples(&["holdfast site list"]))]
     List,
+    /// Show a site with all its settings
+    #[command(after_help = examples(&["holdfast site show cloud"]))]
+    Show {
+        /// Site name
+        name: String,
+    },
     /// Test access to a site from every node
     #[command(after_help = examples(&["holdfast site test cloud"]))]
     Test {
@@ -103,6 +109,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let sites = invocation.connect().await?.sites().await?;
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
             invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], &rows)
+        }
+        Command::Show { name } => {
+            let site = find_site(&invocation.connect().await?, &name).await?;
+            invocation.output.record(&value(&site))
         }
         Command::Test { name } => test(&name, invocation).await,
         Command::Rebuild(arguments) => Box::pin(arguments.run(invocation)).await,

@@ -32,6 +32,12 @@ pub enum Command {
     /// List snapshots
     #[command(after_help = examples(&["holdfast snapshot list"]))]
     List,
+    /// Show a snapshot
+    #[command(after_help = examples(&["holdfast snapshot show monday"]))]
+    Show {
+        /// Snapshot name
+        name: String,
+    },
     /// List the paths that differ between two snapshots: added (+), removed (-), modified (M) or renamed (R)
     #[command(after_help = examples(&["holdfast snapshot diff monday tuesday"]))]
     Diff {
@@ -73,6 +79,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();
             invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
         }
+        Command::Show { name } => invocation.output.record(&value(&client.get_snapshot(&name).await?)),
         Command::Diff { from, to } => {
             let from = client.get_snapshot(&from).await?;
             let to = client.get_snapshot(&to).await?;
@@ -105,7 +112,7 @@ fn value(snapshot: &Snapshot) -> Value {
         "id": snapshot.id,
         "name": snapshot.name,
         "revision": snapshot.revision,
-        "created": text::decimal(snapshot.created),
+        "created": text::exact_time(snapshot.created),
         "state": state(snapshot.state),
         "pins": snapshot.pins,
     })

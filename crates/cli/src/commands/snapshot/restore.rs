@@ -29,7 +29,7 @@ pub async fn run(Arguments { name, path, to }: Arguments, invocation: &mut Invoc
     let source = parse(&path)?;
     let destination = parse(to.as_ref().unwrap_or(&path))?;
     let session = invocation.open_session().await?;
-    let snapshot = super::find(session.client(), name).await?.id;
+    let snapshot = session.client().get_snapshot(&name).await?.id;
     let started = Box::pin(session.restore_from_snapshot(snapshot, &source, &destination)).await;
     let mut restore = started.map_err(|error| match error.kind() {
         ErrorKind::NotFound => CliError::at(&source)(error),

@@ -46,6 +46,12 @@ pub enum Command {
     /// List schedules with their last success and next run
     #[command(after_help = examples(&["holdfast snapshot schedule list"]))]
     List,
+    /// Show a schedule
+    #[command(after_help = examples(&["holdfast snapshot schedule show hourly"]))]
+    Show {
+        /// Schedule name
+        name: String,
+    },
     /// Delete a schedule and keep its snapshots
     #[command(after_help = examples(&["holdfast snapshot schedule delete hourly"]))]
     Delete {
@@ -85,6 +91,10 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
             vec![new]
         }
         Command::List => client.snapshot_schedules().await?,
+        Command::Show { name } => {
+            let fields = settings::snapshot_schedule_fields(&client.snapshot_schedule(&name).await?);
+            return settings::show([vec![("name", json!(name))], fields].concat(), output);
+        }
         Command::Delete { name } => return Ok(client.delete_snapshot_schedule(name).await?),
     };
     let statuses = client.schedule_status().await?.snapshot_schedules;

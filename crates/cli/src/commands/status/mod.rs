@@ -70,7 +70,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
 
 fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
-    let summary = format!("Cluster {}: {health}, {online} of {} nodes online", cluster.cluster, cluster.nodes.len());
+    let summary = format!("Cluster {}: {health}, {online} of {} nodes up", cluster.cluster, cluster.nodes.len());
     output.result(summary, &Value::Null)?;
     cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }

@@ -235,7 +235,7 @@ pub fn divergence_warnings(suspects: &Suspects, name: impl Fn(NodeId) -> String)
         let nodes: Vec<String> = undecided.iter().map(|(node, _)| name(**node)).collect();
         let nodes = nodes.join(", ");
         warnings.push(format!(
-            "Node states differ and there is no majority: {nodes}. Start the offline nodes to resolve this."
+            "Node states differ and there is no majority: {nodes}. Start the nodes that are down to resolve this."
         ));
     }
     warnings

@@ -104,7 +104,7 @@ fn workers(job: &Job, nodes: &[v1::NodeStatus], seconds: f64) -> Markup {
                 td {
                     (node.map_or_else(|| format!("removed node {id}"), |(node, _)| node.name.clone()))
                     @if *id == job.coordinator { " " (ui::badge(Tone::Neutral, "coordinator")) }
-                    @if !job.is_finished() && matches!(node, Some((_, false))) { " " (ui::state("offline")) }
+                    @if !job.is_finished() && matches!(node, Some((_, false))) { " " (ui::state("unreachable")) }
                 }
                 td.share { (ui::progress(*bytes, job.totals.bytes_plain)) }
                 td.num { (format::bytes(*bytes)) }

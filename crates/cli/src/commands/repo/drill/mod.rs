@@ -58,8 +58,11 @@ impl Arguments {
         let session = invocation.open_session().await?;
         let mut findings = 0;
         for options in self.repository.each()? {
-            let kit = options.kit()?.ok_or_else(|| CliError::Usage { message: "a drill needs --kit".to_owned() })?;
-            let (site, _) = site_of_kit(session.client(), kit).await?;
+            let site = match options.kit()? {
+                Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
+                None => Box::pin(options.named_site()).await?,
+            };
+            let site = site.ok_or_else(|| CliError::Usage { message: "a drill needs --kit or --site".to_owned() })?;
             let tasks = &invocation.tasks;
             let output = &invocation.output;
             let failures = Vec::new();

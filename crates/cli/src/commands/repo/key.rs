@@ -1,4 +1,4 @@
-//! `holdfast repo keys`: manages the passphrases of a repository, and exports its table keys.
+//! `holdfast repo key`: manages the passphrases of a repository.
 
 use std::path::PathBuf;
 
@@ -19,32 +19,27 @@ use crate::ui::text;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List the passphrases that open a repository
-    #[command(after_help = examples(&["holdfast repo keys list --kit cloud.kit"]))]
+    #[command(after_help = examples(&["holdfast repo key list --kit cloud.kit"]))]
     List(RepositoryOptions),
-    /// Add a passphrase
-    #[command(after_help = examples(&["holdfast repo keys add --kit cloud.kit --label alice"]))]
-    Add(NewKey),
-    /// Replace the passphrase that opens the repository with a new one
+    /// Add a passphrase, or change one
     ///
     /// The data keys stay the same, so recovery kits remain valid, as does a key that was copied before.
-    #[command(alias = "passwd", after_help = examples(&["holdfast repo keys change --url s3://bucket/prefix"]))]
-    Change(NewKey),
-    /// Remove a passphrase, other than the last one or the one in use
-    #[command(after_help = examples(&["holdfast repo keys remove --kit cloud.kit 5c1f09aa"]))]
-    Remove {
+    #[command(after_help = examples(&[
+        "holdfast repo key create --kit cloud.kit --label alice",
+        "holdfast repo key create --replace --site cloud",
+    ]))]
+    Create(NewKey),
+    /// Delete a passphrase, other than the last one or the one in use
+    #[command(after_help = examples(&["holdfast repo key delete --kit cloud.kit 5c1f09aa"]))]
+    Delete {
         #[command(flatten)]
         repository: RepositoryOptions,
-        /// The ID that `repo keys list` shows, or a unique prefix of it
+        /// The ID that `repo key list` shows, or a unique prefix of it
         id: String,
     },
-    /// Print SQL that lets DuckDB query the backups, through the view `files`
-    ///
-    /// The SQL contains the table keys. They decrypt file names and attributes, but not file contents.
-    #[command(after_help = examples(&["holdfast repo keys duckdb --kit cloud.kit > tables.sql"]))]
-    Duckdb(RepositoryOptions),
 }
 
-/// Arguments of `repo keys add` and `repo keys change`.
+/// Arguments of `repo key create`.
 #[derive(Debug, Args)]
 pub struct NewKey {
     #[command(flatten)]
@@ -55,15 +50,17 @@ pub struct NewKey {
     /// Note whose passphrase it is; the label is not encrypted
     #[arg(long)]
     label: Option<String>,
+    /// Delete the passphrase that opens the repository once the new one is stored
+    #[arg(long)]
+    replace: bool,
 }
 
 pub async fn run(command: Command, output: &mut Output) -> Result<(), CliError> {
     match command {
         Command::List(options) => Box::pin(list(&options, output)).await,
-        Command::Add(new) => Box::pin(add(new, output)).await,
-        Command::Change(new) => Box::pin(change(new, output)).await,
-        Command::Remove { repository, id } => Box::pin(remove(&repository, &id, output)).await,
-        Command::Duckdb(options) => Box::pin(duckdb(&options, output)).await,
+        Command::Create(new) if new.replace => Box::pin(change(new, output)).await,
+        Command::Create(new) => Box::pin(add(new, output)).await,
+        Command::Delete { repository, id } => Box::pin(remove(&repository, &id, output)).await,
     }
 }
 
@@ -95,7 +92,10 @@ async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), Cl
             created.map_or_else(|| "-".to_owned(), text::time),
             client::printable(label.unwrap_or("-").as_bytes()),
         ];
-        (cells, json!({ "id": key.id, "current": is_current, "created": created.map(text::decimal), "label": label }))
+        (
+            cells,
+            json!({ "id": key.id, "current": is_current, "created": created.map(text::exact_time), "label": label }),
+        )
     };
     output.table(&["ID", "IN USE", "CREATED", "LABEL"], &keys.iter().rev().map(row).collect::<Vec<_>>())
 }
@@ -123,7 +123,7 @@ async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
         old.retain(|(_, is_current)| *is_current);
     }
     let Some((first, _)) = old.first() else {
-        let message = "a kit does not say which passphrase to change: use `repo keys add` and `repo keys remove`";
+        let message = "a kit does not say which passphrase to change: use `repo key create` and `repo key delete`";
         return Err(CliError::Usage { message: message.to_owned() });
     };
     new.label = new.label.take().or_else(|| first.object.label.clone());
@@ -150,12 +150,4 @@ async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> R
         }
         _ => usage(format!("several passphrases have an ID that starts with {id:?}")),
     }
-}
-
-/// Prints plain SQL even with `--json`, because keys must never appear in JSON output (docs/protocols.md#secrets).
-async fn duckdb(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
-    let repository = options.list().await?;
-    let url = repository.site().url().trim_end_matches('/');
-    let dir = url.strip_prefix("file://").unwrap_or(url);
-    output.bytes(repository.duckdb_statements(dir).as_bytes())
 }

@@ -1,4 +1,4 @@
-//! `holdfast node set`: changes a node's labels.
+//! `holdfast node update`: changes a node's labels.
 
 use clap::Args;
 use serde_json::json;
@@ -10,7 +10,7 @@ use crate::commands::placement::warn_of_unmet_rules;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 
-/// Arguments of `node set`.
+/// Arguments of `node update`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Name or ID of the node

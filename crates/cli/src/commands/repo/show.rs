@@ -1,4 +1,4 @@
-//! `holdfast repo stats`: the size of a repository and of its backups.
+//! `holdfast repo show`: the size of a repository and of its backups.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,14 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
 
-/// Arguments of `repo stats`.
+/// Arguments of `repo show`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
     source: BackupsOptions,
+    /// Print SQL that lets DuckDB query the backups through the view `files`; it contains keys to names and attributes
+    #[arg(long)]
+    duckdb: bool,
 }
 
 /// What the site stores, referenced or not.
@@ -32,6 +35,12 @@ struct Stored {
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (repository, backups) = self.source.open(&invocation.output).await?;
+        if self.duckdb {
+            // Plain SQL even with `--json`, because keys must never appear in JSON output (docs/protocols.md#secrets).
+            let url = repository.site().url().trim_end_matches('/');
+            let dir = url.strip_prefix("file://").unwrap_or(url);
+            return invocation.output.bytes(repository.duckdb_statements(dir).as_bytes());
+        }
         let Stored { objects, bytes, data_bytes } = stored(repository.site()).await?;
         let count = repository.backups().len() as u64;
         let mut lines = vec![format!(

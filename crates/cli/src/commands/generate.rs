@@ -1,9 +1,10 @@
-//! `holdfast manpages`: generates a manual page for every command.
+//! `holdfast generate`: writes a shell completion script, or a manual page for every command.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, CommandFactory};
+use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 use runtime::Files;
@@ -14,14 +15,30 @@ use crate::invocation::Invocation;
 
 const PAGE_MODE: u32 = 0o644;
 
-/// Arguments of `manpages`.
+/// Arguments of `generate`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Directory to write the pages to; it is created if it is missing
-    directory: PathBuf,
+    /// The shell to print a completion script for, or man
+    #[arg(value_parser = ["bash", "elvish", "fish", "zsh", "man"])]
+    kind: String,
+    /// Directory to write the manual pages to; it is created if it is missing
+    #[arg(required_if_eq("kind", "man"))]
+    directory: Option<PathBuf>,
 }
 
-pub fn run(Arguments { directory }: &Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+pub fn run(Arguments { kind, directory }: &Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    match (kind.parse::<Shell>(), directory) {
+        (Ok(shell), None) => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut super::Arguments::command(), "holdfast", &mut script);
+            invocation.output.bytes(&script)
+        }
+        (Err(_), Some(directory)) => manual(directory, invocation),
+        _ => Err(CliError::Usage { message: "only manual pages are written to a directory".to_owned() }),
+    }
+}
+
+fn manual(directory: &Path, invocation: &mut Invocation) -> Result<(), CliError> {
     let mut root = super::Arguments::command().disable_help_subcommand(true);
     // Gives the subcommands their full names and the global options.
     root.build();
