@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use thiserror::Error;
-use types::{Copies, Name, PolicySpec};
+use types::{Copies, PolicySpec, RelativePath};
 
 use crate::exclude::{self, ExcludeError};
 use crate::schedule::{self, SpecError};
@@ -35,7 +35,7 @@ pub enum PolicyError {
 pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
     schedule::validate_name(&spec.name)?;
     schedule::validate(&spec.schedule)?;
-    if let Some(path) = spec.definition.paths.iter().find(|path| !is_normalized(path)) {
+    if let Some(path) = spec.definition.paths.iter().find(|path| !RelativePath::is_normalized(path.as_bytes())) {
         return Err(PolicyError::Path(path.clone()));
     }
     exclude::validate(&spec.definition.excludes)?;
@@ -56,9 +56,4 @@ pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
         return Err(PolicyError::Range("the tiering watermark must be a percentage from 1 to 99"));
     }
     Ok(())
-}
-
-fn is_normalized(path: &str) -> bool {
-    let is_name = |name: &str| Name::new(name.to_owned()).is_ok();
-    path.strip_prefix('/').is_some_and(|names| names.is_empty() || names.split('/').all(is_name))
 }

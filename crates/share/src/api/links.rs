@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Stored, Subject, Timestamp, Revision};
+use types::{
+    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Revision,
+    Stored, Subject, Timestamp,
+};
 use web::name::display;
 use wire::Page;
 use wire::v1;

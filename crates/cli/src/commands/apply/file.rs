@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use policy::{Name, PolicyPatch, RootPath, SchedulePatch};
+use policy::{Name, PolicyPatch, SchedulePatch};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
@@ -26,7 +26,7 @@ pub struct Source {
 pub struct Declarations {
     pub site: BTreeMap<Name, SiteEntry>,
     pub policy: BTreeMap<Name, PolicyEntry>,
-    pub snapshot_schedule: BTreeMap<Name, ScheduleEntry>,
+    pub snapshot_schedule: BTreeMap<Name, Spanned<SchedulePatch>>,
 }
 
 /// `[site.NAME]`
@@ -45,7 +45,8 @@ pub struct SiteEntry {
 pub struct PolicyEntry {
     #[serde(alias = "sites")]
     pub site: Spanned<SiteNames>,
-    pub paths: Spanned<Vec<RootPath>>,
+    /// The position of the paths, which are part of `patch`.
+    pub paths: Option<Spanned<IgnoredAny>>,
     /// All keys but the sites, from the second pass.
     #[serde(skip)]
     pub patch: PolicyPatch,
@@ -66,16 +67,6 @@ impl SiteNames {
             Self::Several(names) => names,
         }
     }
-}
-
-/// `[snapshot_schedule.NAME]`
-#[derive(Deserialize)]
-pub struct ScheduleEntry {
-    #[serde(rename = "schedule")]
-    _required: IgnoredAny,
-    /// All keys, from the second pass.
-    #[serde(skip)]
-    pub patch: SchedulePatch,
 }
 
 impl Source {
@@ -122,9 +113,6 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
     }
     for (name, policy) in &mut file.policy {
         policy.patch = other_keys(root, "policy", name, &["site", "sites"])?;
-    }
-    for (name, schedule) in &mut file.snapshot_schedule {
-        schedule.patch = other_keys(root, "snapshot_schedule", name, &[])?;
     }
     Ok(file)
 }

@@ -67,7 +67,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let client = invocation.connect().await?;
     let format = invocation.output.format();
     // Not an error: a new cluster is often configured before its data arrives.
-    for path in declared.policy.values().flat_map(|policy| policy.paths.get_ref()) {
+    for path in declared.policy.values().flat_map(|policy| &policy.patch.paths) {
         if let Err(error) = policy::check_root(&client, &path.0).await {
             warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
         }
@@ -114,8 +114,9 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
         if let Some(site) = names.iter().find(|site| !is_known(site)) {
             return Err(source.error(span, format!("unknown site {site:?}: declare [site.{site}]")));
         }
-        if entry.paths.get_ref().is_empty() {
-            return Err(source.error(entry.paths.span(), "a policy needs at least one path"));
+        if entry.patch.paths.is_empty() {
+            let span = entry.paths.map_or(span, |paths| paths.span());
+            return Err(source.error(span, "a policy needs at least one path"));
         }
         let current = policies.iter().find(|policy| policy.spec.name == name.0);
         let old = current.map(|current| policy_fields(&current.spec, &policy::site_names(&current.spec, &sites)));
@@ -131,11 +132,14 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
         steps.push((diff, Desired::Policy { spec, sites: names, modified }));
     }
     for (name, entry) in declared.snapshot_schedule {
+        if entry.get_ref().schedule.is_none() {
+            return Err(source.error(entry.span(), "missing field `schedule`"));
+        }
         let current = schedules.iter().find(|schedule| schedule.name == name.0);
         let mut spec = SnapshotSchedule { name: name.0, ..SnapshotSchedule::default() };
         spec.modified = current.map(|current| current.modified).unwrap_or_default();
         spec.schedule.paused = current.is_some_and(|current| current.schedule.paused);
-        entry.patch.apply(&mut spec);
+        entry.into_inner().apply(&mut spec);
         let old = current.map(snapshot_schedule_fields);
         let new = snapshot_schedule_fields(&spec);
         steps.push((Diff::new("snapshot_schedule", &spec.name, old, new), Desired::SnapshotSchedule(spec)));
