@@ -38,7 +38,6 @@ pub mod verify;
 pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
-pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;
 pub use options::Options;

@@ -264,7 +264,7 @@ fn age_interval(age: Duration) -> Duration {
 }
 
 fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
-    let specs = view.policies()?.into_iter().filter(types::Policy::is_primary).map(|policy| policy.spec);
+    let specs = view.policies()?.into_iter().map(|policy| policy.spec);
     Ok(specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some()).collect())
 }
 
@@ -279,7 +279,7 @@ fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, C
     let mut unneeded = Vec::new();
     for key in view.records::<ReadKey>()? {
         match sites.iter().find(|site| site.repository.to_string() == key.name) {
-            Some(site) if is_reading || policies.iter().any(|spec| spec.sites().contains(&site.id)) => {}
+            Some(site) if is_reading || policies.iter().any(|spec| spec.sites.contains(&site.id)) => {}
             site => {
                 let name = site.map_or_else(|| key.name.clone(), |site| site.name.clone());
                 unneeded.push((key, name));

@@ -176,6 +176,8 @@ pub enum Registration {
         settings: Box<crate::SiteSettings>,
         /// The ID of new credentials; `None` keeps the current ones.
         credentials: Option<u64>,
+        /// The [`SiteState::modified`](crate::SiteState::modified) of the settings that it replaces.
+        modified: crate::Revision,
     },
     /// Removes a site that no policy uses. Returns [`Outcome::Done`].
     RemoveSite {
@@ -191,7 +193,12 @@ pub enum Registration {
     CreatePolicy(PolicySpec),
     /// Replaces the settings of the policy with the same name. Returns [`Outcome::Done`]. A change of site starts a new
     /// backup set, and is rejected while a job is running.
-    UpdatePolicy(PolicySpec),
+    UpdatePolicy {
+        /// The new settings.
+        spec: PolicySpec,
+        /// The [`Policy::modified`] of the settings that they replace. The update is rejected if that has changed.
+        modified: crate::Revision,
+    },
     /// Deletes a policy that has no running job and unpins its base snapshot. Its backups are kept. Returns
     /// [`Outcome::Done`].
     DeletePolicy {

@@ -29,7 +29,7 @@ use control::{StateError, Supervisor, Task};
 use futures::FutureExt as _;
 use namespace::{StoreError, View};
 use runtime::Clock;
-use types::{Change, Condition, Operation, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
+use types::{Change, Condition, Operation, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
 
 use self::writer::Writer;
 use crate::{BackupContext, Options};
@@ -39,7 +39,7 @@ pub(crate) struct WriterTask {
     pub context: BackupContext,
     pub options: Options,
     pub sequence: Arc<AtomicU64>,
-    pub writers: Supervisor<PolicyId>,
+    pub writers: Supervisor<TargetId>,
 }
 
 impl Task for WriterTask {
@@ -55,8 +55,8 @@ impl Task for WriterTask {
     }
 }
 
-/// Returns the policies for which this node should run a writer, after cleaning up behind all others.
-async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateError> {
+/// Returns the targets for which this node should run a writer, after cleaning up behind all others.
+async fn wanted_writers(context: &BackupContext) -> Result<Vec<TargetId>, StateError> {
     if !context.state.is_leader() {
         return Ok(Vec::new());
     }
@@ -64,12 +64,12 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateE
     let (wanted, records) = runtime::blocking(move || {
         let mut policies = active_policies(&view)?;
         policies.retain(|policy| policy.spec.continuous.is_some());
-        let wanted: Vec<PolicyId> = policies.iter().map(|policy| policy.id).collect();
+        let wanted: Vec<TargetId> = policies.iter().map(PolicyTarget::target_id).collect();
         Ok::<_, StoreError>((wanted, view.records::<Journal>()?))
     })
     .await?;
     for record in records {
-        let Some(id) = record.name.parse::<PolicyId>().ok().filter(|id| !wanted.contains(id)) else { continue };
+        let Some(id) = record.name.parse::<TargetId>().ok().filter(|id| !wanted.contains(id)) else { continue };
         // The record goes last: it exists for as long as any snapshot of the journal does.
         delete_snapshots(context, id, None).await?;
         let delete = RecordUpdate::default().delete::<Journal>(&record.name, Condition::Unchanged(record.modified));
@@ -78,32 +78,30 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateE
     Ok(wanted)
 }
 
-/// Returns the records of each policy at the sites that it currently uses, which leaves out its spare sites.
-pub(crate) fn active_policies(view: &View) -> Result<Vec<Policy>, StoreError> {
-    let mut policies = view.policies()?;
-    policies.sort_by_key(|policy| (Reverse(policy.base_snapshot), policy.id));
-    let mut counts = BTreeMap::<String, usize>::new();
-    policies.retain(|policy| {
-        let count = counts.entry(policy.spec.name.clone()).or_default();
-        *count += 1;
-        *count <= policy.spec.required_copies()
-    });
-    Ok(policies)
+/// Returns each policy at the sites that it currently uses, which leaves out its spare sites.
+pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreError> {
+    let mut active = Vec::new();
+    for policy in view.policies()? {
+        let mut targets: Vec<_> = policy.spec.sites.iter().filter_map(|site| policy.at(*site)).collect();
+        targets.sort_by_key(|at| Reverse(at.target.base_snapshot));
+        active.extend(targets.into_iter().take(policy.spec.required_copies()));
+    }
+    Ok(active)
 }
 
 /// Returns the start of the names of a journal's snapshots.
-fn snapshot_prefix(policy: PolicyId) -> String {
-    format!("{}{policy}-", Snapshot::JOURNAL_PREFIX)
+fn snapshot_prefix(target: TargetId) -> String {
+    format!("{}{target}-", Snapshot::JOURNAL_PREFIX)
 }
 
 /// Deletes the snapshots of a journal, except `kept`. A writer whose snapshot is gone starts a new journal.
 async fn delete_snapshots(
     context: &BackupContext,
-    policy: PolicyId,
+    target: TargetId,
     kept: Option<SnapshotId>,
 ) -> Result<(), StateError> {
     let view = context.state.latest().await?;
-    let prefix = snapshot_prefix(policy);
+    let prefix = snapshot_prefix(target);
     for snapshot in runtime::blocking(move || view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
             match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use control::{State, StateError, Task, TaskRunner, wall_time};
 use namespace::{TIME_SLACK, View};
 use runtime::{Clock, Metrics};
-use schedule::Timing;
+use policy::schedule::{self, Timing};
 use types::{
     ClusterId, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
 };

@@ -2,9 +2,9 @@
 
 use control::StateError;
 use namespace::{Destination, Destinations, View};
-use schedule::{Timing, utc};
-use types::{Health, Job, JobPhase, Schedule, ScheduledTask, Timestamp};
-use wire::v1;
+use policy::schedule::{Timing, utc};
+use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp};
+use wire::{Numbered as _, v1};
 
 /// The status of a policy or snapshot schedule.
 pub struct ScheduleStatus {
@@ -39,8 +39,10 @@ impl ScheduleStatus {
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
             let destinations = view.destinations(policy)?;
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
-            let newest = destinations.newest();
-            last_backup = view.last_job(newest.id, |job| Some(job.snapshot) == newest.base_snapshot)?;
+            if let Some(newest) = destinations.policy.newest() {
+                let target = TargetId { policy, site: newest.site };
+                last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.base_snapshot)?;
+            }
             warnings = last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
             if schedule.state.failure.is_none() {
                 warnings.extend(failed_sites(view, &destinations)?);
@@ -107,8 +109,8 @@ fn blocker(destinations: &Destinations) -> Option<String> {
 /// Describes the sites whose last job failed, although others made up for it.
 fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, StateError> {
     let mut warnings = Vec::new();
-    for Destination { policy, site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
-        let last = view.last_job(policy.id, Job::is_finished)?.filter(|job| job.site == site.id);
+    for Destination { site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
+        let last = view.last_job(TargetId { policy: destinations.policy.id, site: site.id }, Job::is_finished)?;
         if let Some(Job { phase: JobPhase::Failed(reason), .. }) = last {
             warnings.push(format!("site {} did not take its last copy: {reason}", site.name));
         }
@@ -123,7 +125,7 @@ impl From<ScheduleStatus> for v1::ScheduleStatus {
             warnings.push("the webhook has not been notified yet; delivery errors are in the leader's log".to_owned());
         }
         Self {
-            health: status.health.name().to_owned(),
+            health: status.health.number(),
             warnings,
             last_success: status.schedule.state.last_success.map(Into::into),
             next_run: status.timing.next_run.map(Into::into),

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use control::{StateError, wall_time};
 use futures::future::join_all;
+use policy::schedule::utc;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect;
-use schedule::utc;
 use serde_json::{Value, json};
 use types::{Health, ScheduleOperation, Timestamp};
 

@@ -6,7 +6,8 @@
 use repo::{CommitKind, Manifest, RepoError, Repository, WriterKeys};
 use site::Credentials;
 use types::{
-    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, Policy, RecordUpdate, SiteId,
+    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, PolicyTarget, RecordUpdate,
+    SiteId,
 };
 use wire::Failure;
 
@@ -69,7 +70,7 @@ impl SiteAdmin {
         let policies = self.read(|view| Ok(view.policies()?)).await?;
         let manifest = repository.manifest();
         let known = record.state.head.as_ref().map(|head| head.number);
-        let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
+        let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);
         let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
             && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
         let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
@@ -82,7 +83,7 @@ impl Maintainer {
     pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[Policy]| Ok(()))).await;
+        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[PolicyTarget]| Ok(()))).await;
         lock.release(false).await?;
         result
     }

@@ -24,7 +24,7 @@ use control::job::Progress;
 use repo::mirror::Damage;
 use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
-use types::{ErrorKind, PolicyId, SiteId};
+use types::{ErrorKind, SiteId, TargetId};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
@@ -85,7 +85,7 @@ struct Target {
     record: Verification,
     checkpoint: Checkpoint,
     /// The last confirmed interval of each policy's current journal.
-    tails: Vec<(PolicyId, Interval)>,
+    tails: Vec<(TargetId, Interval)>,
 }
 
 impl Verifier {
@@ -236,14 +236,15 @@ impl Verifier {
         let view = self.context.state.latest().await?;
         runtime::blocking(move || {
             let site = view.site(id)?;
-            let mut policies = view.policies()?;
+            let policies = view.policies_at(id)?;
             let mut tails = Vec::new();
-            policies.retain(|policy| policy.spec.site == id);
             for policy in &policies {
-                let last = Journal::of(&view, policy.id)?.resumable(&view, policy).and_then(|position| position.last);
-                tails.extend(last.map(|(interval, _)| (policy.id, interval)));
+                let last =
+                    Journal::of(&view, policy.target_id())?.resumable(&view, policy).and_then(|position| position.last);
+                tails.extend(last.map(|(interval, _)| (policy.target_id(), interval)));
             }
-            let backups = policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.base?))).collect();
+            let backups =
+                policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.target.base?))).collect();
             Ok(Target {
                 record: Verification::of(&view, &site)?,
                 site,

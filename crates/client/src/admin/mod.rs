@@ -6,6 +6,7 @@ mod billing;
 mod jobs;
 mod nodes;
 mod placement;
+mod policies;
 mod pools;
 pub(crate) mod quotas;
 mod repositories;
@@ -16,13 +17,31 @@ pub(crate) mod system_status;
 mod tiering;
 pub(crate) mod verification;
 
-use types::{ErrorKind, Job, Policy, PolicyId, PolicySpec, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
+use types::{ErrorKind, Job, PolicyId, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
 use wire::{Connection, Failure, InvalidMessage, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
-const JOBS_PER_CALL: u32 = 1024;
+/// Calls a `List` method for every page, and returns the last response with the items of all.
+macro_rules! all_pages {
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident).$items:ident) => {{
+        let mut request = v1::$request { page_size: wire::PAGE_SIZE_MAX, ..Default::default() };
+        let mut items = Vec::new();
+        loop {
+            let current = &request;
+            let send = |to: Connection| async move { to.$service().$method(current.clone()).await };
+            let mut page = $client.router().call($action, send).await?;
+            items.append(&mut page.$items);
+            if page.next_page_token.is_empty() {
+                page.$items = items;
+                break page;
+            }
+            request.page_token = page.next_page_token;
+        }
+    }};
+}
+use all_pages;
 
 impl Client {
     /// Creates a cluster on the node at the other end of the admin socket.
@@ -108,8 +127,15 @@ impl Client {
     /// Lists all snapshots.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
-        let send = |to: Connection| async move { to.snapshots().list(v1::ListSnapshotsRequest {}).await };
-        checked(action, each(self.router().call(action, send).await?.snapshots))
+        checked(action, each(all_pages!(self, action, snapshots.list(ListSnapshotsRequest).snapshots).snapshots))
+    }
+
+    /// Returns a snapshot by name.
+    pub async fn get_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
+        let action = "get the snapshot";
+        let send =
+            |to: Connection| async move { to.snapshots().get(v1::GetSnapshotRequest { name: name.to_owned() }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
     }
 
     /// Starts to list the paths that differ between an older and a newer snapshot.
@@ -169,8 +195,14 @@ impl Client {
     /// Lists all sites.
     pub async fn sites(&self) -> Result<Vec<Site>, ClientError> {
         let action = "list the sites";
-        let send = |to: Connection| async move { to.sites().list(v1::ListSitesRequest {}).await };
-        checked(action, each(self.router().call(action, send).await?.sites))
+        checked(action, each(all_pages!(self, action, sites.list(ListSitesRequest).sites).sites))
+    }
+
+    /// Returns a site by name.
+    pub async fn get_site(&self, name: &str) -> Result<Site, ClientError> {
+        let action = "get the site";
+        let send = |to: Connection| async move { to.sites().get(v1::GetSiteRequest { name: name.to_owned() }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
     }
 
     /// Removes a site and leaves its repository in place.
@@ -207,43 +239,6 @@ impl Client {
         self.router().call("record the export of the recovery kit", send).await.map(drop)
     }
 
-    /// Creates a policy.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the name is in use.
-    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
-        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
-        let send = |to: Connection| async move { to.policies().create(request.clone()).await };
-        self.router().call("create the policy", send).await.map(Into::into)
-    }
-
-    /// Replaces all settings of the policy with the same name.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such policy; `Conflict` if the site changes while a job is running.
-    pub async fn update_policy(&self, spec: PolicySpec) -> Result<(), ClientError> {
-        let request = &v1::UpdatePolicyRequest { spec: Some(spec.into()) };
-        let send = |to: Connection| async move { to.policies().update(request.clone()).await };
-        self.router().call("update the policy", send).await.map(drop)
-    }
-
-    /// Lists all policies.
-    pub async fn policies(&self) -> Result<Vec<Policy>, ClientError> {
-        let send = |to: Connection| async move { to.policies().list(v1::ListPoliciesRequest {}).await };
-        let policies = self.router().call("list the policies", send).await?.policies;
-        Ok(policies.into_iter().map(Into::into).collect())
-    }
-
-    /// Deletes a policy and keeps its backups.
-    ///
-    /// # Errors
-    /// `Conflict` if it has a running job.
-    pub async fn delete_policy(&self, policy: PolicyId) -> Result<(), ClientError> {
-        let request = v1::DeletePolicyRequest { policy: policy.0 };
-        let send = |to: Connection| async move { to.policies().delete(request).await };
-        self.router().call("delete the policy", send).await.map(drop)
-    }
-
     /// Starts a backup. A `full` one uploads everything again and depends on no earlier backup.
     ///
     /// # Errors
@@ -256,11 +251,15 @@ impl Client {
         checked(action, self.router().call(action, send).await?.try_into())
     }
 
-    /// Lists backup jobs, newest first, optionally of one policy only.
+    /// Lists the newest page of backup jobs, optionally of one policy only.
     pub async fn backup_jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
         let action = "list the jobs";
-        let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_PER_CALL };
-        let send = |to: Connection| async move { to.backups().list(request).await };
+        let request = &v1::ListBackupsRequest {
+            policy: policy.map(PolicyId::get),
+            page_size: wire::PAGE_SIZE_MAX,
+            ..Default::default()
+        };
+        let send = |to: Connection| async move { to.backups().list(request.clone()).await };
         checked(action, each(self.router().call(action, send).await?.jobs))
     }
 }

@@ -8,8 +8,8 @@ use runtime::{Clock, Metrics};
 
 use crate::{ClusterError, ReplicatedState};
 
-/// Keeps the task from spinning once consensus has stopped.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// The pause after each look, so that a busy cluster does not pay for one with every commit.
+const PAUSE: Duration = Duration::from_millis(5);
 
 /// The task that announces changes of the outstanding recalls, and exports the lease metrics.
 pub struct RecallWatcher {
@@ -40,7 +40,7 @@ impl RecallWatcher {
 impl Task for RecallWatcher {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         loop {
             let view = self.state.consensus.local_view()?;
             let counts = view.lease_counts();
@@ -55,9 +55,10 @@ impl Task for RecallWatcher {
                 let before = std::mem::replace(known, counts);
                 before.issued != counts.issued || before.outstanding != counts.outstanding
             });
+            clock.sleep(PAUSE).await;
             // This also times out in an idle cluster.
             if self.state.consensus.wait_applied(next_index).await.is_err() {
-                return Ok(RETRY_DELAY);
+                return Ok(PAUSE);
             }
         }
     }

@@ -38,7 +38,7 @@ pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup
     if recovery.under_replicated_bytes == 0 && recovery.misplaced_bytes == 0 {
         return html! {};
     }
-    let pace = match recovery.seconds_left {
+    let pace = match recovery.time_left.map(wire::whole_seconds) {
         Some(left) => format!("{}/s, about {} left", format::bytes(recovery.bytes_per_second), format::duration(left)),
         None => "Nothing is being copied".to_owned(),
     };
@@ -112,11 +112,8 @@ fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
 }
 
 fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
-    let health = match status.health() {
-        v1::NodeHealth::Out => (Tone::Bad, "out"),
-        _ if status.reachable => (Tone::Good, "online"),
-        _ => (Tone::Bad, "offline"),
-    };
+    let name = status.health_name();
+    let health = (if name == "up" { Tone::Good } else { Tone::Bad }, name);
     let others = [
         (status.mode() == v1::NodeMode::Maintenance).then_some((Tone::Warn, "maintenance")),
         (status.mode() == v1::NodeMode::Draining).then_some((Tone::Warn, "draining")),

@@ -122,7 +122,7 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
     let unknown = if status.cluster.ready { "None" } else { "Unknown" };
     html! {
         div.stats {
-            (ui::stat("Nodes online", format!("{online} of {}", nodes.len()), html! {
+            (ui::stat("Nodes up", format!("{online} of {}", nodes.len()), html! {
                 a href="/nodes" { "Cluster " (status.cluster.health_name()) }
             }))
             (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("in blocks, with {count}"))))
@@ -164,7 +164,7 @@ fn unprotected(exposure: &v1::Exposure) -> Markup {
         @if exposure.changed {
             @if exposure.truncated { "at least " }
             (format::plural(exposure.files, "file", "files")) ", " (format::bytes(exposure.bytes))
-            span.muted { ", for up to " (format::duration(exposure.seconds)) }
+            span.muted { ", for up to " (format::duration(exposure.age.map_or(0, wire::whole_seconds))) }
         } @else {
             span.muted { "none" }
         }

@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse as _;
 use axum::routing::{get, post};
-use client::Sheet;
+use invoice::Sheet;
 use maud::{Markup, html};
 use web::format;
 use wire::{Connection, Failure, code, v1};
@@ -64,7 +64,7 @@ async fn show(page: Page) -> PageResult {
     };
     let body = html! {
         @if !period.enabled {
-            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing enable` resumes it.")))
+            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing update --enable` resumes it.")))
         }
         (months(&period))
         (history(&invoices.history))
@@ -78,7 +78,7 @@ async fn show(page: Page) -> PageResult {
 
 fn disabled(page: &Page) -> Markup {
     let hint = html! {
-        p { (ui::message("Run `holdfast billing enable` to meter usage by owner and rank, and to get invoices.")) }
+        p { (ui::message("Run `holdfast billing update --enable` to meter usage by owner and rank, and to get invoices.")) }
         @if page.may("Billing/Configure") { (page.button("/usage/enable", "Enable billing", None)) }
     };
     ui::empty("Billing is off", hint)

@@ -1,6 +1,7 @@
 //! Prints invoices, payouts and prices as tables, JSON or CSV.
 
-use client::{Sheet, printable};
+use client::printable;
+use invoice::Sheet;
 use serde_json::{Value, json};
 use types::{Rank, Timestamp};
 use wire::{Numbered as _, v1};
@@ -81,7 +82,7 @@ pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliErro
     let summary = if list.enabled {
         format!("billing is on; prices in {} per GB and month: {prices}", list.currency)
     } else {
-        "billing is off; `holdfast billing enable` starts it".to_owned()
+        "billing is off; `holdfast billing update --enable` starts it".to_owned()
     };
     output.summary(summary, &prices_value(list))
 }
@@ -159,7 +160,7 @@ fn prices_value(list: &v1::PriceList) -> Value {
     };
     json!({
         "enabled": list.enabled, "currency": list.currency, "decimals": list.decimals, "automatic": list.automatic,
-        "interval_seconds": list.interval_seconds, "lent_rate": list.lent_rate, "used_rate": list.used_rate,
+        "interval_seconds": list.interval.map(wire::whole_seconds), "lent_rate": list.lent_rate, "used_rate": list.used_rate,
         "prices": list.ranks.iter().map(price).collect::<Vec<_>>(),
         "notices": list.notices.iter().map(notice).collect::<Vec<_>>(),
     })

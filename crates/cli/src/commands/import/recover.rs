@@ -39,7 +39,7 @@ pub struct Recover {
     no_adopt: bool,
     /// Start the job and return
     #[arg(long)]
-    no_wait: bool,
+    detach: bool,
 }
 
 pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -58,7 +58,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         warn(invocation.output.format(), &advice);
     }
     let started = client.start_restore(request).await?;
-    if arguments.no_wait {
+    if arguments.detach {
         return job::show(&started, &client, &mut invocation.output).await;
     }
     wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await?;

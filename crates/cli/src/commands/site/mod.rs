@@ -53,6 +53,12 @@ pub enum Command {
     /// List sites
     #[command(after_help = examples(&["holdfast site list"]))]
     List,
+    /// Show a site with all its settings
+    #[command(after_help = examples(&["holdfast site show cloud"]))]
+    Show {
+        /// Site name
+        name: String,
+    },
     /// Test access to a site from every node
     #[command(after_help = examples(&["holdfast site test cloud"]))]
     Test {
@@ -104,6 +110,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
             invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], &rows)
         }
+        Command::Show { name } => {
+            let site = find_site(&invocation.connect().await?, &name).await?;
+            invocation.output.record(&value(&site))
+        }
         Command::Test { name } => test(&name, invocation).await,
         Command::Rebuild(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Adopt(arguments) => Box::pin(arguments.run(invocation)).await,
@@ -140,7 +150,7 @@ pub async fn add(
         objects: initial_objects(repository, cluster, object),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),
         digest_key: keys.writer.digest.expose().to_vec().into(),
-        credentials: credentials.encode().into(),
+        credentials: Some(credentials.into()),
     };
     Ok(client.add_site(request).await?)
 }
@@ -165,11 +175,17 @@ async fn send_update(
     credentials: &Credentials,
 ) -> Result<Site, CliError> {
     let request = v1::UpdateSiteRequest {
-        site: site.id.0,
-        organization: spec.organization,
-        location: spec.location,
-        settings: Some(spec.settings.into()),
-        credentials: credentials.encode().into(),
+        site: Some(
+            Site {
+                organization: spec.organization,
+                location: spec.location,
+                settings: Box::new(spec.settings),
+                ..site.clone()
+            }
+            .into(),
+        ),
+        update_mask: Some(wire::mask(&["organization", "location", "settings"])),
+        credentials: Some(credentials.clone().into()),
     };
     Ok(client.update_site(request).await?)
 }
@@ -225,7 +241,7 @@ async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {
 async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = find_site(&client, name).await?;
-    let uses = |policy: &Policy| (policy.spec.site == site.id).then(|| policy.spec.name.clone());
+    let uses = |policy: &Policy| policy.spec.sites.contains(&site.id).then(|| policy.spec.name.clone());
     let policies: Vec<_> = client.policies().await?.iter().filter_map(uses).collect();
     if !policies.is_empty() {
         return Err(CliError::SiteInUse { site: site.name, policies: policies.join(", ") });

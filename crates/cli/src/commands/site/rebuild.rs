@@ -154,7 +154,7 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<
         site: site.id.0,
         metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
         digest_key: Bytes::copy_from_slice(keys.digest.expose()),
-        credentials: credentials.encode().into(),
+        credentials: Some(credentials.into()),
     };
     client.adopt_site(&request).await?;
     Ok(site.name)

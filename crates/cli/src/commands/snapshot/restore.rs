@@ -30,7 +30,7 @@ pub async fn run(Arguments { name, path, to, detach }: Arguments, invocation: &m
     let source = parse(&path)?;
     let destination = parse(to.as_ref().unwrap_or(&path))?;
     let client = invocation.connect().await?;
-    let snapshot = super::find(&client, name).await?.id;
+    let snapshot = client.get_snapshot(&name).await?.id;
     let started = Box::pin(client.start_snapshot_restore(snapshot, &source, &destination)).await?;
     Box::pin(job::follow(&started, detach, &client, &mut invocation.output)).await
 }

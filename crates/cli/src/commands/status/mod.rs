@@ -6,6 +6,7 @@ pub(super) mod repositories;
 mod tiering;
 
 use client::SystemStatus;
+use policy::schedule;
 use serde_json::{Value, json};
 use types::{JobId, Timestamp};
 use wire::{JobName, v1};
@@ -70,7 +71,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
 
 fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
-    let summary = format!("Cluster {}: {health}, {online} of {} nodes online", cluster.cluster, cluster.nodes.len());
+    let summary = format!("Cluster {}: {health}, {online} of {} nodes up", cluster.cluster, cluster.nodes.len());
     output.result(summary, &Value::Null)?;
     cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }
@@ -108,7 +109,7 @@ pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
 pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
     let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
     vec![
-        ("health", json!(status.health)),
+        ("health", json!(status.health_name())),
         ("problem", json!(status.problem)),
         ("warnings", json!(status.warnings)),
         ("consecutive_failures", json!(status.consecutive_failures)),
@@ -119,7 +120,7 @@ pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
 }
 
 fn value(status: &v1::ScheduleStatus) -> Value {
-    let settings = settings::schedule_fields(&status.schedule.clone().unwrap_or_default().into());
+    let settings = settings::schedule_fields(status.schedule.clone().unwrap_or_default().into());
     Value::from_iter([vec![("name", json!(status.name))], settings, fields(status)].concat())
 }
 

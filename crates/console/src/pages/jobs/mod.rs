@@ -50,7 +50,7 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     let tabs = html! {
         nav.tabs {
             a href="/jobs" aria-current=[current(None)] { "All policies" }
-            @for policy in inventory.policies.iter().filter(|policy| policy.is_primary()) {
+            @for policy in &inventory.policies {
                 a href={ "/jobs?policy=" (policy.id.0) } aria-current=[current(Some(policy.id))] {
                     (ui::name(policy.spec.name.as_bytes()))
                 }
@@ -78,7 +78,8 @@ async fn cancel(page: Page, Path(job): Path<String>) -> PageResult {
 
 /// Returns the newest jobs, newest first, optionally of one policy only.
 pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>, PageError> {
-    let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_MAX };
+    let request =
+        v1::ListBackupsRequest { policy: policy.map(PolicyId::get), page_size: JOBS_MAX, ..Default::default() };
     Ok(wire::each(BackupsClient::new(page.api()).list(request).await?.into_inner().jobs)?)
 }
 
