@@ -14,7 +14,7 @@ mod mount;
 pub(super) mod open;
 mod points;
 pub(super) mod prune;
-mod show;
+pub(super) mod show;
 pub(super) mod spool;
 pub(super) mod verify;
 
