@@ -58,7 +58,8 @@ impl Scope {
         };
         let mut roots = Vec::new();
         for path in &spec.definition.paths {
-            let names: Vec<_> = path.split('/').filter_map(|name| Name::new(name.to_owned()).ok()).collect();
+            let components = types::path_components(path.as_bytes());
+            let names: Vec<_> = components.filter_map(|name| Name::new(name.to_vec()).ok()).collect();
             roots.extend(backup::verify::resolve(view, &names)?);
         }
         Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by } }))
