@@ -19,7 +19,6 @@ mod writer;
 pub(crate) use record::{Journal, Point};
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -15,7 +15,6 @@ pub(super) mod open;
 mod points;
 pub(super) mod prune;
 pub(super) mod show;
-pub(super) mod spool;
 pub(super) mod verify;
 
 use clap::Subcommand;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use client::Client;
 use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
-use runtime::{Clock, Files, Seed, blocking};
+use runtime::{Clock, Files, Tasks, blocking};
 use site::settings::{from_kit_url, to_kit_url};
 use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
