@@ -1,42 +1,16 @@
-//! The command tree, with one module per command group.
+//! The command tree, with one module for each group of the help.
 //!
 //! Doc comments on clap items are the help text, so they are imperative and have no final period. Every command has
 //! [`examples`], which a test parses.
 
-mod apply;
-mod audit;
-mod backup;
-mod billing;
+mod recovery;
+mod protection;
+mod sharing;
+mod files;
 mod cluster;
-mod console;
 mod context;
-mod disk;
-mod drain;
-mod export;
-mod fs;
-mod fsck;
 mod generate;
 mod help;
-mod import;
-mod job;
-mod labels;
-mod mount;
-mod node;
-mod node_names;
-mod placement;
-mod policy;
-mod pool;
-mod quota;
-mod read_key;
-mod repo;
-mod restore;
-mod retention;
-mod settings;
-mod share;
-mod site;
-mod snapshot;
-mod status;
-mod user;
 
 use std::sync::LazyLock;
 
@@ -46,6 +20,11 @@ use client::Client;
 use types::Site;
 use wire::v1::namespace_server::SERVICE_NAME;
 
+use self::cluster::{apply, audit, console, disk, fsck, job, node, pool, status};
+use self::files::{fs, mount, placement, quota};
+use self::sharing::{billing, export, share, user};
+use self::protection::{backup, policy, site, snapshot};
+use self::recovery::{repo, restore};
 pub use self::help::command;
 use crate::config::ClusterOptions;
 use crate::error::CliError;

@@ -1,6 +1,18 @@
-//! `holdfast cluster`: bootstrap, membership and cluster status.
+//! `holdfast cluster` (bootstrap, membership and status), and the other commands that manage the cluster.
 
-pub(super) mod health;
+pub mod apply;
+pub mod audit;
+pub mod console;
+pub mod disk;
+pub mod drain;
+pub mod fsck;
+pub mod job;
+pub mod labels;
+pub mod node;
+pub mod node_names;
+pub mod pool;
+pub mod status;
+pub mod health;
 
 use std::time::Duration;
 
@@ -12,9 +24,9 @@ use types::Timestamp;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use super::examples;
-use crate::commands::labels::{self, LabelOptions};
-use crate::commands::node_names::NodeNames;
+use crate::commands::examples;
+use crate::commands::cluster::labels::{self, LabelOptions};
+use crate::commands::cluster::node_names::NodeNames;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -80,7 +92,7 @@ pub enum Command {
         "holdfast cluster recover --kit cloud.kit --at 2027-01-05T10:41:07Z",
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
-    Recover(Box<super::import::Recover>),
+    Recover(Box<crate::commands::recovery::import::Recover>),
     /// Accept a clock jump reported by `cluster status`
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
@@ -111,7 +123,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Recover(arguments) => Box::pin(super::import::recover(*arguments, invocation)).await,
+        Command::Recover(arguments) => Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await,
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))
@@ -270,7 +282,7 @@ fn percentage(part: u64, total: u64) -> String {
     format!("{percent}%")
 }
 
-pub(super) const fn role_name(role: v1::NodeRole) -> &'static str {
+pub const fn role_name(role: v1::NodeRole) -> &'static str {
     match role {
         v1::NodeRole::Voter => "voter",
         v1::NodeRole::Learner => "learner",
@@ -278,7 +290,7 @@ pub(super) const fn role_name(role: v1::NodeRole) -> &'static str {
     }
 }
 
-pub(super) fn value(status: &v1::ClusterStatus) -> Value {
+pub fn value(status: &v1::ClusterStatus) -> Value {
     let node = |node: &v1::NodeStatus| {
         let record = node.node.clone().unwrap_or_default();
         json!({

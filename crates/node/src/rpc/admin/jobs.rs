@@ -15,7 +15,7 @@ use types::{ErrorKind, JobId, JobOperation, Principal, Timestamp};
 use wire::v1::jobs_server::Jobs;
 use wire::{Failure, JobName, v1};
 
-use super::verification::spawn_until_closed;
+use crate::rpc::admin::protection::verification::spawn_until_closed;
 use crate::daemon::Member;
 use crate::rpc::{invalid_setting, principal, service};
 

@@ -1,0 +1,266 @@
+//! `holdfast apply`: makes the cluster's sites, policies and snapshot schedules match a file.
+//!
+//! The whole file is validated and planned before the first change. The changes are not one transaction, since adding a
+//! site writes to its bucket; but each is idempotent, so an interrupted run is completed by running it again.
+
+mod diff;
+mod file;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::Client;
+use serde_json::{Value, json};
+use types::{PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
+
+use self::diff::{Action, Diff};
+use self::file::{Declarations, SiteEntry, Source};
+use crate::commands::protection::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
+use crate::commands::protection::site::{self, SiteSpec};
+use crate::commands::{find_site};
+use crate::commands::protection::{policy};
+use crate::commands::recovery::{repo};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, notify, warn};
+use crate::ui::passphrase::PassphraseSource;
+
+pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
+
+pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `policy create`
+and `snapshot schedule create`:
+  [site.cloud]
+  url = "s3://bucket/prefix"
+  kit = "cloud.kit"
+
+  [policy.nightly]
+  site = "cloud"
+  paths = ["/home"]
+  schedule = "30 2 * * *"
+
+  [snapshot_schedule.hourly]
+  schedule = "@every 1h"
+  keep_last = 24"#;
+
+/// Arguments of `apply`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Read this TOML file, or standard input for -
+    #[arg(short, long)]
+    file: PathBuf,
+    /// Show the differences without applying them
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+}
+
+/// The declared state of one resource.
+enum Desired {
+    Site(Box<SiteEntry>, SiteSpec),
+    Policy { spec: PolicySpec, sites: Vec<String>, modified: Revision },
+    SnapshotSchedule(SnapshotSchedule),
+    Undeclared,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let source = Source::read(arguments.file)?;
+    let declared = source.parse()?;
+    let client = invocation.connect().await?;
+    let format = invocation.output.format();
+    // Not an error: a new cluster is often configured before its data arrives.
+    for path in declared.policy.values().flat_map(|policy| &policy.patch.paths) {
+        if let Err(error) = policy::check_root(&client, &path.0).await {
+            warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
+        }
+    }
+    let steps = plan(&source, declared, &client).await?;
+    // A closed pipe makes other commands exit successfully; here it must not skip the changes.
+    let printed =
+        steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
+
+    let count = |action| steps.iter().filter(|(diff, _)| diff.action == action).count();
+    let summary = match (count(Action::Create), count(Action::Update)) {
+        (0, 0) => "No changes to settings.".to_owned(),
+        (create, update) if arguments.dry_run => format!("Dry run: {create} to create, {update} to update."),
+        (create, update) => format!("Applied: {create} created, {update} updated."),
+    };
+    if !arguments.dry_run {
+        for (diff, desired) in steps {
+            let result = execute(&diff, desired, &arguments.passphrase, &client, invocation).await;
+            result
+                .map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
+        }
+    }
+    printed?;
+    if format == Format::Text { invocation.output.summary(summary, &Value::Null) } else { Ok(()) }
+}
+
+/// Compares the file with the cluster. Sites come first, because policies refer to them.
+async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Vec<(Diff, Desired)>, CliError> {
+    let sites = client.sites().await?;
+    let policies = client.policies().await?;
+    let schedules = client.snapshot_schedules().await?;
+    let is_planned =
+        |steps: &[(Diff, _)], kind, name: &str| steps.iter().any(|(diff, _)| diff.kind == kind && diff.name == name);
+    let mut steps = Vec::new();
+    for (name, entry) in declared.site {
+        let current = sites.iter().find(|site| site.name == name.0);
+        let span = entry.url.span();
+        steps.push(plan_site(&name.0, entry, current).map_err(|error| source.error(span, error))?);
+    }
+    for (name, entry) in declared.policy {
+        let names = entry.site.get_ref().as_slice().to_vec();
+        let span = entry.site.span();
+        let is_known = |site: &str| is_planned(&steps, "site", site) || sites.iter().any(|known| known.name == site);
+        if let Some(site) = names.iter().find(|site| !is_known(site)) {
+            return Err(source.error(span, format!("unknown site {site:?}: declare [site.{site}]")));
+        }
+        if entry.patch.paths.is_empty() {
+            let span = entry.paths.map_or(span, |paths| paths.span());
+            return Err(source.error(span, "a policy needs at least one path"));
+        }
+        let current = policies.iter().find(|policy| policy.spec.name == name.0);
+        let old = current.map(|current| policy_fields(&current.spec, &policy::site_names(&current.spec, &sites)));
+        let modified = current.map(|current| current.modified).unwrap_or_default();
+        let mut spec = PolicySpec { name: name.0, ..PolicySpec::default() };
+        // A file that does not mention `paused` must not undo an operator's `pause`.
+        spec.schedule.paused = current.is_some_and(|current| current.spec.schedule.paused);
+        entry.patch.apply(&mut spec);
+        if names.is_empty() || names.len() < spec.required_copies() {
+            return Err(source.error(span, "too few sites: each copy needs its own"));
+        }
+        let diff = Diff::new("policy", &spec.name, old, policy_fields(&spec, &names));
+        steps.push((diff, Desired::Policy { spec, sites: names, modified }));
+    }
+    for (name, entry) in declared.snapshot_schedule {
+        if entry.get_ref().schedule.is_none() {
+            return Err(source.error(entry.span(), "missing field `schedule`"));
+        }
+        let current = schedules.iter().find(|schedule| schedule.name == name.0);
+        let mut spec = SnapshotSchedule { name: name.0, ..SnapshotSchedule::default() };
+        spec.modified = current.map(|current| current.modified).unwrap_or_default();
+        spec.schedule.paused = current.is_some_and(|current| current.schedule.paused);
+        entry.into_inner().apply(&mut spec);
+        let old = current.map(snapshot_schedule_fields);
+        let new = snapshot_schedule_fields(&spec);
+        steps.push((Diff::new("snapshot_schedule", &spec.name, old, new), Desired::SnapshotSchedule(spec)));
+    }
+    let existing = (sites.iter().map(|site| ("site", &site.name)))
+        .chain(policies.iter().map(|policy| ("policy", &policy.spec.name)))
+        .chain(schedules.iter().map(|schedule| ("snapshot_schedule", &schedule.name)));
+    for (kind, name) in existing {
+        if !is_planned(&steps, kind, name) {
+            steps.push((Diff::undeclared(kind, name), Desired::Undeclared));
+        }
+    }
+    Ok(steps)
+}
+
+fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Diff, Desired), CliError> {
+    let options = &entry.options;
+    let spec = match current {
+        None => options.resolve(entry.url.get_ref())?,
+        Some(site) => {
+            // These may have come from the environment; a different shell must not redirect the site.
+            let SiteSettings { endpoint, region, account, ca_certificates, .. } = (*site.settings).clone();
+            let settings = SiteSettings { endpoint, region, account, ca_certificates, ..SiteSettings::default() };
+            let url = entry.url.get_ref().parse::<::site::Location>()?.to_string();
+            options.amend(SiteSpec { url, organization: String::new(), location: String::new(), settings })?
+        }
+    };
+    if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
+        return Err(CliError::Usage {
+            message: format!("site {name} is at {url}, and its URL cannot change: declare another site"),
+        });
+    }
+    if current.is_none() || options.specifies_credentials() {
+        options.credentials(&spec.url.parse()?)?;
+    }
+    let was_exported = current.is_some_and(|site| site.state.kit_exported);
+    if let Some(kit) = entry.kit.as_deref().filter(|_| !was_exported) {
+        repo::kit::check_kit_path(kit)?;
+    }
+    let old = current.map(|site| site_fields(&site.into(), was_exported));
+    let diff = Diff::new("site", name, old, site_fields(&spec, was_exported || entry.kit.is_some()));
+    Ok((diff, Desired::Site(Box::new(entry), spec)))
+}
+
+fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
+    let SiteSettings {
+        endpoint,
+        region,
+        account,
+        allow_http,
+        ca_certificates,
+        proxy,
+        storage_class,
+        checksum,
+        upload_concurrency,
+    } = &spec.settings;
+    vec![
+        ("url", json!(spec.url)),
+        ("endpoint", json!(endpoint)),
+        ("region", json!(region)),
+        ("account", json!(account)),
+        ("allow_http", json!(allow_http)),
+        ("proxy", json!(proxy)),
+        ("storage_class", json!(storage_class)),
+        ("checksum", json!(checksum)),
+        ("upload_concurrency", json!(upload_concurrency)),
+        (
+            "ca_fingerprint",
+            json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| ::policy::fingerprint(&ca.to_string()))),
+        ),
+        ("organization", json!(spec.organization)),
+        ("location", json!(spec.location)),
+        ("kit_exported", json!(kit_exported)),
+    ]
+}
+
+async fn execute(
+    diff: &Diff,
+    desired: Desired,
+    passphrase: &PassphraseSource,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    match (desired, diff.action) {
+        (Desired::Site(entry, spec), action) => {
+            let name = &diff.name;
+            let format = invocation.output.format();
+            let passphrase = entry.passphrase_file.clone().map_or_else(|| passphrase.clone(), PassphraseSource::from);
+            if action == Action::Create {
+                site::add(client, name, spec, &entry.options, &passphrase).await?;
+            } else if action == Action::Update || entry.options.specifies_credentials() || entry.options.proxy.is_some()
+            {
+                // Only the nodes can detect whether the credentials have changed.
+                let current = find_site(client, name).await?;
+                if site::update(client, &current, spec, &entry.options).await?.credentials != current.credentials {
+                    notify(format, &format!("site {name}: credentials rotated"));
+                }
+            }
+            match entry.kit {
+                _ if find_site(client, name).await?.state.kit_exported => {}
+                Some(kit) => repo::kit::export(name, &kit, &passphrase, invocation).await?,
+                None => warn(
+                    format,
+                    &format!("backups cannot start until you run `holdfast repo kit {name} --output FILE`"),
+                ),
+            }
+        }
+        (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
+        (Desired::Policy { mut spec, sites, modified }, action) => {
+            spec.sites = policy::site_ids(client, &sites).await?;
+            let read_key = crate::commands::protection::read_key::ReadKeyOptions::from(passphrase.clone());
+            Box::pin(read_key.grant_for(&spec, client, invocation.output.format())).await?;
+            match action {
+                Action::Create => drop(client.create_policy(spec).await?),
+                _ => drop(client.update_policy(spec, modified).await?),
+            }
+        }
+        (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
+        (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
+    }
+    Ok(())
+}

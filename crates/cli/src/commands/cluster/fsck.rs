@@ -1,0 +1,34 @@
+//! `holdfast fsck`: checks a node's metadata and prints the inconsistencies.
+
+use serde_json::json;
+use wire::v1;
+
+use crate::commands::cluster::node_names::NodeNames;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } = client.fsck().await?;
+    let name = NodeNames::fetch(&client).await.unwrap_or_default().name(node);
+    for v1::Inconsistency { family, key, message } in &inconsistencies {
+        let value = json!({ "family": family, "key": key, "message": message });
+        invocation.output.result(format!("{family} row {key}: {message}"), &value)?;
+    }
+    let listed = inconsistencies.len() as u64;
+    let errors = match total {
+        0 => "no errors".to_owned(),
+        _ if listed < total => format!("{total} errors, {listed} shown"),
+        _ => text::count(total, "error", "errors"),
+    };
+    let stopped = if complete { "" } else { "; stopped early at an unreadable row" };
+    let inode_count = text::count(inodes, "inode", "inodes");
+    let line = format!("checked {inode_count} on node {name} at revision {revision}: {errors}{stopped}");
+    let value = json!({ "node": node, "revision": revision, "inodes": inodes, "errors": total, "complete": complete });
+    invocation.output.result(line, &value)?;
+    match total {
+        0 => Ok(()),
+        findings => Err(CliError::DamageFound { findings }),
+    }
+}

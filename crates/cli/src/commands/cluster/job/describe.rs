@@ -1,0 +1,149 @@
+//! Jobs as text and JSON.
+
+use client::printable;
+use serde_json::{Map, Value, json};
+use types::{Site, Timestamp};
+use wire::v1;
+use wire::v1::job_progress::Unit;
+
+use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::protection::policy::site_name;
+use crate::commands::protection::{backup};
+use crate::commands::recovery::{import};
+use crate::ui::text;
+
+/// Headings for [`cells`].
+pub const HEADINGS: [&str; 6] = ["JOB", "SUBJECT", "STATE", "STARTED", "DURATION", "DETAILS"];
+
+pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
+    let details: Vec<_> = job.progress.iter().map(progress).chain(counts(job, sites)).collect();
+    vec![
+        job.name.clone(),
+        printable(job.subject.as_bytes()),
+        job.state_name().to_owned(),
+        time(job.start_time).map(text::time).unwrap_or_default(),
+        duration(job).unwrap_or_else(|| "-".to_owned()),
+        details.join("; "),
+    ]
+}
+
+/// Describes a job in one line.
+pub fn status_line(job: &v1::Job) -> String {
+    let state = match (&job.progress, duration(job)) {
+        (Some(current), _) => progress(current),
+        (None, Some(duration)) => format!("{} after {duration}", job.state_name()),
+        (None, None) => job.state_name().to_owned(),
+    };
+    format!("job {} ({}): {state}", job.name, printable(job.subject.as_bytes()))
+}
+
+/// Describes a job in full.
+pub fn details(job: &v1::Job, sites: &[Site], nodes: &NodeNames) -> String {
+    let node = job.node.filter(|_| !job.has_ended()).map(|node| format!(", on node {}", nodes.name(node)));
+    let started = time(job.start_time).map(text::time).unwrap_or_default();
+    let mut lines = vec![status_line(job), format!("started {started}{}", node.unwrap_or_default())];
+    lines.extend(counts(job, sites));
+    let mut notes = job.problems.clone();
+    if notes.is_empty() {
+        notes.extend(job.error.iter().map(|error| error.message.clone()));
+    }
+    let of_backup = backup::details(job).map(|backup| backup.totals.warnings);
+    let warnings = of_backup.or_else(|| job.unpack::<v1::RestoreJob>().map(|restore| restore.warnings));
+    notes.extend(warnings.into_iter().flatten().map(|warning| format!("warning: {warning}")));
+    lines.extend(notes.iter().map(|note| printable(note.as_bytes())));
+    lines.join("\n  ")
+}
+
+/// Returns the fields that all jobs have, and those of a backup or a restore.
+pub fn value(job: &v1::Job, sites: &[Site]) -> Value {
+    let progress = job.progress.as_ref().map(|progress| {
+        let unit = if progress.unit() == Unit::WorkUnits { "work_units" } else { "bytes" };
+        json!({
+            "done": progress.done,
+            "total": Some(progress.total).filter(|total| *total > 0),
+            "unit": unit,
+            "seconds_left": progress.time_left.map(|left| left.seconds),
+        })
+    });
+    let common = json!({
+        "job": job.name,
+        "kind": job.kind,
+        "subject": job.subject,
+        "state": job.state_name(),
+        "phase": job.progress.as_ref().map_or(job.state_name(), |progress| progress.phase.as_str()),
+        "progress": progress,
+        "node": job.node,
+        "started": time(job.start_time).map(text::exact_time),
+        "finished": time(job.end_time).map(text::exact_time),
+        "reason": job.error.as_ref().map(|error| &error.message),
+        "problems": job.problems,
+    });
+    let of_backup = backup::details(job).map(|backup| backup::value(&backup, &job.subject, sites));
+    let own = of_backup.or_else(|| job.unpack().as_ref().map(import::value));
+    let objects = own.iter().chain([&common]).filter_map(Value::as_object);
+    objects.flat_map(Map::clone).collect()
+}
+
+fn progress(progress: &v1::JobProgress) -> String {
+    let v1::JobProgress { phase, done, total, time_left, .. } = progress;
+    let amount = match progress.unit() {
+        _ if *total == 0 => String::new(),
+        Unit::WorkUnits => format!(", {done} of {total} work units"),
+        Unit::Bytes | Unit::Unspecified => format!(", {} of {}", text::bytes(*done), text::bytes(*total)),
+    };
+    let left = time_left.map(|left| format!(", {:#} left", jiff::SignedDuration::from_secs(left.seconds)));
+    format!("{phase}{amount}{}", left.unwrap_or_default())
+}
+
+/// Describes what a backup or a restore has done so far.
+fn counts(job: &v1::Job, sites: &[Site]) -> Option<String> {
+    let Some(backup) = backup::details(job) else { return job.unpack().as_ref().map(import::counts) };
+    Some(format!("backup {} at site {}: {}", backup.epoch, site_name(backup.site, sites), backup::counts(&backup)))
+}
+
+fn duration(job: &v1::Job) -> Option<String> {
+    Some(text::between(time(job.start_time)?, time(job.end_time)?))
+}
+
+fn time(time: Option<v1::Timestamp>) -> Option<Timestamp> {
+    time?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::ErrorKind;
+    use wire::Failure;
+    use wire::v1::JobState;
+
+    use super::*;
+
+    #[test]
+    fn details_show_time_left_and_node_or_else_the_reason() {
+        let at = |seconds| Timestamp { seconds, nanoseconds: 0 };
+        let nodes = NodeNames([(4, "nas".to_owned())].into());
+        let running = v1::Job {
+            name: "prune-3".to_owned(),
+            subject: "cloud".to_owned(),
+            state: JobState::Running.into(),
+            progress: Some(v1::JobProgress::counted("repacking", 100, 400, Unit::Bytes, at(0), at(30))),
+            node: Some(4),
+            start_time: Some(at(0).into()),
+            ..v1::Job::default()
+        };
+        assert_eq!(
+            details(&running, &[], &nodes),
+            "job prune-3 (cloud): repacking, 100 B of 400 B, 1m 30s left\n  started 1970-01-01T00:00:00Z, on node nas"
+        );
+        let failed = v1::Job {
+            state: JobState::Failed.into(),
+            progress: None,
+            end_time: Some(at(5).into()),
+            error: Some(Failure::new(ErrorKind::NotFound, "site", "the mount is gone").into()),
+            ..running
+        };
+        assert_eq!(
+            details(&failed, &[], &nodes),
+            "job prune-3 (cloud): failed after 5.0 s\n  started 1970-01-01T00:00:00Z\n  the mount is gone"
+        );
+    }
+}

@@ -1,0 +1,174 @@
+//! `holdfast job`: monitors and cancels jobs of all kinds. The commands that start a job wait for it here as well.
+
+mod describe;
+
+use std::ops::ControlFlow;
+
+use clap::Subcommand;
+use client::{Client, ClientError};
+use types::ErrorKind;
+use wire::v1::{self, JobState};
+use wire::{Failure, InvalidMessage, JobName};
+
+pub use self::describe::{status_line, value};
+use crate::commands::recovery::import::{self, Until};
+use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::protection::{backup, site};
+use crate::commands::{examples};
+use crate::commands::files::{fs};
+use crate::commands::recovery::{repo};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::progress::Progress;
+
+/// Job commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List running and recent jobs, newest first
+    #[command(after_help = examples(&["holdfast job list", "holdfast job list --kind backup --subject nightly"]))]
+    List {
+        /// List only jobs of this kind, such as backup, restore, prune or tier
+        #[arg(long)]
+        kind: Option<String>,
+        /// List only the jobs of this policy, site or path
+        #[arg(long)]
+        subject: Option<String>,
+    },
+    /// Show a job's progress, errors and warnings
+    #[command(after_help = examples(&["holdfast job show", "holdfast job show backup-7"]))]
+    Show {
+        /// Job ID [default: the newest job]
+        id: Option<JobName>,
+    },
+    /// Wait for a job to end, then print its result and exit as the command that started it would
+    #[command(after_help = examples(&["holdfast job wait", "holdfast job wait prune-3"]))]
+    Wait {
+        /// Job ID [default: the newest job]
+        id: Option<JobName>,
+    },
+    /// Stop a job; what it has already restored, healed or deleted remains so
+    #[command(after_help = examples(&["holdfast job cancel backup-7"]))]
+    Cancel {
+        /// Job ID
+        id: JobName,
+    },
+    /// Accept that a job has failed or is incomplete, so that `status` stops reporting it
+    #[command(after_help = examples(&["holdfast job dismiss restore-1"]))]
+    Dismiss {
+        /// Job ID
+        id: JobName,
+    },
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    match command {
+        Command::List { kind, subject } => {
+            let request = v1::ListJobsRequest {
+                kind: kind.unwrap_or_default(),
+                subject: subject.unwrap_or_default(),
+                ..v1::ListJobsRequest::default()
+            };
+            let jobs = client.jobs(request).await?;
+            let sites = client.sites().await?;
+            let rows: Vec<_> = jobs.iter().map(|job| (describe::cells(job, &sites), value(job, &sites))).collect();
+            output.table(&describe::HEADINGS, &rows)
+        }
+        Command::Show { id } => show(&client.job(&or_newest(id, &client).await?).await?, &client, output).await,
+        Command::Wait { id } => wait(&or_newest(id, &client).await?, &client, output).await,
+        Command::Cancel { id } => {
+            let job = client.cancel_job(&id).await?;
+            if let Some(note) = job.unpack().as_ref().and_then(import::fence_note) {
+                warn(output.format(), &note);
+            }
+            show(&job, &client, output).await
+        }
+        Command::Dismiss { id } => show(&client.dismiss_job(&id).await?, &client, output).await,
+    }
+}
+
+/// Prints a job as it is now.
+pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let sites = client.sites().await?;
+    // Only a running job shows a node.
+    let nodes = if job.has_ended() { NodeNames::default() } else { NodeNames::fetch(client).await.unwrap_or_default() };
+    output.result(describe::details(job, &sites, &nodes), &value(job, &sites))
+}
+
+/// Waits for a job that has just been started, or only prints it if `detach`.
+pub async fn follow(job: &v1::Job, detach: bool, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    if detach { show(job, client, output).await } else { wait(&name(job)?, client, output).await }
+}
+
+/// Waits for a job and prints its result. Fails unless it has succeeded.
+pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    if [JobName::RESTORE, JobName::SNAPSHOT_RESTORE].contains(&name.kind.as_str()) {
+        return Box::pin(import::wait(name, Until::Ended, client, output)).await;
+    }
+    let job = watch(name, client, output).await?;
+    if let Some(details) = backup::details(&job) {
+        output.result(backup::summary_line(&details), &value(&job, &client.sites().await?))?;
+        details.totals.warnings.iter().for_each(|warning| warn(output.format(), warning));
+        return backup::check_outcome(&details);
+    }
+    check_outcome(&job)?;
+    if let Some(report) = job.unpack() {
+        repo::prune::print(&job.name, &report, output)
+    } else if let Some(report) = job.unpack() {
+        repo::verify::print(&job.name, &report, output)
+    } else if let Some(report) = job.unpack() {
+        site::print_rebuilt(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
+        fs::print_moved(&job, &report, output)
+    } else {
+        show(&job, client, output).await
+    }
+}
+
+/// Shows the progress of a job until it has ended, and returns it.
+pub async fn watch(name: &JobName, client: &Client, output: &Output) -> Result<v1::Job, CliError> {
+    let progress = Progress::new("job", output);
+    let job = client.watch_job(name, |job| show_progress(job, &progress)).await?;
+    progress.finish();
+    Ok(job)
+}
+
+/// Updates the progress line of a job that is being watched.
+pub fn show_progress(job: &v1::Job, progress: &Progress) -> ControlFlow<()> {
+    let bytes = match (backup::details(job), &job.progress) {
+        (Some(backup), _) => backup.totals.bytes_plain,
+        (None, counts) => counts.as_ref().map_or(0, |counts| counts.done),
+    };
+    progress.set_message(status_line(job), bytes);
+    ControlFlow::Continue(())
+}
+
+/// Fails if a job has failed or been cancelled.
+pub fn check_outcome(job: &v1::Job) -> Result<(), CliError> {
+    let (kind, outcome) = match job.error.clone().and_then(|error| Failure::try_from(error).ok()) {
+        Some(failure) => (failure.kind, format!("failed: {failure}")),
+        None if job.state() == JobState::Failed => (ErrorKind::Internal, "failed".to_owned()),
+        None if job.state() == JobState::Cancelled => (ErrorKind::Internal, "was cancelled".to_owned()),
+        None => return Ok(()),
+    };
+    Err(CliError::Job { job: job.name.clone(), outcome, kind })
+}
+
+/// Returns the error for a job that lacks a valid `field`.
+fn malformed(field: &'static str) -> CliError {
+    ClientError::InvalidResponse { action: "read the job", source: InvalidMessage::Missing { field } }.into()
+}
+
+pub fn name(job: &v1::Job) -> Result<JobName, CliError> {
+    job.name.parse().map_err(|_| malformed("name"))
+}
+
+async fn or_newest(id: Option<JobName>, client: &Client) -> Result<JobName, CliError> {
+    if let Some(id) = id {
+        return Ok(id);
+    }
+    let page = client.jobs_page(&v1::ListJobsRequest { page_size: 1, ..v1::ListJobsRequest::default() }).await?;
+    name(page.jobs.first().ok_or_else(|| CliError::NoMatch { what: "jobs yet".to_owned() })?)
+}

@@ -1,0 +1,216 @@
+//! `holdfast node`: lists, labels and diagnoses nodes, and takes them out of service or out of the cluster.
+
+mod diagnose;
+mod maintenance;
+mod update;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use wire::v1;
+use wire::v1::NodeMode;
+
+use crate::commands::cluster::role_name;
+use crate::commands::cluster::drain::Drain;
+use crate::commands::examples;
+use crate::commands::cluster::node_names::NodeNames;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Node commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the nodes with their roles, states and data
+    #[command(after_help = examples(&["holdfast node list"]))]
+    List,
+    /// Show a node
+    #[command(after_help = examples(&["holdfast node show nas-1"]))]
+    Show {
+        /// Name or ID of the node
+        node: String,
+    },
+    /// Move all replicas and the vote off a node, which stays a member
+    ///
+    /// The drain continues if this command is interrupted; repeat the command to follow it again, or undo it with
+    /// `node resume`.
+    #[command(after_help = examples(&["holdfast node drain nas-3"]))]
+    Drain {
+        /// Name or ID of the node
+        node: String,
+        /// Return once the drain has started
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Drain a node, whether it is running or lost, and remove it from the cluster for good
+    ///
+    /// The removal continues if this command is interrupted. To replace a node, join the new one first.
+    #[command(after_help = examples(&["holdfast node remove nas-3"]))]
+    Remove {
+        /// Name or ID of the node
+        node: String,
+        /// Proceed even if the node is lost and had the only replica of some blocks
+        #[arg(long)]
+        accept_loss: bool,
+        /// Return once the drain has started
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Prepare to stop a node: its replicas and its vote stay however long it is down
+    ///
+    /// Fails if stopping the node would interrupt service, unless --wait is given. End the maintenance with `node resume`.
+    #[command(after_help = examples(&["holdfast node maintenance nas-3 --wait"]))]
+    Maintenance {
+        /// Name or ID of the node
+        node: String,
+        /// Proceed even if stopping the node would interrupt service
+        #[arg(long)]
+        force: bool,
+        /// Wait until the other nodes have a quorum and have caught up, as in a rolling restart
+        #[arg(long, conflicts_with = "force")]
+        wait: bool,
+    },
+    /// Return a node to service after maintenance or a drain, and cancel the retirement of its disks
+    #[command(after_help = examples(&["holdfast node resume nas-3"]))]
+    Resume {
+        /// Name or ID of the node
+        node: String,
+    },
+    /// Change a node's labels; data moves if a placement rule requires it
+    #[command(after_help = examples(&["holdfast node update nas-1 --organization acme --location tokyo --rank A"]))]
+    Update(update::Arguments),
+    /// Have peers measure a member, or a node that has not joined yet, and show the rank that it qualifies for
+    ///
+    /// Measures disks, network and CPU for a few seconds, and changes nothing. Label options apply to this diagnosis
+    /// only.
+    #[command(after_help = examples(&[
+        "holdfast node diagnose nas-2",
+        "holdfast node diagnose --token TOKEN --building A --power B",
+    ]))]
+    Diagnose(diagnose::Arguments),
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let (node, mode, force, wait) = match command {
+        Command::List => return list(invocation).await,
+        Command::Show { node } => return show(node, invocation).await,
+        Command::Update(arguments) => return update::run(arguments, invocation).await,
+        Command::Diagnose(arguments) => return diagnose::run(arguments, invocation).await,
+        Command::Drain { node, detach } => (node, NodeMode::Draining, false, !detach),
+        Command::Remove { node, accept_loss, detach } => (node, NodeMode::Removing, accept_loss, !detach),
+        Command::Maintenance { node, force, wait } => (node, NodeMode::Maintenance, force, wait),
+        Command::Resume { node } => (node, NodeMode::InService, false, false),
+    };
+    set_mode(&node, mode, force, wait, invocation).await
+}
+
+async fn set_mode(
+    node: &str,
+    mode: NodeMode,
+    force: bool,
+    wait: bool,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let mut client = invocation.connect().await?;
+    let status = client.status().await?;
+    let names = NodeNames::of(&status);
+    let id = names.resolve(node)?.0;
+    let name = names.name(id);
+    let request = v1::SetNodeModeRequest { node: id, mode: mode.into(), force };
+    if mode == NodeMode::Maintenance && wait {
+        maintenance::enter(&client, request, &invocation.output).await?;
+    } else {
+        client.set_node_mode(request).await?;
+    }
+    let is_removal = mode == NodeMode::Removing;
+    if is_removal {
+        // The context may know no other node than the one that is leaving.
+        let others = status.nodes.iter().filter_map(|status| status.node.as_ref()).filter(|other| other.id != id);
+        let addresses: Vec<_> = others.map(|other| other.address.clone()).collect();
+        invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
+        client = invocation.connect().await?;
+    }
+    if wait && mode != NodeMode::Maintenance {
+        let subject = format!("node {name}");
+        let request = v1::DrainProgressRequest { node: id, volume: String::new() };
+        let drain = Drain { subject, request, until_removed: is_removal, asks_subject: status.answered_by == id };
+        drain.wait(&client, &invocation.output).await?;
+    }
+    let (state, outcome) = match (mode, wait) {
+        (NodeMode::Draining, true) => ("drained", "is drained: it has no replicas and no vote"),
+        (NodeMode::Removing, true) => ("removed", "has been removed"),
+        (NodeMode::Draining, false) => (mode_name(mode), "is draining"),
+        (NodeMode::Removing, false) => (mode_name(mode), "will be removed once it is drained"),
+        (NodeMode::Maintenance, _) => (mode_name(mode), "is in maintenance and can be stopped"),
+        (NodeMode::InService | NodeMode::Unspecified, _) => (mode_name(mode), "is in service"),
+    };
+    invocation.output.summary(format!("node {name} {outcome}"), &json!({ "node": id, "name": name, "state": state }))
+}
+
+async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
+    let status = invocation.connect().await?.status().await?;
+    let rows: Vec<_> = status.nodes.iter().map(|node| row(node, status.leader)).collect();
+    invocation.output.table(
+        &[
+            "NODE",
+            "ID",
+            "ADDRESS",
+            "ROLE",
+            "MODE",
+            "HEALTH",
+            "VERSION",
+            "GROUPS",
+            "DATA",
+            "CAPACITY",
+            "RANK",
+            "LOCATION",
+            "ORGANIZATION",
+        ],
+        &rows,
+    )
+}
+
+async fn show(name: String, invocation: &mut Invocation) -> Result<(), CliError> {
+    let status = invocation.connect().await?.status().await?;
+    let id = NodeNames::of(&status).resolve(&name)?.0;
+    let found = status.nodes.iter().find(|found| found.node.as_ref().is_some_and(|node| node.id == id));
+    let (_, value) = row(found.ok_or(CliError::NotFound { what: "node", name })?, status.leader);
+    invocation.output.record(&value)
+}
+
+fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
+    let v1::Node { id, name, address, .. } = status.node.clone().unwrap_or_default();
+    let role = if leader == Some(id) { "leader" } else { role_name(status.role()) };
+    let mode = mode_name(status.mode());
+    let groups = status.volumes.iter().map(|volume| volume.placement_groups).sum::<u32>();
+    let health = status.health_name();
+    let size = |bytes: u64| if status.reachable { text::bytes(bytes) } else { "?".to_owned() };
+    let labels = crate::commands::cluster::labels::of(status.labels.as_ref());
+    let value = json!({
+        "node": id,
+        "name": name,
+        "address": address,
+        "role": role,
+        "mode": mode,
+        "health": health,
+        "version": status.reachable.then_some(&status.version),
+        "format_level": status.reachable.then_some(status.format_level),
+        "labels": crate::commands::cluster::labels::value(&labels),
+        "placement_groups": groups,
+        "block_bytes": status.reachable.then_some(status.block_bytes),
+        "capacity_bytes": status.reachable.then_some(status.capacity_bytes),
+    });
+    let mut cells = vec![name, id.to_string(), address];
+    cells.extend([role, mode, health, if status.reachable { status.version.as_str() } else { "?" }].map(str::to_owned));
+    cells.extend([groups.to_string(), size(status.block_bytes), size(status.capacity_bytes)]);
+    cells.extend([labels.rank.to_string(), labels.location, labels.organization]);
+    (cells, value)
+}
+
+const fn mode_name(mode: NodeMode) -> &'static str {
+    match mode {
+        NodeMode::InService | NodeMode::Unspecified => "in-service",
+        NodeMode::Maintenance => "maintenance",
+        NodeMode::Draining => "draining",
+        NodeMode::Removing => "removing",
+    }
+}

@@ -1,0 +1,35 @@
+//! `holdfast node update`: changes a node's labels.
+
+use clap::Args;
+use serde_json::json;
+use wire::v1;
+
+use crate::commands::cluster::labels::{self, LabelOptions};
+use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::files::placement::warn_of_unmet_rules;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+
+/// Arguments of `node update`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Name or ID of the node
+    node: String,
+    #[command(flatten)]
+    labels: LabelOptions,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let changes = v1::NodeLabels::from(arguments.labels);
+    if changes == v1::NodeLabels::default() {
+        return Err(CliError::Usage { message: "specify a label to change, such as --location or --rank".to_owned() });
+    }
+    let client = invocation.connect().await?;
+    let names = NodeNames::fetch(&client).await?;
+    let node = names.resolve(&arguments.node)?;
+    let name = names.name(node.0);
+    let labels = labels::of(Some(&client.set_labels(node, changes).await?));
+    warn_of_unmet_rules(&client, invocation.output.format()).await;
+    let line = format!("node {name}: {labels}, building {}, power {}", labels.building, labels.power);
+    invocation.output.summary(line, &json!({ "node": node.0, "name": name, "labels": labels::value(&labels) }))
+}

@@ -1,0 +1,130 @@
+//! `holdfast status`: summarizes the health of the cluster, backups, repositories and snapshot schedules.
+
+mod exposure;
+pub mod path;
+pub mod repositories;
+mod tiering;
+
+use client::SystemStatus;
+use policy::schedule;
+use serde_json::{Value, json};
+use types::{JobId, Timestamp};
+use wire::{JobName, v1};
+
+use crate::commands::protection::settings::{self, Fields};
+use crate::commands::{cluster};
+use crate::commands::cluster::{job};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, Output};
+
+/// Headings for [`cells`], excluding the name column.
+pub const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"];
+
+pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    let mut status = SystemStatus { cluster: client.status().await?, ..SystemStatus::default() };
+    let health = status.cluster.health_name();
+    let is_known = status.cluster.ready;
+    if is_known {
+        status.schedules = client.schedule_status().await?;
+        status.jobs = client.unresolved_jobs().await?;
+        status.sites = client.verification_status().await?;
+        status.tiering = client.tiering_status().await?;
+    }
+    let subjects: Vec<_> = status.alerts().into_iter().map(|alert| alert.subject).collect();
+    let SystemStatus { cluster, schedules, sites, jobs, tiering: tiered } = status;
+    let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
+    let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
+    if output.format() == Format::Json {
+        let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
+        let site_records = if jobs.is_empty() { Vec::new() } else { client.sites().await? };
+        let value = json!({
+            "healthy": subjects.is_empty(),
+            "cluster_health": health,
+            "cluster": cluster::value(&cluster),
+            "jobs": jobs.iter().map(|of| job::value(of, &site_records)).collect::<Vec<_>>(),
+            "policies": values(&policies),
+            "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
+            "tiering": is_known.then(|| tiering::value(&tiered)),
+            "snapshot_schedules": values(&snapshot_schedules),
+            "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
+        });
+        output.result("", &value)?;
+    } else {
+        print_cluster(&cluster, health, output)?;
+        for job in &jobs {
+            let problems = job.problems.iter().map(|problem| client::printable(problem.as_bytes()));
+            let lines: Vec<_> = std::iter::once(job::status_line(job)).chain(problems).collect();
+            output.result(lines.join("\n! "), &Value::Null)?;
+        }
+        if is_known && policies.is_empty() {
+            output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
+        }
+        sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        exposure::print(&exposures, output)?;
+        repositories::print(&sites, output)?;
+        tiering::print(&tiered, output)?;
+    }
+    if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
+}
+
+fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
+    let online = cluster.nodes.iter().filter(|node| node.reachable).count();
+    let summary = format!("Cluster {}: {health}, {online} of {} nodes up", cluster.cluster, cluster.nodes.len());
+    output.result(summary, &Value::Null)?;
+    cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
+}
+
+fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {
+    if statuses.is_empty() {
+        return Ok(());
+    }
+    output.result("", &Value::Null)?;
+    let rows: Vec<_> = statuses.iter().map(|status| (cells(status), Value::Null)).collect();
+    output.table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), &rows)?;
+    for status in statuses {
+        for message in status.problem.iter().chain(&status.warnings) {
+            output.result(format!("! {}: {message}", status.name), &Value::Null)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name and [`COLUMNS`] of a schedule, with times in its time zone.
+pub fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
+    let spec = status.schedule.clone().unwrap_or_default();
+    let zone = schedule::time_zone(spec.timezone.as_deref()).unwrap_or(jiff::tz::TimeZone::UTC);
+    let local = |time| utc(time).to_zoned_datetime(zone.clone()).strftime("%F %T %Z").to_string();
+    vec![
+        status.name.clone(),
+        status.states().join(", "),
+        spec.expression.unwrap_or_else(|| "manual".to_owned()),
+        status.last_success.map_or_else(|| "never".to_owned(), local),
+        status.next_run.map_or_else(|| "-".to_owned(), local),
+    ]
+}
+
+/// Returns the status of a schedule for JSON output. Times are RFC 3339, in UTC.
+pub fn fields(status: &v1::ScheduleStatus) -> Fields {
+    let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
+    vec![
+        ("health", json!(status.health_name())),
+        ("problem", json!(status.problem)),
+        ("warnings", json!(status.warnings)),
+        ("consecutive_failures", json!(status.consecutive_failures)),
+        ("last_success", time(status.last_success)),
+        ("next_run", time(status.next_run)),
+        ("running_job", json!(status.running_job.map(|id| JobName::backup(JobId(id)).to_string()))),
+    ]
+}
+
+fn value(status: &v1::ScheduleStatus) -> Value {
+    let settings = settings::schedule_fields(status.schedule.clone().unwrap_or_default().into());
+    Value::from_iter([vec![("name", json!(status.name))], settings, fields(status)].concat())
+}
+
+fn utc(time: v1::Timestamp) -> jiff::Timestamp {
+    schedule::utc(Timestamp { seconds: time.seconds, nanoseconds: 0 })
+}

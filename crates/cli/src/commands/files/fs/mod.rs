@@ -1,0 +1,238 @@
+//! `holdfast fs`: file operations in the cluster, modelled on the POSIX utilities. Paths are relative to the cluster's
+//! root directory, or to that of the selected export.
+
+mod append;
+mod cat;
+mod clone;
+mod destination;
+mod df;
+mod get;
+mod leases;
+mod link;
+mod list;
+mod locks;
+mod mkdir;
+mod put;
+mod remove;
+mod rename;
+mod stat;
+mod tier;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use client::{Client, FilePath, Session};
+use types::{FileKind, NewInode, SnapshotId, SnapshotState};
+
+pub use self::tier::print_moved;
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, notify};
+
+/// File commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List directory contents
+    #[command(after_help = examples(&["holdfast fs ls -l /photos", "holdfast fs ls -R --at monday /photos"]))]
+    Ls(list::Arguments),
+    /// Show the attributes of files
+    #[command(after_help = examples(&["holdfast fs stat /photos/cat.jpg"]))]
+    Stat(stat::Arguments),
+    /// Create directories
+    #[command(after_help = examples(&["holdfast fs mkdir -p /projects/2026"]))]
+    Mkdir(mkdir::Arguments),
+    /// Copy local files into the cluster, replacing existing files
+    #[command(after_help = examples(&["holdfast fs put -r photos /photos", "tar c src | holdfast fs put - /src.tar"]))]
+    Put(put::Arguments),
+    /// Copy files from the cluster, replacing existing local files
+    #[command(after_help = examples(&[
+        "holdfast fs get /photos/cat.jpg .",
+        "holdfast fs get -r --at monday /photos photos-monday",
+    ]))]
+    Get(get::Arguments),
+    /// Print file contents
+    #[command(after_help = examples(&[
+        "holdfast fs cat /notes.txt",
+        "holdfast fs cat --offset 1MiB --length 4KiB /disk.img",
+    ]))]
+    Cat(cat::Arguments),
+    /// Append standard input to a file
+    ///
+    /// Input is appended in atomic pieces of 1 MiB. Concurrent appends from other clients can land between pieces, but
+    /// never inside one.
+    #[command(after_help = examples(&["date | holdfast fs append /log"]))]
+    Append(append::Arguments),
+    /// Remove files or directories
+    #[command(after_help = examples(&["holdfast fs rm -r /photos/2019"]))]
+    Rm(remove::Arguments),
+    /// Move or rename files
+    #[command(after_help = examples(&[
+        "holdfast fs mv /draft.txt /final.txt",
+        "holdfast fs mv --exchange /current /next",
+    ]))]
+    Mv(rename::Arguments),
+    /// Clone a file by sharing its blocks, without copying data
+    #[command(after_help = examples(&[
+        "holdfast fs clone /disk.img /disk-copy.img",
+        "holdfast fs clone --at monday --replace /report /report-monday",
+    ]))]
+    Clone(clone::Arguments),
+    /// Create a hard or symbolic link
+    #[command(after_help = examples(&["holdfast fs ln /report /archive", "holdfast fs ln -s photos/2026 /latest"]))]
+    Ln(link::Arguments),
+    /// Show file system capacity and usage
+    #[command(after_help = examples(&["holdfast fs df", "holdfast fs df /photos"]))]
+    Df(df::Arguments),
+    /// Show the locks held on files
+    #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
+    Locks(locks::Arguments),
+    /// Show which mounts hold leases on directories
+    ///
+    /// A shared lease lets a mount cache a directory; an exclusive one also lets it buffer changes. Another client's access
+    /// recalls the lease. This command recalls nothing, and so does not follow symbolic links.
+    #[command(after_help = examples(&["holdfast fs leases", "holdfast fs leases /projects"]))]
+    Leases(leases::Arguments),
+    /// Free the replicas of backed-up files; they are then read from the site
+    ///
+    /// Each block is verified at the site first. The nodes need the site's private key to read it, which this command
+    /// gives them.
+    #[command(after_help = examples(&["holdfast fs tier /archive/2019", "holdfast fs tier --kit cloud.kit /archive"]))]
+    Tier(tier::MoveArguments),
+    /// Bring tiered files back into the cluster; / includes all snapshots
+    #[command(after_help = examples(&["holdfast fs recall /archive/2019"]))]
+    Recall(tier::MoveArguments),
+    /// Recall files and exempt them from tiering
+    #[command(after_help = examples(&["holdfast fs pin /projects/current"]))]
+    Pin(tier::PinArguments),
+    /// Allow pinned files to be tiered again
+    #[command(after_help = examples(&["holdfast fs unpin /projects/current"]))]
+    Unpin(tier::PinArguments),
+}
+
+/// The `--at` option, which selects a snapshot to read from.
+#[derive(Clone, Debug, Default, Args)]
+pub struct At {
+    /// Read from this snapshot
+    #[arg(long = "at", value_name = "SNAPSHOT")]
+    snapshot: Option<String>,
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    match command {
+        Command::Ls(arguments) => list::run(arguments, invocation).await,
+        Command::Stat(arguments) => stat::run(arguments, invocation).await,
+        Command::Mkdir(arguments) => mkdir::run(arguments, invocation).await,
+        Command::Put(arguments) => Box::pin(put::run(arguments, invocation)).await,
+        Command::Get(arguments) => Box::pin(get::run(arguments, invocation)).await,
+        Command::Cat(arguments) => cat::run(arguments, invocation).await,
+        Command::Append(arguments) => append::run(arguments, invocation).await,
+        Command::Rm(arguments) => remove::run(arguments, invocation).await,
+        Command::Mv(arguments) => rename::run(arguments, invocation).await,
+        Command::Clone(arguments) => clone::run(arguments, invocation).await,
+        Command::Ln(arguments) => link::run(arguments, invocation).await,
+        Command::Df(arguments) => df::run(arguments, invocation).await,
+        Command::Locks(arguments) => locks::run(arguments, invocation).await,
+        Command::Leases(arguments) => leases::run(arguments, invocation).await,
+        Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,
+        Command::Recall(arguments) => Box::pin(tier::recall(arguments, invocation)).await,
+        Command::Pin(arguments) => tier::set_pin(arguments, true, invocation).await,
+        Command::Unpin(arguments) => tier::set_pin(arguments, false, invocation).await,
+    }
+}
+
+/// A read-only view of the file system. If it is a snapshot, the snapshot is pinned until the view is finished.
+struct ReadView {
+    client: Client,
+    snapshot: Option<SnapshotId>,
+    /// The session that holds the pin.
+    session: Option<Session>,
+}
+
+impl ReadView {
+    /// Releases the pin. If the command fails instead, the invocation closes the session.
+    async fn finish(self) -> Result<(), CliError> {
+        match self.session {
+            Some(session) => Ok(session.close().await?),
+            None => Ok(()),
+        }
+    }
+}
+
+impl At {
+    /// Connects and pins the selected snapshot, if any. `command` labels the pin.
+    async fn open(&self, command: &str, invocation: &mut Invocation) -> Result<ReadView, CliError> {
+        if self.snapshot.is_none() {
+            return Ok(ReadView { client: invocation.connect().await?, snapshot: None, session: None });
+        }
+        let session = invocation.open_session().await?;
+        let snapshot = self.pin(command, &session).await?;
+        Ok(ReadView { client: session.client().clone(), snapshot, session: Some(session) })
+    }
+
+    /// Pins the selected snapshot, if any, so that it cannot be deleted until `session` closes.
+    async fn pin(&self, command: &str, session: &Session) -> Result<Option<SnapshotId>, CliError> {
+        let snapshot = self.find(session.client()).await?;
+        // The clients of an export may not keep an admin from deleting a snapshot.
+        if let (Some(snapshot), None) = (snapshot, session.client().attachment()) {
+            session.pin_snapshot(snapshot, &format!("holdfast {command}, process {}", std::process::id())).await?;
+        }
+        Ok(snapshot)
+    }
+
+    async fn find(&self, client: &Client) -> Result<Option<SnapshotId>, CliError> {
+        let Some(name) = &self.snapshot else { return Ok(None) };
+        let snapshots = match client.attachment() {
+            Some(_) => client.visible_snapshots().await?,
+            None => client.snapshots().await?,
+        };
+        let found = snapshots.iter().find(|snapshot| snapshot.name == *name && snapshot.state == SnapshotState::Live);
+        found.map(|found| Some(found.id)).ok_or_else(|| CliError::NotFound { what: "snapshot", name: name.clone() })
+    }
+}
+
+/// Parses a cluster path from the command line.
+fn path(text: &OsString) -> Result<FilePath, CliError> {
+    Ok(FilePath::new(Bytes::copy_from_slice(text.as_bytes()))?)
+}
+
+/// Returns an empty inode owned by the effective user and group.
+fn new_inode(kind: FileKind, mode: u32) -> NewInode {
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
+    NewInode { uid, gid, ..NewInode::new(kind, mode) }
+}
+
+/// Runs `action` on each path. With several paths, per-file errors are printed and the rest continue. With a single
+/// path, its error is returned so that the exit code reflects it.
+async fn for_each_path(
+    paths: &[OsString],
+    format: Format,
+    action: impl AsyncFnMut(&OsString) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    match try_each_path(paths, action, |error| notify(format, error)).await? {
+        0 => Ok(()),
+        failed => Err(CliError::Partial { failed, what: "path" }),
+    }
+}
+
+/// Like [`for_each_path`], but passes per-file errors to `on_error` and returns their count.
+async fn try_each_path(
+    paths: &[OsString],
+    mut action: impl AsyncFnMut(&OsString) -> Result<(), CliError>,
+    on_error: impl Fn(&CliError),
+) -> Result<u64, CliError> {
+    let mut failed = 0;
+    for path in paths {
+        match action(path).await {
+            Err(error) if paths.len() > 1 && error.is_per_file() => {
+                on_error(&error);
+                failed += 1;
+            }
+            result => result?,
+        }
+    }
+    Ok(failed)
+}

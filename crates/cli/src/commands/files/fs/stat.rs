@@ -1,0 +1,113 @@
+use std::ffi::OsString;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use clap::Args;
+use client::{FilePath, Inode, LastLink, Parts};
+use serde_json::{Value, json};
+use types::{ErrorKind, FileKind};
+
+use super::{At, for_each_path, path};
+use crate::commands::files::placement::{explanation_lines, explanation_value};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Arguments of `fs stat`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Files to show; symbolic links are not followed
+    #[arg(required = true)]
+    paths: Vec<OsString>,
+    #[command(flatten)]
+    at: At,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let snapshot = arguments.at.find(&client).await?;
+    let output = &mut invocation.output;
+    for_each_path(&arguments.paths, output.format(), async |text| {
+        let path = path(text)?;
+        let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
+        let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
+        let mut lines = lines(&path, &inode);
+        let mut value = value(&path, &inode);
+        let tiering = client.file_tiering(found.lin, snapshot).await?;
+        lines.extend(tiering_lines(&tiering));
+        if let Some(object) = value.as_object_mut() {
+            object.insert("tiered_bytes".to_owned(), tiering.tiered_bytes.into());
+            object.insert("pinned".to_owned(), tiering.pinned.into());
+        }
+        match client.explain(found.lin, snapshot).await {
+            Ok(placement) => {
+                lines.extend(explanation_lines(&placement));
+                if let Some(object) = value.as_object_mut() {
+                    object.insert("placement".to_owned(), explanation_value(&placement));
+                }
+            }
+            // The clients of exports may not see the cluster's nodes.
+            Err(error) if error.kind() == ErrorKind::Denied => {}
+            Err(error) => return Err(error.into()),
+        }
+        output.result(lines.join("\n"), &value)
+    })
+    .await
+}
+
+fn tiering_lines(tiering: &wire::v1::FileTiering) -> impl Iterator<Item = String> + use<> {
+    let tiered = format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes));
+    let lines = [(tiering.tiered_bytes > 0, tiered), (tiering.pinned, "pinned  never tiered".to_owned())];
+    lines.into_iter().filter_map(|(is_shown, line)| is_shown.then_some(line))
+}
+
+fn value(path: &FilePath, inode: &Inode) -> Value {
+    let mut value = text::attributes(&inode.attributes);
+    let xattr = |(name, value): &(bytes::Bytes, bytes::Bytes)| {
+        let value = BASE64_STANDARD.encode(value);
+        json!({ "name": text::name(name), "value_base64": value })
+    };
+    if let Some(object) = value.as_object_mut() {
+        object.insert("path".to_owned(), text::name(path.as_bytes()));
+        object.insert("xattrs".to_owned(), inode.xattrs.iter().map(xattr).collect());
+        if inode.attributes.kind == FileKind::Symlink {
+            object.insert("target".to_owned(), text::name(&inode.target));
+        }
+        if let Some(time) = inode.last_access {
+            object.insert("last_read".to_owned(), text::exact_time(time).into());
+        }
+        if let Some(device) = inode.device {
+            object.insert("device".to_owned(), device.to_string().into());
+        }
+    }
+    value
+}
+
+fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {
+    let attributes = &inode.attributes;
+    let mut lines = vec![
+        format!("path    {path}"),
+        format!("type    {}", text::kind(attributes.kind)),
+        format!("inode   {}", attributes.lin),
+        format!("links   {}", attributes.nlink),
+        format!("mode    {:04o} ({})", attributes.mode, text::mode(attributes)),
+        format!("owner   {}:{}", attributes.uid, attributes.gid),
+        format!("size    {} bytes", attributes.size),
+        format!("access  {}", text::exact_time(attributes.atime)),
+        format!("modify  {}", text::exact_time(attributes.mtime)),
+        format!("change  {}", text::exact_time(attributes.ctime)),
+    ];
+    if let Some(time) = inode.last_access {
+        lines.push(format!("read    {}", text::time(time)));
+    }
+    if attributes.kind == FileKind::Symlink {
+        lines.push(format!("target  {}", inode.target.escape_ascii()));
+    }
+    if let Some(device) = inode.device {
+        lines.push(format!("device  {device}"));
+    }
+    for (name, value) in &inode.xattrs {
+        lines.push(format!("xattr   {}={}", name.escape_ascii(), value.escape_ascii()));
+    }
+    lines
+}

@@ -1,0 +1,6 @@
+//! Commands for files: access to them, their quotas and their placement.
+
+pub mod fs;
+pub mod mount;
+pub mod placement;
+pub mod quota;

@@ -1,0 +1,153 @@
+//! `holdfast mount`: serves the file system through FUSE until it is unmounted.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use client::{Client, Options};
+use fuse::{Mount, MountOptions};
+use runtime::{Clock, OnError};
+use serde_json::json;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use types::LeaseMode;
+use vfs::Vfs;
+use wire::Endpoint;
+
+use crate::config::ClusterOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+
+/// How often a mount asks for the addresses of the nodes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub const EXAMPLES: &[&str] = &[
+    "holdfast mount /mnt/nas",
+    "holdfast mount /mnt/home --export home",
+    "holdfast --context lab mount --read-only /mnt/lab",
+];
+
+/// Arguments of `mount`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Directory to mount on
+    #[arg(value_name = "MOUNTPOINT")]
+    path: PathBuf,
+    /// Mount this export instead of the whole file system [default for a client: its first]
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
+    /// Mount read-only
+    #[arg(long)]
+    read_only: bool,
+    /// Let other users access the mount, subject to file permissions [default for root]
+    #[arg(long)]
+    allow_other: bool,
+    /// Honour set-user-ID and set-group-ID bits
+    #[arg(long)]
+    suid: bool,
+    /// Allow device files to be opened
+    #[arg(long)]
+    dev: bool,
+    /// Make every change durable before its system call returns, and written data when its file is closed
+    #[arg(long)]
+    sync: bool,
+    /// Fail a system call with EIO once the cluster has been unavailable for this long
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
+    timeout: Duration,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout } = arguments;
+    let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
+    invocation.select_export(export)?;
+    let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
+    let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
+    let (vfs, is_export_read_only) = tokio::select! {
+        connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
+        () = any(&mut signals) => return Ok(()),
+    };
+    let read_only = read_only || is_export_read_only;
+    let allow_other = allow_other || rustix::process::geteuid().is_root();
+    // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
+    let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
+    let options = MountOptions { source, read_only, allow_other, suid, dev };
+    let served = async {
+        let mut mount = Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks)?;
+        // A closed standard output is no reason to unmount.
+        let _ = invocation
+            .output
+            .summary(format_args!("mounted {}", path.display()), &json!({ "mounted": path.to_string_lossy() }));
+        let _ = invocation.output.flush();
+        tokio::select! {
+            result = mount.unmounted() => result?,
+            () = any(&mut signals) => mount.detach(),
+        }
+        Ok::<_, CliError>(())
+    };
+    let served = served.await;
+    let flushed = tokio::select! {
+        result = Box::pin(vfs.shutdown()) => result.map_err(|error| std::io::Error::from(error.0)),
+        () = any(&mut signals) => Err(std::io::ErrorKind::Interrupted.into()),
+    };
+    served.and(flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)))
+}
+
+/// Returns the file system, and whether the selected export is read-only.
+async fn connect(
+    invocation: &Invocation,
+    timeout: Duration,
+    strongest_lease: LeaseMode,
+) -> Result<(Arc<Vfs>, bool), CliError> {
+    let endpoints = invocation.cluster.endpoints()?;
+    let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
+    let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
+    let client = invocation.connect_with(options).await?;
+    if is_remote {
+        discover_nodes(&client, &invocation.cluster).await?;
+        let client = client.clone();
+        let context = invocation.cluster.clone();
+        let shutdown = invocation.tasks.shutdown();
+        invocation.tasks.spawn("discover nodes", OnError::Log, async move {
+            let poll = async {
+                loop {
+                    Clock::real().sleep(DISCOVERY_INTERVAL).await;
+                    // The mount's own requests report an unavailable cluster.
+                    let _ = discover_nodes(&client, &context).await;
+                }
+            };
+            let _: Option<()> = shutdown.unless_cancelled(Box::pin(poll)).await;
+        });
+    }
+    let is_read_only = client.attachment().is_some_and(|export| export.read_only);
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let label = format!("mount on {host}, process {}", std::process::id());
+    Ok((Vfs::new(client, label, Some(strongest_lease), Clock::real(), invocation.tasks.clone()).await?, is_read_only))
+}
+
+/// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.
+async fn discover_nodes(client: &Client, context: &ClusterOptions) -> Result<(), CliError> {
+    let (cluster, addresses) = if let Some(export) = client.current_attachment().await? {
+        (export.cluster, export.addresses)
+    } else {
+        let status = client.status().await?;
+        (status.cluster, status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect())
+    };
+    client.add_addresses(&addresses);
+    // Lets the next mount start while a node is down. The configuration may be read-only.
+    let _ = context.update_endpoints(&cluster, &addresses);
+    Ok(())
+}
+
+pub async fn any([first, second, third]: &mut [Signal; 3]) {
+    tokio::select! {
+        _ = first.recv() => {}
+        _ = second.recv() => {}
+        _ = third.recv() => {}
+    }
+}
+
+fn timeout(input: &str) -> Result<Duration, String> {
+    let duration = input.parse::<jiff::SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
+    let range = Duration::from_secs(1)..=Duration::from_hours(24);
+    duration.filter(|duration| range.contains(duration)).ok_or_else(|| "expected a duration from 1s to 24h".to_owned())
+}

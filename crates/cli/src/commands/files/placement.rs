@@ -1,0 +1,247 @@
+//! `holdfast placement`: manages the placement rules of directories.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use client::{Client, FilePath, LastLink, printable};
+use runtime::Clock;
+use serde_json::{Value, json};
+use types::{Constraint, Lin, Rank};
+use wire::v1;
+
+use crate::commands::{examples};
+use crate::commands::cluster::{labels};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, warn};
+use crate::ui::text;
+
+/// Polling interval of `placement set --wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Placement commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Set or replace a directory's rule; it applies to everything below that has no nearer rule
+    ///
+    /// Existing data moves in the background. Metadata, files of up to 4 KiB and recent small appends are stored on
+    /// every node, whatever the rule. A rule that the nodes cannot meet is refused.
+    #[command(after_help = examples(&[
+        "holdfast placement set /finance --rank A --locations tokyo,osaka",
+        "holdfast placement set /render --organizations studio --max-distance 5ms --wait",
+    ]))]
+    Set {
+        /// Directory in the cluster
+        path: OsString,
+        #[command(flatten)]
+        constraint: ConstraintOptions,
+        /// Wait until the existing data has moved
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List the rules and whether they are met
+    #[command(after_help = examples(&["holdfast placement list"]))]
+    List,
+    /// Show the rule that applies to a path, and the nodes that hold a file's data
+    #[command(after_help = examples(&["holdfast placement show /finance/2026/ledger.db"]))]
+    Show {
+        /// File or directory in the cluster
+        path: OsString,
+    },
+    /// Delete a directory's rule, so that it inherits its parent's
+    #[command(after_help = examples(&["holdfast placement delete /finance"]))]
+    Delete {
+        /// Directory in the cluster
+        path: OsString,
+    },
+}
+
+/// The nodes that a rule allows.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub struct ConstraintOptions {
+    /// Allow only nodes of this rank or better: A, B or C
+    #[arg(long)]
+    rank: Option<Rank>,
+    /// Allow only nodes in these locations
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    locations: Vec<String>,
+    /// Allow only nodes of these organizations
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', alias = "organisations")]
+    organizations: Vec<String>,
+    /// Keep the replicas of each block within this round-trip time of each other, such as 20ms
+    #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
+    max_distance: Option<Duration>,
+}
+
+impl From<ConstraintOptions> for Constraint {
+    fn from(ConstraintOptions { rank, locations, organizations, max_distance }: ConstraintOptions) -> Self {
+        Self {
+            rank: rank.unwrap_or_default(),
+            locations: locations.into_iter().collect(),
+            organizations: organizations.into_iter().collect(),
+            max_distance_us: max_distance.map(|limit| u64::try_from(limit.as_micros()).unwrap_or(u64::MAX)),
+        }
+    }
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let rules = match command {
+        Command::Set { path, constraint, wait } => {
+            let rule = client.set_rule(resolve(&client, &path).await?, constraint.into()).await?;
+            warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
+            vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
+        }
+        Command::List => client.rules().await?,
+        Command::Show { path } => {
+            let found = client.explain(resolve(&client, &path).await?, None).await?;
+            return invocation.output.result(explanation_lines(&found).join("\n"), &explanation_value(&found));
+        }
+        Command::Delete { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),
+    };
+    let cells =
+        |rule: &v1::PlacementRule| vec![path(rule), constraint(rule).to_string(), rule.pool.clone(), state(rule)];
+    let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
+    invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
+}
+
+/// Warns of each rule that is not met. Ignores errors, because the change that precedes it has succeeded.
+pub async fn warn_of_unmet_rules(client: &Client, format: Format) {
+    let Ok(rules) = client.rules().await else { return };
+    for rule in rules.iter().filter(|rule| !rule.problem.is_empty()) {
+        warn(format, &format!("the placement rule of {} is not met: {}", path(rule), rule.problem));
+    }
+}
+
+/// Warns of locations and organizations that no node has, which may be misspelled.
+async fn warn_of_unknown_labels(client: &Client, rule: &v1::PlacementRule, format: Format) {
+    let Ok(status) = client.status().await else { return };
+    let mut unknown = constraint(rule);
+    for node in &status.nodes {
+        let known = labels::of(node.labels.as_ref());
+        unknown.locations.remove(&known.location);
+        unknown.organizations.remove(&known.organization);
+    }
+    for (label, names) in [("location", unknown.locations), ("organization", unknown.organizations)] {
+        for name in names {
+            warn(format, &format!("no node has the {label} {name}"));
+        }
+    }
+}
+
+async fn resolve(client: &Client, path: &OsStr) -> Result<Lin, CliError> {
+    let path = FilePath::new(Bytes::copy_from_slice(path.as_bytes()))?;
+    Ok(client.resolve(&path, LastLink::Follow, None).await?.lin)
+}
+
+async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<v1::PlacementRule, CliError> {
+    while rule.moving && rule.problem.is_empty() {
+        Clock::real().sleep(POLL_INTERVAL).await;
+        let current = client.rules().await?.into_iter().find(|current| current.directory == rule.directory);
+        rule = current.ok_or_else(|| CliError::NotFound { what: "placement rule", name: path(&rule) })?;
+    }
+    if rule.problem.is_empty() {
+        return Ok(rule);
+    }
+    let text =
+        format!("the rule of {} is set but not met, and the cluster keeps trying: {}", path(&rule), rule.problem);
+    let failure = wire::Failure::new(types::ErrorKind::Unavailable, "rule_not_met", text);
+    Err(client::ClientError::Rejected { action: "move the data", failure }.into())
+}
+
+fn path(rule: &v1::PlacementRule) -> String {
+    if rule.path.is_empty() { format!("(removed directory {})", rule.directory) } else { printable(&rule.path) }
+}
+
+fn constraint(rule: &v1::PlacementRule) -> Constraint {
+    rule.constraint.clone().and_then(|message| message.try_into().ok()).unwrap_or_default()
+}
+
+const fn state_name(rule: &v1::PlacementRule) -> &'static str {
+    match (rule.problem.is_empty(), rule.moving) {
+        (false, _) => "not met",
+        (true, true) => "moving",
+        (true, false) => "met",
+    }
+}
+
+fn state(rule: &v1::PlacementRule) -> String {
+    if rule.problem.is_empty() {
+        state_name(rule).to_owned()
+    } else {
+        format!("{}: {}", state_name(rule), rule.problem)
+    }
+}
+
+fn rule_value(rule: &v1::PlacementRule) -> Value {
+    let Constraint { rank, locations, organizations, max_distance_us } = constraint(rule);
+    json!({
+        "path": text::name(&rule.path),
+        "directory": rule.directory,
+        "rank": rank,
+        "locations": locations,
+        "organizations": organizations,
+        "max_distance_ms": max_distance_us.map(|micros| micros as f64 / 1000.0),
+        "pool": rule.pool,
+        "state": state_name(rule),
+        "problem": Some(&rule.problem).filter(|problem| !problem.is_empty()),
+    })
+}
+
+/// Describes the placement of a file or directory, in the columns of `fs stat`.
+pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
+    let rule = found.rule.as_ref();
+    let mut lines = vec![match rule {
+        Some(rule) => format!("rule    {} (set on {})", constraint(rule), path(rule)),
+        None => "rule    none".to_owned(),
+    }];
+    for holder in &found.nodes {
+        let labels = labels::of(holder.labels.as_ref());
+        let marks = [
+            (!holder.allowed).then(|| " (not allowed)".to_owned()),
+            holder.offline.then(|| " (down)".to_owned()),
+            (holder.missing_bytes > 0).then(|| format!(" ({} to copy)", text::bytes(holder.missing_bytes))),
+        ];
+        let marks: String = marks.into_iter().flatten().collect();
+        lines.push(format!("replica {}: {}; {labels}{marks}", holder.name, text::bytes(holder.bytes)));
+    }
+    if found.inline_bytes > 0 {
+        lines.push(format!("inline  {}, stored with the metadata on every node", text::bytes(found.inline_bytes)));
+    }
+    if found.misplaced_bytes > 0 {
+        lines.push(format!("placed  {} against the rule", text::bytes(found.misplaced_bytes)));
+    } else if rule.is_some() && !found.nodes.is_empty() {
+        lines.push("placed  as the rule requires".to_owned());
+    }
+    lines.extend(found.examined_until.map(|end| format!("note    only the first {} were examined", text::bytes(end))));
+    let unsettled = rule.filter(|rule| rule.moving || !rule.problem.is_empty());
+    lines.extend(unsettled.map(|rule| format!("note    {} is {}", path(rule), state(rule))));
+    lines
+}
+
+pub fn explanation_value(found: &v1::Explanation) -> Value {
+    let holder = |holder: &v1::ReplicaHolder| {
+        let labels = labels::value(&labels::of(holder.labels.as_ref()));
+        json!({
+            "node": holder.node,
+            "name": holder.name,
+            "labels": labels,
+            "bytes": holder.bytes,
+            "missing_bytes": holder.missing_bytes,
+            "allowed": holder.allowed,
+            "down": holder.offline,
+        })
+    };
+    json!({
+        "rule": found.rule.as_ref().map(rule_value),
+        "nodes": found.nodes.iter().map(holder).collect::<Vec<_>>(),
+        "complies": found.misplaced_bytes == 0,
+        "misplaced_bytes": found.misplaced_bytes,
+        "inline_bytes": found.inline_bytes,
+        "examined_until": found.examined_until,
+    })
+}

@@ -1,0 +1,141 @@
+//! `holdfast backup`: runs, lists, holds and deletes backups.
+
+mod copies;
+mod list;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use types::{Epoch, ErrorKind, Job, JobPhase, Shrinkage, Site};
+use wire::v1::edit_backup_request::Edit;
+use wire::{JobName, v1};
+
+use crate::commands::protection::policy::site_name;
+use crate::commands::protection::retention::Selection;
+use crate::commands::{examples};
+use crate::commands::cluster::{job};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Backup commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a backup and wait for it to finish
+    #[command(after_help = examples(&["holdfast backup run nightly", "holdfast backup run nightly --full --detach"]))]
+    Run {
+        /// Policy name
+        policy: String,
+        /// Upload everything again, so that the backup depends on no earlier one
+        #[arg(long)]
+        full: bool,
+        /// Proceed even if most files of the previous backup are gone
+        #[arg(long)]
+        accept_shrunk: bool,
+        /// Return as soon as the job has started
+        #[arg(long)]
+        detach: bool,
+    },
+    /// List the backups that the sites retain, newest first; needs no recovery kit
+    #[command(after_help = examples(&["holdfast backup list", "holdfast backup list --site cloud --policy nightly"]))]
+    List(list::Arguments),
+    /// Exempt backups from retention rules and deletion
+    #[command(after_help = examples(&["holdfast backup hold 7 --site cloud"]))]
+    Hold(Selection),
+    /// Remove the hold on backups
+    #[command(after_help = examples(&["holdfast backup release 7 --site cloud"]))]
+    Release(Selection),
+    /// Delete backups; the next prune reclaims their space
+    ///
+    /// A held backup cannot be deleted, nor can the newest or the last complete backup of an existing policy.
+    #[command(after_help = examples(&["holdfast backup delete 3 4 --site cloud"]))]
+    Delete(Selection),
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    match command {
+        Command::Run { policy, full, accept_shrunk, detach } => {
+            let policy = client.policy(&policy).await?;
+            let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
+            let started = client.run_backup(policy.id, shrinkage, full).await?;
+            let name = JobName::backup(started.id);
+            match (policy.targets.len() == 1, detach) {
+                (true, true) => job::show(&client.job(&name).await?, &client, &mut invocation.output).await,
+                (true, false) => job::wait(&name, &client, &mut invocation.output).await,
+                (false, _) => Box::pin(copies::follow(&policy, &started, !detach, &client, invocation)).await,
+            }
+        }
+        Command::List(arguments) => arguments.run(&client, &mut invocation.output).await,
+        Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,
+        Command::Release(backups) => backups.edit(Edit::Release, &client, &mut invocation.output).await,
+        Command::Delete(backups) => backups.edit(Edit::Delete, &client, &mut invocation.output).await,
+    }
+}
+
+/// Returns the details of a job, if it is a backup.
+pub fn details(job: &v1::Job) -> Option<Job> {
+    job.unpack::<v1::BackupJob>()?.try_into().ok()
+}
+
+/// Fails if a job has ended without a complete backup.
+pub fn check_outcome(job: &Job) -> Result<(), CliError> {
+    if job.is_partial() {
+        let advice = "`holdfast restore --dry-run` lists them, and the next backup will retry them";
+        return Err(CliError::PartialBackup { files: job.totals.files_unreadable, advice });
+    }
+    let outcome = match &job.phase {
+        JobPhase::Failed(reason) => format!("failed: {reason}"),
+        JobPhase::Cancelled => "was cancelled".to_owned(),
+        JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) | JobPhase::Succeeded(_) => return Ok(()),
+    };
+    Err(CliError::Job { job: JobName::backup(job.id).to_string(), outcome, kind: ErrorKind::Internal })
+}
+
+/// Describes a job in one line.
+pub fn summary_line(job: &Job) -> String {
+    let duration = job.finished.map(|end| format!(" after {}", text::between(job.started, end))).unwrap_or_default();
+    format!("job {}: backup {} {}{duration}; {}", JobName::backup(job.id), job.epoch, job.phase_name(), counts(job))
+}
+
+/// Describes what a job has read and uploaded.
+pub fn counts(Job { totals, .. }: &Job) -> String {
+    format!(
+        "{} changed, {} read, {} uploaded in {}",
+        text::count(totals.lins_changed, "inode", "inodes"),
+        text::bytes(totals.bytes_plain),
+        text::bytes(totals.bytes_uploaded),
+        text::count(totals.objects, "object", "objects")
+    )
+}
+
+/// Returns the JSON fields that only backup jobs have.
+pub fn value(job: &Job, policy: &str, sites: &[Site]) -> Value {
+    let totals = &job.totals;
+    let commit = match &job.phase {
+        JobPhase::Succeeded(commit) => Some(commit.name.as_str()),
+        JobPhase::Committing(ticket) => Some(ticket.commit.name.as_str()),
+        _ => None,
+    };
+    let by_node = totals.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes_read": bytes }));
+    json!({
+        "policy": policy,
+        "site": site_name(job.site, sites),
+        "set": job.set,
+        "snapshot": job.snapshot,
+        "backup": job.epoch,
+        "base": job.base.map(Epoch::get),
+        "warnings": totals.warnings,
+        "files_unreadable": totals.files_unreadable,
+        "commit": commit,
+        "coordinator": job.coordinator,
+        "inodes_scanned": totals.lins_nominated,
+        "inodes_changed": totals.lins_changed,
+        "inodes_total": totals.lins_in_set,
+        "bytes_read": totals.bytes_plain,
+        "bytes_uploaded": totals.bytes_uploaded,
+        "objects": totals.objects,
+        "units": totals.units,
+        "units_done": totals.units_done,
+        "bytes_by_node": by_node.collect::<Vec<_>>(),
+    })
+}

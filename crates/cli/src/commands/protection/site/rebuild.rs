@@ -1,0 +1,171 @@
+//! `holdfast site rebuild` and `site adopt`: bring a site back after its loss, or after that of the cluster.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use client::Client;
+use repo::names::KEYS_PREFIX;
+use repo::{KeyObject, PassphraseCost, ReaderKeys, RecoveryKit};
+use runtime::{Seed, blocking};
+use serde_json::json;
+use types::Site;
+use wire::v1;
+
+use super::SiteOptions;
+use crate::commands::recovery::repo::open::read_kit;
+use crate::commands::{find_site};
+use crate::commands::cluster::{job};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::text;
+
+/// Arguments of `site rebuild`.
+#[derive(Debug, Args)]
+pub struct Rebuild {
+    /// Site name
+    name: String,
+    /// Copy from the site of this recovery kit (repeatable); add the site's own kit if its repository is gone
+    #[arg(long, value_name = "FILE", required = true)]
+    kit: Vec<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+    /// Return as soon as the job has started
+    #[arg(long)]
+    detach: bool,
+}
+
+/// Arguments of `site adopt`.
+#[derive(Debug, Args)]
+pub struct Adopt {
+    /// Site name
+    name: String,
+    /// The site's recovery kit
+    #[arg(long, value_name = "FILE")]
+    kit: PathBuf,
+    /// Read credentials from this file, as `site add` does [default: the environment]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Use this AWS profile [default: AWS_PROFILE]
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+    /// Use each node's instance role instead of storing credentials
+    #[arg(long)]
+    instance_role: bool,
+}
+
+impl Rebuild {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let client = invocation.connect().await?;
+        let started = client.rebuild_site(&self.request(&client).await?).await?;
+        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
+    }
+
+    async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
+        let name = &self.name;
+        let site = find_site(client, &self.name).await?;
+        let usage = |message| Err(CliError::Usage { message });
+        if site.awaits_adoption() {
+            return usage(format!(
+                "site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE` first"
+            ));
+        }
+        let mut request = v1::RebuildRequest { site: site.id.0, ..Default::default() };
+        let mut own = None;
+        for file in &self.kit {
+            let (source, kit) = site_of_kit(client, file).await?;
+            if source.id == site.id {
+                own = Some(kit);
+            } else {
+                request.private_keys.insert(source.id.0, Bytes::copy_from_slice(kit.private.expose()));
+            }
+        }
+        if request.private_keys.is_empty() {
+            return usage("there is nothing to copy from: add the --kit of another site".to_owned());
+        }
+        if client.key_objects(site.id).await?.objects.keys().any(|name| name.contains(KEYS_PREFIX)) {
+            return Ok(request);
+        }
+        let Some(RecoveryKit { repository, private, .. }) = own else {
+            return usage(format!(
+                "site {name} has lost its keys: add its own --kit, or else add a new site and rebuild that"
+            ));
+        };
+        let passphrase = self.passphrase.read(Prompt::Confirm).await?;
+        let cost = PassphraseCost::RECOMMENDED;
+        let key = blocking(move || KeyObject::wrap(&private, repository, &passphrase, cost, &Seed::from_os())).await?;
+        Ok(v1::RebuildRequest { key_object: Some(key.encode()), ..request })
+    }
+}
+
+/// Prints the report of a rebuild, and fails if the site is still incomplete.
+pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<(), CliError> {
+    let name = &job.subject;
+    report.warnings.iter().for_each(|warning| warn(output.format(), warning));
+    let copied = text::count(report.backups_copied, "backup", "backups");
+    let value = json!({
+        "job": job.name,
+        "site": name,
+        "backups_copied": report.backups_copied,
+        "bytes_uploaded": report.bytes_uploaded,
+        "damaged_objects": report.damaged_objects,
+    });
+    output.result(format!("site {name}: copied {copied}, uploaded {}", text::bytes(report.bytes_uploaded)), &value)?;
+    match (report.skipped, report.damaged_objects) {
+        (0, 0) => Ok(()),
+        (0, findings) => {
+            let advice = "`holdfast repo verify` lists it; to start afresh, recall any tiered files (`holdfast fs \
+                          recall /`), move the site's contents away and rebuild";
+            warn(output.format(), &format!("site {name} still has damage: {advice}"));
+            Err(CliError::DamageFound { findings })
+        }
+        (failed, _) => Err(CliError::Partial { failed, what: "source" }),
+    }
+}
+
+impl Adopt {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let Self { name, kit, credentials_file, profile, instance_role } = self;
+        let client = invocation.connect().await?;
+        let site = find_site(&client, &name).await?;
+        let found = read_kit(&kit)?.repository;
+        if site.repository != found {
+            return Err(CliError::Usage { message: format!("{} is not the kit of site {name}", kit.display()) });
+        }
+        adopt(&client, &kit, SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() })
+            .await?;
+        let site = find_site(&client, &name).await?;
+        let line = format!("this cluster owns site {name} as generation {}", site.generation);
+        invocation.output.result(line, &super::value(&site))
+    }
+}
+
+/// Adopts the site of a kit, and returns its name.
+pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<String, CliError> {
+    let (site, kit) = site_of_kit(client, kit).await?;
+    let keys = ReaderKeys::derive(kit.private).writer;
+    let location = site.url.parse::<site::Location>()?;
+    // The options may be meant for the other sites of a recovery.
+    let options = if location.provider().is_some() { options } else { SiteOptions::default() };
+    let credentials =
+        if site.awaits_adoption() { options.credentials(&location)? } else { site::Credentials::default() };
+    let request = v1::AdoptSiteRequest {
+        site: site.id.0,
+        metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
+        digest_key: Bytes::copy_from_slice(keys.digest.expose()),
+        credentials: Some(credentials.into()),
+    };
+    client.adopt_site(&request).await?;
+    Ok(site.name)
+}
+
+/// Reads a kit, and finds its site without opening the repository.
+pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, RecoveryKit), CliError> {
+    let kit = read_kit(file)?;
+    let site = client.sites().await?.into_iter().find(|site| site.repository == kit.repository);
+    let missing =
+        || CliError::NoMatch { what: format!("site of this cluster has the repository of {}", file.display()) };
+    Ok((site.ok_or_else(missing)?, kit))
+}

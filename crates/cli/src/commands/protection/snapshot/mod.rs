@@ -1,0 +1,119 @@
+//! `holdfast snapshot`: manages cluster-wide snapshots.
+
+mod diff;
+mod restore;
+mod schedule;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use types::{Snapshot, SnapshotState};
+
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Snapshot commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create a snapshot
+    #[command(after_help = examples(&["holdfast snapshot create monday"]))]
+    Create {
+        /// Snapshot name; must be valid as a file name
+        #[arg(value_parser = snapshot_name)]
+        name: String,
+    },
+    /// Manage snapshot schedules and retention
+    #[command(subcommand)]
+    #[command(after_help = examples(&[
+        "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24",
+    ]))]
+    Schedule(schedule::Command),
+    /// List snapshots
+    #[command(after_help = examples(&["holdfast snapshot list"]))]
+    List,
+    /// Show a snapshot
+    #[command(after_help = examples(&["holdfast snapshot show monday"]))]
+    Show {
+        /// Snapshot name
+        name: String,
+    },
+    /// List the paths that differ between two snapshots: added (+), removed (-), modified (M) or renamed (R)
+    #[command(after_help = examples(&["holdfast snapshot diff monday tuesday"]))]
+    Diff {
+        /// Snapshot to compare from
+        from: String,
+        /// Snapshot to compare to
+        to: String,
+    },
+    /// Restore a file or directory from a snapshot, without copying its data; nothing is overwritten
+    #[command(after_help = examples(&[
+        "holdfast snapshot restore monday /photos/cat.jpg",
+        "holdfast snapshot restore monday /photos --to /photos.monday",
+    ]))]
+    Restore(restore::Arguments),
+    /// Delete a snapshot; its space is reclaimed in the background
+    #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
+    Delete {
+        /// Snapshot name
+        name: String,
+    },
+}
+
+/// Accepts only names that can appear in a `.snapshot` directory.
+fn snapshot_name(name: &str) -> Result<String, types::NameError> {
+    types::Name::new(name.to_owned()).map(|_| name.to_owned())
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    match command {
+        Command::Create { name } => {
+            let created = client.create_snapshot(&name).await?;
+            let line = format!("created snapshot {} at revision {}", created.name, created.revision);
+            invocation.output.result(line, &value(&created))
+        }
+        Command::Schedule(command) => schedule::run(command, &client, &mut invocation.output).await,
+        Command::List => {
+            let rows: Vec<_> =
+                client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();
+            invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
+        }
+        Command::Show { name } => invocation.output.record(&value(&client.get_snapshot(&name).await?)),
+        Command::Diff { from, to } => {
+            let from = client.get_snapshot(&from).await?;
+            let to = client.get_snapshot(&to).await?;
+            diff::run(&client, &from, &to, &mut invocation.output).await
+        }
+        Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
+        Command::Delete { name } => Ok(client.delete_snapshot(client.get_snapshot(&name).await?.id).await?),
+    }
+}
+
+const fn state(state: SnapshotState) -> &'static str {
+    match state {
+        SnapshotState::Live => "live",
+        SnapshotState::Deleting => "deleting",
+    }
+}
+
+fn cells(snapshot: &Snapshot) -> Vec<String> {
+    vec![
+        snapshot.name.clone(),
+        text::time(snapshot.created),
+        snapshot.revision.to_string(),
+        state(snapshot.state).to_owned(),
+        snapshot.pins.to_string(),
+    ]
+}
+
+fn value(snapshot: &Snapshot) -> Value {
+    json!({
+        "id": snapshot.id,
+        "name": snapshot.name,
+        "revision": snapshot.revision,
+        "created": text::exact_time(snapshot.created),
+        "state": state(snapshot.state),
+        "pins": snapshot.pins,
+    })
+}

@@ -1,0 +1,113 @@
+//! `holdfast cluster recover`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use repo::RecoveryKit;
+use runtime::Files;
+use site::settings::{from_kit_url, to_kit_url};
+use types::{SiteSettings, Timestamp};
+use wire::v1::{self, start_restore_request};
+
+use super::{Until, wait};
+use crate::commands::cluster::job;
+use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
+use crate::commands::recovery::repo::kits::newest_site;
+use crate::commands::recovery::repo::open::{RepositoryOptions, read_kit};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{notify, warn};
+use crate::ui::text;
+
+/// Arguments of `cluster recover`.
+#[derive(Debug, Args)]
+#[command(mut_arg("at_commit", |arg| arg.hide(true)), mut_arg("version_at", |arg| arg.hide(true)))]
+pub struct Recover {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Serve as soon as the metadata is loaded, and download file data on demand and in the background
+    #[arg(long)]
+    instant: bool,
+    /// Recover the newest backups or journal intervals at or before this time, such as 2027-01-05T10:41:07Z
+    #[arg(long, value_name = "TIME", value_parser = text::parse_local_time)]
+    at: Option<Timestamp>,
+    /// If the repository is not where the kit says, write a new kit to this file [default: the kit's, plus ".new"]
+    #[arg(long, value_name = "FILE", conflicts_with = "no_adopt")]
+    new_kit: Option<PathBuf>,
+    /// Rehearse: never write to the repository, and leave it with its owner
+    #[arg(long)]
+    no_adopt: bool,
+    /// Start the job and return
+    #[arg(long)]
+    detach: bool,
+}
+
+pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let mut others = arguments.repository.each()?;
+    let (newest, answering) = match others.len() {
+        1 => (0, Vec::new()),
+        _ => Box::pin(newest_site(&others, arguments.at, &invocation.output)).await?,
+    };
+    let mut fallbacks = Vec::new();
+    for other in answering.into_iter().filter_map(|index| others.get(index)) {
+        fallbacks.push(other.fallback().await?);
+    }
+    let options = others.remove(newest);
+    let adopt = !arguments.no_adopt;
+    let at = arguments.at.map(Into::into);
+    let cluster = v1::RecoverCluster { adopt, instant: arguments.instant, at, has_kit: options.kit()?.is_some() };
+    let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
+    request.fallbacks = fallbacks;
+    if let Some(kit) = options.kit()?.filter(|_| adopt)
+        && let Some(advice) = renew_kit(kit, arguments.new_kit.as_deref(), &request)?
+    {
+        warn(invocation.output.format(), &advice);
+    }
+    let started = client.start_restore(request).await?;
+    if arguments.detach {
+        return job::show(&started, &client, &mut invocation.output).await;
+    }
+    wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await?;
+    for options in others.iter().filter(|_| adopt) {
+        let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
+        match Box::pin(crate::commands::protection::site::adopt(&client, kit, options.access())).await {
+            Ok(name) => {
+                notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
+            }
+            Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
+        }
+    }
+    if arguments.instant && adopt && !others.is_empty() {
+        let advice = "files are read from one site only: if it fails, run `holdfast fs recall / --kit FILE` with \
+                      the kit of another";
+        warn(invocation.output.format(), &advice);
+    }
+    Ok(())
+}
+
+/// Writes a kit for the location in `request`, if the kit in `file` leads elsewhere. Returns what to tell the user.
+fn renew_kit(
+    file: &Path,
+    target: Option<&Path>,
+    request: &v1::StartRestoreRequest,
+) -> Result<Option<String>, CliError> {
+    let kit = read_kit(file)?;
+    let settings: SiteSettings = request.settings.clone().unwrap_or_default().into();
+    let (location, old) = from_kit_url(&kit.url)?;
+    if (&location.to_string(), &old.endpoint, &old.account) == (&request.url, &settings.endpoint, &settings.account) {
+        return Ok(None);
+    }
+    let target = target.map_or_else(|| PathBuf::from(format!("{}.new", file.display())), Path::to_owned);
+    // An earlier attempt may have written it.
+    if target == file || !read_kit(&target).is_ok_and(|earlier| earlier.repository == kit.repository) {
+        check_kit_path(&target)?;
+    }
+    let renewed = RecoveryKit { url: to_kit_url(&request.url, &settings), ..kit };
+    Files::real().write_atomic(&target, renewed.to_text().as_bytes(), KIT_MODE).map_err(|error| CliError::Usage {
+        message: format!("cannot write a recovery kit for the new location: {error}; choose a file with --new-kit"),
+    })?;
+    let file = file.display();
+    let target = target.display();
+    Ok(Some(format!("{file} still leads to {location}: replace all its copies with the new recovery kit {target}")))
+}

@@ -1,0 +1,235 @@
+//! `holdfast repo drill`: restores a random sample, compares it with the cluster, and records the result there.
+//!
+//! The sample is read as in a disaster, with the kit and this machine's credentials, and is never written to disk.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use client::{Client, FilePath, LastLink, Parts, Session, printable};
+use futures::{StreamExt as _, stream};
+use repo::{BackupInfo, Listed, Repository};
+use restore::RelativePath;
+use restore::browse::BlockCache;
+use restore::drill::{self, Checker, choose};
+use restore::sites::replay_newest;
+use runtime::Tasks;
+use serde_json::json;
+use types::{ErrorKind, Lin, PolicyTarget, Site, SnapshotId};
+use wire::v1;
+
+use super::open::RepositoryOptions;
+use crate::commands::protection::site::site_of_kit;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::text;
+
+/// Paths that are checked concurrently.
+const CHECKS_MAX: usize = 8;
+
+/// Arguments of `repo drill`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Check this many paths of each policy's newest backup
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    sample: u32,
+    /// Restore at most this much of each backup; of larger files, a random part
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = text::parse_bytes)]
+    max_bytes: u64,
+}
+
+/// The drill of one site.
+struct Drill<'a> {
+    arguments: &'a Arguments,
+    session: &'a Session,
+    tasks: &'a Tasks,
+    output: &'a Output,
+    paths: u64,
+    bytes: u64,
+    /// Paths that were verified against their digests only, because the cluster no longer has their snapshot.
+    uncompared: u64,
+    failures: Vec<String>,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let session = invocation.open_session().await?;
+        let mut findings = 0;
+        for options in self.repository.each()? {
+            let site = match options.kit()? {
+                Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
+                None => Box::pin(options.named_site()).await?,
+            };
+            let site = site.ok_or_else(|| CliError::Usage { message: "a drill needs --kit or --site".to_owned() })?;
+            let tasks = &invocation.tasks;
+            let output = &invocation.output;
+            let failures = Vec::new();
+            let mut drill = Drill {
+                arguments: &self,
+                session: &session,
+                tasks,
+                output,
+                paths: 0,
+                bytes: 0,
+                uncompared: 0,
+                failures,
+            };
+            let result = Box::pin(drill.run(&options, &site)).await;
+            drill.note(&site.url, result)?;
+            let Drill { paths, bytes, uncompared, failures, .. } = drill;
+            let failure = failures.first().map(|first| match failures.len() {
+                1 => first.clone(),
+                count => format!("{first}; and {} more", count - 1),
+            });
+            let outcome = if failure.is_none() { "passed" } else { "FAILED" };
+            session.client().record_drill(site.id, v1::Drill { time: None, paths, bytes, failure }).await?;
+            let sample = format!("{}, {}", text::count(paths, "path", "paths"), text::bytes(bytes));
+            let value = json!({
+                "site": site.name, "passed": failures.is_empty(), "paths": paths, "bytes": bytes,
+                "paths_not_compared": uncompared, "failures": failures,
+            });
+            invocation.output.result(format!("site {}: drill {outcome} on a sample of {sample}", site.name), &value)?;
+            findings += failures.len() as u64;
+        }
+        session.close().await?;
+        if findings == 0 { Ok(()) } else { Err(CliError::DamageFound { findings }) }
+    }
+}
+
+impl Drill<'_> {
+    async fn run(&mut self, options: &RepositoryOptions, site: &Site) -> Result<(), CliError> {
+        let policies = self.session.client().policies().await?;
+        let policies: Vec<_> = policies.iter().filter_map(|policy| policy.at(site.id)).collect();
+        let repository = Box::pin(options.open_head(self.output)).await?;
+        for policy in &policies {
+            let Some(base) = policy.target.base else { continue };
+            if !repository.backups().iter().any(|backup| backup.policy == policy.spec.name && backup.epoch >= base) {
+                self.fail(format!("backup {base} of policy {} is missing", policy.spec.name));
+            }
+        }
+        let mut names = BTreeSet::new();
+        let newest: Vec<_> = repository.backups().iter().filter(|backup| names.insert(&backup.policy)).collect();
+        if newest.is_empty() && self.failures.is_empty() {
+            return Err(CliError::NoMatch { what: format!("backups at site {} yet", site.name) });
+        }
+        let journals = Box::pin(repository.journals()).await?;
+        for backup in newest {
+            let snapshot = self.pin_snapshot(backup, &policies).await?;
+            let result = Box::pin(self.check_backup(&repository, backup, snapshot)).await;
+            self.note(&format!("backup {}", backup.epoch), result)?;
+            // A restore uses the newest recovery point by default.
+            let replayed = Box::pin(replay_newest(&repository, &journals, backup, None)).await;
+            self.note(&format!("policy {}", backup.policy), replayed.map(drop).map_err(CliError::from))?;
+        }
+        Ok(())
+    }
+
+    /// Pins the snapshot that a backup is a copy of, if the cluster still has it.
+    async fn pin_snapshot(
+        &self,
+        backup: &BackupInfo,
+        policies: &[PolicyTarget],
+    ) -> Result<Option<SnapshotId>, CliError> {
+        let cluster = self.session.client().status().await?.cluster;
+        let original =
+            backup.origin.filter(|origin| origin.cluster.to_string() == cluster).map(|origin| origin.snapshot);
+        // A recovered cluster has a snapshot of its own with the same contents.
+        let base = policies
+            .iter()
+            .find(|policy| policy.target.base == Some(backup.epoch))
+            .and_then(|policy| policy.target.base_snapshot);
+        let pinned = match original.or(base) {
+            Some(snapshot) => match self.session.pin_snapshot(snapshot, "holdfast repo drill").await {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                result => result.map(|()| Some(snapshot))?,
+            },
+            None => None,
+        };
+        if pinned.is_none() {
+            let note =
+                format!("the cluster no longer has the snapshot of backup {}: verifying digests only", backup.epoch);
+            warn(self.output.format(), &note);
+        }
+        Ok(pinned)
+    }
+
+    async fn check_backup(
+        &mut self,
+        repository: &Repository<Listed>,
+        info: &BackupInfo,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<(), CliError> {
+        let Arguments { sample, max_bytes, .. } = *self.arguments;
+        let sample = Box::pin(choose(repository, info, sample as usize, max_bytes)).await?;
+        let backup = repository.at(info.set, info.epoch)?;
+        let cache = BlockCache::new(self.tasks.clone());
+        let original = snapshot.map(|snapshot| Original { client: self.session.client().clone(), snapshot });
+        let checker = &Checker { backup, cache, snapshot: original };
+        let checks = stream::iter(&sample).map(|item| async move { (item, Box::pin(checker.check(item)).await) });
+        let mut checks = checks.buffer_unordered(CHECKS_MAX);
+        while let Some((item, result)) = checks.next().await {
+            self.paths += 1;
+            self.uncompared += u64::from(snapshot.is_none());
+            self.bytes += item.range.end - item.range.start;
+            let subject = format!("{} in backup {}", printable(&item.path.absolute()), info.epoch);
+            match result {
+                Ok(Some(difference)) => self.fail(format!("{subject}: {difference}")),
+                // After this, the remaining paths would each wait for the site in vain.
+                Err(CliError::Repository(error)) if error.kind() == ErrorKind::Unavailable => return Err(error.into()),
+                result => self.note(&subject, result.map(drop))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts an error of the repository as a failure. Any other leaves the drill without a result.
+    fn note(&mut self, subject: &str, result: Result<(), CliError>) -> Result<(), CliError> {
+        match result {
+            Err(error @ (CliError::Repository(_) | CliError::Restore(_) | CliError::Site(_))) => {
+                self.fail(format!("{subject}: {error}"));
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn fail(&mut self, failure: String) {
+        warn(self.output.format(), &failure);
+        self.failures.push(failure);
+    }
+}
+
+/// A snapshot in the cluster.
+struct Original {
+    client: Client,
+    snapshot: SnapshotId,
+}
+
+impl drill::Snapshot for Original {
+    type Error = CliError;
+
+    async fn inode(&self, path: &RelativePath) -> Result<Option<drill::Inode>, CliError> {
+        let snapshot = Some(self.snapshot);
+        let found = match self.client.resolve(&FilePath::new(path.absolute())?, LastLink::Keep, snapshot).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            found => found?,
+        };
+        let client::Inode { attributes, target, device, xattrs, .. } =
+            self.client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
+        Ok(Some(drill::Inode { attributes, target, device, xattrs }))
+    }
+
+    async fn read(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>, CliError> {
+        let mut reader =
+            self.client.read_file(lin, Some(self.snapshot)).await?.within(start..start + u64::from(length));
+        let mut bytes = Vec::with_capacity(length as usize);
+        while let Some(piece) = reader.next().await? {
+            bytes.resize(usize::try_from(piece.offset - start).unwrap_or_default(), 0);
+            bytes.extend_from_slice(&piece.bytes);
+        }
+        bytes.resize(length as usize, 0);
+        Ok(bytes)
+    }
+}

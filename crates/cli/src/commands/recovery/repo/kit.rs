@@ -1,0 +1,128 @@
+//! `holdfast repo kit`: exports and verifies recovery kits.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use repo::{Bootstrap, RecoveryKit, RepoError, Repository, Unlock};
+use runtime::Files;
+use serde_json::json;
+
+use super::open::{open_site, read_kit, warn_about_damage};
+use crate::commands::find_site;
+use crate::commands::protection::site::AccessOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::text;
+
+/// The kit decrypts every backup, so only its owner may read it.
+pub const KIT_MODE: u32 = 0o600;
+
+/// Arguments of `repo kit`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Site name
+    #[arg(required_unless_present = "verify", conflicts_with = "verify")]
+    site: Option<String>,
+    /// Write the kit to this file; store it outside the cluster
+    #[arg(long, value_name = "FILE", required_unless_present = "verify")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+    /// Verify that this kit opens its repository
+    #[arg(long, visible_alias = "kit", value_name = "FILE", conflicts_with_all = ["output", "passphrase_file"])]
+    verify: Option<PathBuf>,
+    #[command(flatten)]
+    access: Box<AccessOptions>,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        match (self.verify, self.site, self.output) {
+            (Some(file), ..) => verify(&file, &self.access, invocation).await,
+            (None, Some(site), Some(output)) => export(&site, &output, &self.passphrase, invocation).await,
+            _ => Err(CliError::Usage { message: "specify a site and --output, or --verify".to_owned() }),
+        }
+    }
+}
+
+/// Fails unless `path` names a new file in an existing directory.
+pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
+    if path.exists() {
+        let advice = "choose another file; a kit is never overwritten";
+        return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
+    }
+    path.with_file_name(".").metadata().map(drop).map_err(|source| CliError::local("write", path, source))
+}
+
+/// Writes the recovery kit. The site is marked as exported only after the written file has opened the repository.
+pub async fn export(
+    name: &str,
+    output: &Path,
+    passphrase: &PassphraseSource,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let site = find_site(&client, name).await?;
+    check_kit_path(output)?;
+    let keys = key_objects(&client, &site).await?;
+    let unlock = Unlock::Passphrase(passphrase.read(Prompt::Once).await?);
+    let repository = open_registered(&site, &keys, unlock).await?;
+    warn_about_damage(&repository, &invocation.output);
+    let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
+    let private = repository.private_key().cloned().ok_or_else(missing)?;
+    let kit = RecoveryKit {
+        url: site::settings::to_kit_url(&site.url, &site.settings),
+        repository: repository.id(),
+        private,
+    };
+    Files::real().write_atomic(output, kit.to_text().as_bytes(), KIT_MODE)?;
+    open_with_kit(output, &keys).await?;
+    client.kit_exported(site.id).await?;
+    let line = format!("wrote the recovery kit to {}; store it outside the cluster", output.display());
+    invocation.output.result(line, &json!({ "file": output, "repository": repository.id() }))
+}
+
+/// Opens the repository of a site, and checks that its ID and keys are those registered in the cluster.
+pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository, CliError> {
+    let other = |found| CliError::OtherRepository { url: record.url.clone(), found, expected: record.repository };
+    // Checked first, so that another repository is not reported as a wrong passphrase.
+    match Bootstrap::new(record.repository).confirm(site).await {
+        Err(RepoError::Foreign { found, .. }) => return Err(other(found)),
+        Err(error) if !error.is_damage() => return Err(error.into()),
+        _ => {}
+    }
+    let repository = Repository::open(site, unlock).await?;
+    if repository.id() != record.repository {
+        return Err(other(repository.id()));
+    }
+    if repository.keys().fingerprint() != record.keys_fingerprint {
+        return Err(RepoError::WrongKey { name: format!("the keys of site {}", record.name) }.into());
+    }
+    Ok(repository)
+}
+
+async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+    let site = open_site(&read_kit(file)?.url, None, access).await?;
+    let repository = open_with_kit(file, &site).await?.list().await?;
+    warn_about_damage(&repository, &invocation.output);
+    let id = repository.id();
+    let count = repository.backups().len();
+    let line =
+        format!("the kit is valid for repository {id}, which has {}", text::count(count as u64, "backup", "backups"));
+    invocation.output.result(line, &json!({ "repository": id, "backups": count }))
+}
+
+async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository, CliError> {
+    Ok(Repository::open(site, Unlock::Kit(read_kit(file)?)).await?)
+}
+
+/// Fetches the bootstrap and key objects into an in-memory site. A node reads them, because this machine may have no
+/// access to the store.
+pub async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site, CliError> {
+    let memory = site::Memory::default();
+    for (name, bytes) in client.key_objects(record.id).await?.objects {
+        memory.replace(&name, Some(bytes));
+    }
+    Ok(site::Site::over(&record.url, std::sync::Arc::new(memory)))
+}

@@ -1,0 +1,209 @@
+//! `holdfast repo`: inspects and checks repositories. Each command takes a site name or a kit.
+
+mod cat;
+mod check;
+mod diff;
+mod drill;
+mod find;
+mod heal;
+mod key;
+pub mod kit;
+pub mod kits;
+mod ls;
+mod mount;
+pub mod open;
+mod points;
+pub mod prune;
+pub mod show;
+pub mod verify;
+
+use clap::Subcommand;
+use repo::BackupInfo;
+use serde_json::{Value, json};
+use types::{Epoch, Timestamp};
+
+use self::open::{RepositoryOptions, warn_about_damage, warn_about_suspects};
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Repository commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the backups in a repository
+    #[command(after_help = examples(&[
+        "holdfast repo list --kit cloud.kit",
+        "holdfast repo list --kit cloud.kit --points",
+        "holdfast repo list --url s3://bucket/prefix",
+    ]))]
+    List {
+        #[command(flatten)]
+        repository: RepositoryOptions,
+        /// List all recovery points, including those between backups
+        #[arg(long)]
+        points: bool,
+    },
+    /// List the files in a backup
+    #[command(after_help = examples(&[
+        "holdfast repo ls -l --kit cloud.kit /photos",
+        "holdfast repo ls -R --kit cloud.kit --backup 2 /photos",
+    ]))]
+    Ls(ls::Arguments),
+    /// Find files in all backups, and list each version with the backups that have it
+    #[command(after_help = examples(&[
+        "holdfast repo find --kit cloud.kit '*.odt'",
+        "holdfast repo find --kit cloud.kit --policy nightly /home/alice/report.odt",
+    ]))]
+    Find(find::Arguments),
+    /// List the paths that differ between two backups
+    ///
+    /// Each line starts with + (added), - (removed), M (content modified), T (type changed) or U (metadata updated).
+    #[command(after_help = examples(&["holdfast repo diff --kit cloud.kit 3 4 --path /home"]))]
+    Diff(diff::Arguments),
+    /// Print files from a backup
+    #[command(after_help = examples(&["holdfast repo cat --kit cloud.kit --backup 3 /etc/fstab"]))]
+    Cat(cat::Arguments),
+    /// Show the size of a repository, and of the newest backup of each policy
+    #[command(after_help = examples(&["holdfast repo show --site cloud", "holdfast repo show --duckdb --kit cloud.kit > tables.sql"]))]
+    Show(show::Arguments),
+    /// Mount the backups read-only, as POLICY/NUMBER and POLICY/latest
+    #[command(after_help = examples(&["holdfast repo mount --kit cloud.kit /mnt/backups"]))]
+    Mount(mount::Arguments),
+    /// Check a repository for damage; exit with 10 if any is found
+    #[command(after_help = examples(&[
+        "holdfast repo check --kit cloud.kit --deep",
+        "holdfast repo check --url s3://bucket/prefix --without-key",
+    ]))]
+    Check(check::Arguments),
+    /// Verify a site's repository from the cluster, and heal it; exit with 10 if damage remains
+    ///
+    /// Finds missing and corrupt objects, uploads their data again from the cluster's own copy, and rewrites damaged
+    /// metadata from its mirror. Needs no key. By default the cluster does this every day, reading 2 GiB. It runs as
+    /// a job, which continues if this command is interrupted; `holdfast job cancel` stops it.
+    #[command(after_help = examples(&[
+        "holdfast repo verify cloud",
+        "holdfast repo verify cloud --read-data 5%",
+        "holdfast repo verify cloud --every 7d --read-data 10%",
+    ]))]
+    Verify(verify::Arguments),
+    /// Restore a random sample and compare it with its snapshot in the cluster; exit with 10 if it differs
+    ///
+    /// Samples the newest backup of each policy. The result shows in `holdfast status` and in the metrics.
+    #[command(after_help = examples(&[
+        "holdfast repo drill --kit cloud.kit",
+        "holdfast repo drill --kit a.kit --kit b.kit --sample 100 --max-bytes 200MiB",
+    ]))]
+    Drill(drill::Arguments),
+    /// Restore blocks that the cluster has lost on all replicas from a repository; exit with 10 if some stay lost
+    #[command(after_help = examples(&[
+        "holdfast repo heal --kit cloud.kit /home/ada",
+        "holdfast repo heal --kit cloud.kit --quick",
+    ]))]
+    Heal(heal::Arguments),
+    /// Apply the retention rules of a site's policies, and reclaim unused space
+    ///
+    /// Waits for running backups; new ones wait for it. It runs as a job, which continues if this command is
+    /// interrupted; `holdfast job cancel` stops it. Sites with retention rules are pruned automatically once a day.
+    #[command(after_help = examples(&["holdfast repo prune cloud --dry-run", "holdfast repo prune cloud --grace 1h --detach"]))]
+    Prune(prune::Arguments),
+    /// Delete what earlier prunes released, with your own credentials and without a cluster
+    ///
+    /// Use it if the cluster's credentials may not delete.
+    #[command(after_help = examples(&["holdfast repo sweep --kit cloud.kit --grace 7d"]))]
+    Sweep(prune::SweepArguments),
+    /// Export the recovery kit of a site, or verify a kit
+    #[command(after_help = examples(&[
+        "holdfast repo kit cloud --output cloud.kit",
+        "holdfast repo kit --verify cloud.kit",
+    ]))]
+    Kit(kit::Arguments),
+    /// Manage the passphrases of a repository
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast repo key list --kit cloud.kit"]))]
+    Key(key::Command),
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    match command {
+        Command::List { repository, points: false } => list(&repository, invocation).await,
+        Command::List { repository, points: true } => {
+            let repository = Box::pin(repository.open_head(&invocation.output)).await?;
+            Box::pin(points::list(&repository, &mut invocation.output)).await
+        }
+        Command::Ls(arguments) => arguments.run(invocation).await,
+        Command::Check(arguments) => arguments.run(invocation).await,
+        Command::Verify(arguments) => arguments.run(invocation).await,
+        Command::Drill(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Heal(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Find(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Diff(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Cat(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Show(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Mount(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Key(command) => key::run(command, &mut invocation.output).await,
+        Command::Prune(arguments) => arguments.run(invocation).await,
+        Command::Sweep(arguments) => arguments.run(invocation).await,
+        Command::Kit(arguments) => arguments.run(invocation).await,
+    }
+}
+
+async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+    let repository = options.list().await?;
+    warn_about_damage(&repository, &invocation.output);
+    warn_about_suspects(&repository, &invocation.output);
+    let locked_until = repository.locked_until().await?;
+    let row = |backup| (backup_cells(backup, locked_until), backup_value(backup, locked_until));
+    let rows: Vec<_> = repository.backups().iter().map(row).collect();
+    let lock = locked_until.map(|_| "LOCKED UNTIL");
+    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "ORIGINAL", "PATHS"];
+    invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
+    // Print what is readable, but fail so that the list is not mistaken for complete.
+    repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
+}
+
+fn root_paths(backup: &BackupInfo) -> String {
+    let paths: Vec<_> = backup.roots.iter().map(|root| client::printable(&root.path)).collect();
+    paths.join(" ")
+}
+
+fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<String> {
+    let cells = [
+        backup.epoch.to_string(),
+        backup.policy.clone(),
+        text::time(backup.snapshot_time),
+        backup.base.as_ref().map_or_else(|| "-".to_owned(), Epoch::to_string),
+        text::bytes(backup.totals.bytes_uploaded),
+        backup.totals.objects.to_string(),
+        match backup.unreadable.len() {
+            0 => "complete".to_owned(),
+            files => format!("partial ({files} unreadable)"),
+        } + if backup.held { ", held" } else { "" },
+        backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
+        root_paths(backup),
+    ];
+    cells.into_iter().chain(locked_until.map(text::time)).collect()
+}
+
+fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
+    json!({
+        "backup": backup.epoch,
+        "policy": backup.policy,
+        "set": backup.set,
+        "origin": backup.origin.map(|origin| json!({
+            "mark": "backup", "uuid": origin.uuid, "cluster": origin.cluster, "snapshot": origin.snapshot,
+        })),
+        "base": backup.base,
+        "partial": !backup.unreadable.is_empty(),
+        "held": backup.held,
+        "files_unreadable": backup.unreadable.len(),
+        "time": text::exact_time(backup.snapshot_time),
+        "locked_until": locked_until.map(text::exact_time),
+        "commit": backup.commit,
+        "commit_number": backup.number,
+        "objects": backup.totals.objects,
+        "bytes_uploaded": backup.totals.bytes_uploaded,
+        "bytes_read": backup.totals.bytes_plain,
+        "roots": backup.roots.iter().map(|root| text::name(&root.path)).collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,221 @@
+//! `holdfast export`: manages the directory trees that are shared with clients.
+
+use clap::{Args, Subcommand};
+use client::{Client, FilePath, LastLink, printable};
+use serde_json::{Value, json};
+use types::{FileKind, Network};
+use wire::v1;
+
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Export commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Share a directory with NFS clients and with users in the client role
+    #[command(after_help = examples(&[
+        "holdfast export create home /home --clients 192.0.2.0/24",
+        "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
+    ]))]
+    Create(Create),
+    /// List exports
+    #[command(after_help = examples(&["holdfast export list"]))]
+    List,
+    /// Show an export and the commands that mount it
+    #[command(after_help = examples(&["holdfast export show home"]))]
+    Show {
+        /// Export name
+        name: String,
+    },
+    /// Change an export; mounted clients are affected at once
+    #[command(after_help = examples(&["holdfast export update home --clients 198.51.100.0/24 --read-only"]))]
+    Update(Update),
+    /// Stop sharing a directory; its files are kept
+    #[command(after_help = examples(&["holdfast export delete home"]))]
+    Delete {
+        /// Export name
+        name: String,
+    },
+}
+
+/// Arguments of `export create`.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// Export name
+    name: String,
+    /// Directory to share; the export follows it if it is renamed
+    path: String,
+    /// Admit clients only from these networks [default: no NFS clients; client certificates from anywhere]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    clients: Vec<Network>,
+    /// Reject changes
+    #[arg(long)]
+    read_only: bool,
+    /// Trust root on the clients, instead of mapping it to user 65534
+    #[arg(long)]
+    no_root_squash: bool,
+}
+
+/// Arguments of `export update`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true, args = ["clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash"])]
+pub struct Update {
+    /// Export name
+    name: String,
+    /// Replace the networks that clients may connect from
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    clients: Vec<Network>,
+    /// Remove all networks: admit no NFS clients, and client certificates from anywhere
+    #[arg(long, conflicts_with = "clients")]
+    no_clients: bool,
+    /// Reject changes
+    #[arg(long)]
+    read_only: bool,
+    /// Accept changes
+    #[arg(long, conflicts_with = "read_only")]
+    read_write: bool,
+    /// Map root on the clients to user 65534
+    #[arg(long)]
+    root_squash: bool,
+    /// Trust root on the clients
+    #[arg(long, conflicts_with = "root_squash")]
+    no_root_squash: bool,
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let exports = match command {
+        Command::Create(arguments) => vec![create(arguments, &client).await?],
+        Command::Update(arguments) => vec![client.update_export(arguments.into()).await?],
+        Command::List => client.exports().await?,
+        Command::Show { name } => return show(name, &client, invocation).await,
+        Command::Delete { name } => {
+            return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
+        }
+    };
+    let rows: Vec<_> = exports.iter().map(|export| (cells(export), value(export))).collect();
+    invocation.output.table(&HEADINGS, &rows)
+}
+
+async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
+    let Create { name, path, clients, read_only, no_root_squash } = arguments;
+    let path = FilePath::new(path)?.absolute();
+    let directory = client.resolve(&path, LastLink::Follow, None).await?;
+    if directory.kind != FileKind::Directory {
+        return Err(CliError::Usage {
+            message: format!("{path} is not a directory: only directories can be exported"),
+        });
+    }
+    let root = directory.lin.get();
+    let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
+    let clients = texts(clients);
+    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash };
+    client.create_export(request).await.map_err(CliError::at(&path))
+}
+
+impl From<Update> for v1::UpdateExportRequest {
+    fn from(update: Update) -> Self {
+        let given = [
+            ("clients", update.no_clients || !update.clients.is_empty()),
+            ("read_only", update.read_only || update.read_write),
+            ("root_squash", update.root_squash || update.no_root_squash),
+        ];
+        let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
+        let Update { name, clients, read_only, root_squash, .. } = update;
+        let export = v1::Export { name, clients: texts(clients), read_only, root_squash, ..v1::Export::default() };
+        Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
+    }
+}
+
+fn texts(networks: Vec<Network>) -> Vec<String> {
+    networks.into_iter().map(Into::into).collect()
+}
+
+async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let export = &client.get_export(v1::GetExportRequest { name }).await?;
+    let nodes = client.status().await?.nodes;
+    let nfs: Vec<_> = nodes.iter().filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
+    let fuse = format!("holdfast mount /mnt/{0} --export {0}", export.name);
+    let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
+    let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
+    lines.extend([String::new(), "Mount it with one of:".to_owned()]);
+    lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
+    if nfs.is_empty() {
+        lines.push("No node serves NFS: set `[nfs] listen` in their configuration.".to_owned());
+    } else if export.clients.is_empty() {
+        lines.push("No NFS client is admitted: add networks with `holdfast export update --clients`.".to_owned());
+    }
+    if export.current_path.is_empty() {
+        lines.truncate(HEADINGS.len());
+        lines
+            .push("Its directory has been removed, so it cannot be mounted: delete it and create it again.".to_owned());
+    }
+    let mut value = value(export);
+    if let Some(object) = value.as_object_mut() {
+        object.extend([("nfs_mount_commands".to_owned(), json!(nfs)), ("mount_command".to_owned(), json!(fuse))]);
+    }
+    invocation.output.result(lines.join("\n"), &value)
+}
+
+/// Nodes serve MOUNT and NFS on one port and register with no port mapper, so the options name it for both.
+fn nfs_mount_command(export: &v1::Export, address: &str) -> Option<String> {
+    let (host, port) = address.rsplit_once(':')?;
+    let protocol = if host.starts_with('[') { "tcp6" } else { "tcp" };
+    let access = if export.read_only { ",ro" } else { "" };
+    let options = format!("vers=3,nolock,proto={protocol},port={port},mountproto={protocol},mountport={port}{access}");
+    Some(format!("mount -t nfs -o {options} {} /mnt/{}", shell_word(format!("{host}:{}", export.path)), export.name))
+}
+
+fn shell_word(word: String) -> String {
+    let is_plain = word.chars().all(|letter| letter.is_alphanumeric() || "/:._-".contains(letter));
+    if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+const HEADINGS: [&str; 5] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT"];
+
+fn cells(export: &v1::Export) -> Vec<String> {
+    let path = match &export.current_path[..] {
+        [] => format!("{} (removed)", export.path),
+        current if current == export.path.as_bytes() => export.path.clone(),
+        current => format!("{} (now {})", export.path, printable(current)),
+    };
+    vec![
+        export.name.clone(),
+        path,
+        if export.clients.is_empty() { "-".to_owned() } else { export.clients.join(",") },
+        if export.read_only { "read-only" } else { "read-write" }.to_owned(),
+        if export.root_squash { "squashed" } else { "trusted" }.to_owned(),
+    ]
+}
+
+fn value(export: &v1::Export) -> Value {
+    json!({
+        "name": export.name,
+        "id": format!("{:016x}", export.id),
+        "root": export.root,
+        "path": export.path,
+        "current_path": (!export.current_path.is_empty()).then(|| text::name(&export.current_path)),
+        "clients": export.clients,
+        "read_only": export.read_only,
+        "root_squash": export.root_squash,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_command_is_ready_for_a_shell() {
+        let export = v1::Export { name: "home".to_owned(), path: "/home".to_owned(), ..Default::default() };
+        assert_eq!(
+            nfs_mount_command(&export, "nas-1:2049").unwrap(),
+            "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mountport=2049 nas-1:/home /mnt/home"
+        );
+        let export = v1::Export { path: "/Ann's files".to_owned(), read_only: true, ..export };
+        let command = nfs_mount_command(&export, "[::1]:7").unwrap();
+        assert!(command.ends_with(r"mountproto=tcp6,mountport=7,ro '[::1]:/Ann'\''s files' /mnt/home"), "{command}");
+    }
+}

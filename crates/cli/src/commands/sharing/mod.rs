@@ -1,0 +1,6 @@
+//! Commands that give others access, and charge for it.
+
+pub mod billing;
+pub mod export;
+pub mod share;
+pub mod user;

@@ -1,0 +1,209 @@
+//! `holdfast share`: manages share links.
+
+mod slot;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use client::{FilePath, LastLink, printable};
+use serde_json::{Value, json};
+use types::{FileKind, Timestamp};
+use wire::v1;
+
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, Output, Verbosity, print_stderr, warn};
+use crate::ui::text;
+
+/// Share link commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Print a secret link to a read-only web page for a file or directory
+    ///
+    /// Anyone who has the link can download whatever you can read beneath the path: for an admin, every file,
+    /// whatever its permissions. The link is not stored, and cannot be shown again. At least one node needs a share table
+    /// in its configuration.
+    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
+    Create(Create),
+    /// List links with their access figures
+    #[command(after_help = examples(&["holdfast share list"]))]
+    List,
+    /// Show a link's accesses by content and by region
+    #[command(after_help = examples(&["holdfast share show 5f0c2a9be417"]))]
+    Show(Link),
+    /// Disable a link at once and for good, and cancel its bookings
+    #[command(after_help = examples(&["holdfast share revoke 5f0c2a9be417"]))]
+    Revoke(Link),
+    /// Offer, list and book the spaces for sponsors on shared pages
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast share slot list"]))]
+    Slot(slot::Command),
+}
+
+/// Arguments of `share create`.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// Absolute path in the cluster; the link follows it if it is renamed, and ends if it is replaced
+    path: OsString,
+    /// Disable the link after this time, such as 12h or 7d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
+    expires: Option<Duration>,
+    /// Share from this export, with the permissions of the calling process [default for a client: its first]
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
+}
+
+/// The link that a command is about.
+#[derive(Debug, Args)]
+pub struct Link {
+    /// Link ID, or the link itself
+    #[arg(value_name = "ID")]
+    link: String,
+}
+
+impl From<Link> for v1::ShareRequest {
+    fn from(Link { link }: Link) -> Self {
+        Self { link }
+    }
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let shares = match command {
+        Command::Create(arguments) => return create(arguments, invocation).await,
+        Command::List => invocation.connect().await?.shares().await?,
+        Command::Show(link) => {
+            let share = invocation.connect().await?.share(link.into()).await?;
+            return show(&share, &mut invocation.output);
+        }
+        Command::Revoke(link) => vec![invocation.connect().await?.revoke_share(link.into()).await?],
+        Command::Slot(command) => return Box::pin(slot::run(command, invocation)).await,
+    };
+    let rows: Vec<_> = shares.iter().map(|share| (cells(share), value(share))).collect();
+    invocation.output.table(&HEADINGS, &rows)?;
+    if invocation.output.format() == Format::Text && shares.iter().any(|share| share.state() == v1::ShareState::Removed)
+    {
+        invocation.output.summary(format!("\n{REMOVED}"), &Value::Null)?;
+    }
+    Ok(())
+}
+
+const REMOVED: &str = "removed: the link no longer works, because its file or directory was deleted or replaced.";
+const FILE_NOTE: &str = "The link stops working if the file is replaced, as by `fs put` and many editors. To avoid that, \
+                         share its directory.";
+const UNCONFINED_WARNING: &str = "an admin's link publishes every file beneath the directory, even those that only \
+                                  their owner may read (mode 0600); with --export, an export's permissions apply";
+
+/// Prints only the link to standard output, so that scripts can capture it.
+async fn create(Create { path, expires, export }: Create, invocation: &mut Invocation) -> Result<(), CliError> {
+    let path = absolute_path(path)?;
+    invocation.select_export(export)?;
+    let client = invocation.connect().await?;
+    let is_confined = invocation.has_export();
+    let lifetime = expires.map(wire::duration_message);
+    // Only selects the advice. The server reports what is wrong with the path.
+    let kind = client.resolve(&path, LastLink::Keep, None).await.ok().map(|attributes| attributes.kind);
+    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime };
+    let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
+    let share = share.unwrap_or_default();
+    let output = &mut invocation.output;
+    if output.format() == Format::Text && output.verbosity() == Verbosity::Normal {
+        match kind {
+            Some(FileKind::File) => print_stderr(format_args!("{FILE_NOTE}")),
+            Some(FileKind::Directory) if !is_confined => warn(Format::Text, &UNCONFINED_WARNING),
+            _ => {}
+        }
+        let until = time(share.expires).unwrap_or_else(|| "it is revoked".to_owned());
+        let path = printable(&share.path);
+        let id = &share.id;
+        print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
+    }
+    output.result(&url, &with(value(&share), [("url", json!(url))]))
+}
+
+/// Other commands resolve a relative path from the root. Here, `.` typed inside a mount would then publish everything.
+fn absolute_path(path: OsString) -> Result<FilePath, CliError> {
+    let given = path.into_encoded_bytes();
+    let absolute = FilePath::new(given.clone())?.absolute();
+    let is_disguised_root = absolute.as_bytes() == b"/" && given != b"/";
+    if given.starts_with(b"/") && !is_disguised_root {
+        return Ok(absolute);
+    }
+    let message = format!("cannot share {}: give its absolute path in the cluster, such as /photos", printable(&given));
+    Err(CliError::Usage { message })
+}
+
+fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
+    let field = |(heading, cell): (&&str, String)| format!("{:11}{cell}", heading.to_lowercase() + ":");
+    let mut lines: Vec<_> = HEADINGS.iter().zip(cells(share)).map(field).collect();
+    lines.push(format!("creator:   {}", share.creator));
+    if share.state() == v1::ShareState::Removed {
+        lines.push(format!("\n{REMOVED}"));
+    }
+    if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
+        lines.push(format!("slot:      {} a day, credited to user {}", slot.price, share.owner));
+    }
+    let tables = [("contents", table_value(&share.contents)), ("regions", table_value(&share.regions))];
+    output.result(lines.join("\n"), &with(value(share), tables))?;
+    if output.format() == Format::Json {
+        return Ok(());
+    }
+    for (heading, table) in [("CONTENT", &share.contents), ("REGION", &share.regions)] {
+        let row = |(key, counts): (&String, &v1::AccessCounts)| {
+            ([vec![printable(key.as_bytes())], count_cells(*counts)].concat(), Value::Null)
+        };
+        if !table.is_empty() {
+            output.bytes(b"\n")?;
+            output.table(&[heading, "VIEWS", "DOWNLOADS", "SENT"], &table.iter().map(row).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+const HEADINGS: [&str; 7] = ["ID", "PATH", "STATE", "EXPIRES", "VIEWS", "DOWNLOADS", "SENT"];
+
+fn cells(share: &v1::Share) -> Vec<String> {
+    let expires = time(share.expires).unwrap_or_else(|| "never".to_owned());
+    let link = vec![share.id.clone(), printable(&share.path), share.state().name(), expires];
+    [link, count_cells(share.total.unwrap_or_default())].concat()
+}
+
+fn count_cells(counts: v1::AccessCounts) -> Vec<String> {
+    vec![counts.views.to_string(), counts.downloads.to_string(), text::bytes(counts.bytes)]
+}
+
+fn value(share: &v1::Share) -> Value {
+    let link = [
+        ("id", json!(share.id)),
+        ("path", text::name(&share.path)),
+        ("creator", json!(share.creator)),
+        ("owner", json!(share.owner)),
+        ("state", json!(share.state().name())),
+        ("created", json!(time(share.created))),
+        ("expires", json!(time(share.expires))),
+        ("slot", json!(share.slot.as_ref().map(slot::value))),
+    ];
+    with(counts_value(share.total.unwrap_or_default()), link)
+}
+
+fn counts_value(v1::AccessCounts { views, downloads, bytes }: v1::AccessCounts) -> Value {
+    json!({ "views": views, "downloads": downloads, "bytes": bytes })
+}
+
+fn table_value(table: &BTreeMap<String, v1::AccessCounts>) -> Value {
+    Value::Object(table.iter().map(|(key, counts)| (key.clone(), counts_value(*counts))).collect())
+}
+
+/// Adds fields to an object.
+fn with<const N: usize>(mut value: Value, fields: [(&str, Value); N]) -> Value {
+    if let Some(object) = value.as_object_mut() {
+        object.extend(fields.map(|(key, field)| (key.to_owned(), field)));
+    }
+    value
+}
+
+fn time(time: Option<v1::Timestamp>) -> Option<String> {
+    time.map(|time| text::time(Timestamp { seconds: time.seconds, nanoseconds: 0 }))
+}

@@ -1,0 +1,207 @@
+//! `holdfast user`: manages users and their certificates. Private keys are generated here and never leave this machine.
+
+use std::path::PathBuf;
+
+use auth::{NodeKey, SecretText};
+use clap::{Args, Subcommand};
+use client::Client;
+use serde_json::{Value, json};
+use types::{Credentials, Timestamp, UserRole};
+use wire::{Numbered as _, v1};
+
+use crate::commands::examples;
+use crate::config::ClusterOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// User commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create a user, and save its key and certificate as a context of the same name
+    ///
+    /// Roles: an admin may do everything. An operator runs backups, snapshots and checks. A viewer reads the status and the
+    /// configuration. A client accesses the files of its exports, and nothing else.
+    #[command(after_help = examples(&[
+        "holdfast user create backup-bot --role operator",
+        "holdfast user create laptop --role client --export home --run-as 1000:1000 --output laptop",
+    ]))]
+    Create(Create),
+    /// List users
+    #[command(after_help = examples(&["holdfast user list"]))]
+    List,
+    /// Show a user
+    #[command(after_help = examples(&["holdfast user show backup-bot"]))]
+    Show {
+        /// User name
+        name: String,
+    },
+    /// Obtain a new certificate; earlier ones remain valid until they expire
+    #[command(after_help = examples(&["holdfast user renew", "holdfast user renew laptop --output laptop"]))]
+    Renew {
+        /// User to renew, which takes an admin [default: the user of the selected context]
+        name: Option<String>,
+        /// Save a configuration of its own in this directory
+        #[arg(long, value_name = "DIR", requires = "name")]
+        output: Option<PathBuf>,
+    },
+    /// Revoke all certificates of a user, even on open connections
+    #[command(after_help = examples(&["holdfast user revoke backup-bot"]))]
+    Revoke {
+        /// User name
+        name: String,
+    },
+}
+
+/// Arguments of `user create`.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// User name
+    name: String,
+    /// admin, operator, viewer or client
+    #[arg(long)]
+    role: UserRole,
+    /// Let a client access this export; may be repeated, and the first is its default
+    #[arg(long = "export", value_name = "NAME", required_if_eq("role", "client"))]
+    exports: Vec<String>,
+    /// Run all requests of a client with these IDs, whichever its host asserts
+    #[arg(long, value_name = "UID:GID")]
+    run_as: Option<Credentials>,
+    /// Lifetime of each certificate, at most 3650d
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = seconds)]
+    valid_for: u64,
+    /// Save a configuration of its own in this directory, to be handed to the user
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let users = match command {
+        Command::Create(arguments) => return create(arguments, &client, invocation).await,
+        Command::Renew { name, output } => return renew(name, output, &client, invocation).await,
+        Command::List => client.users().await?,
+        Command::Show { name } => vec![client.get_user(v1::GetUserRequest { name }).await?],
+        Command::Revoke { name } => vec![client.revoke_user(v1::RevokeUserRequest { name }).await?],
+    };
+    let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
+    invocation.output.table(&["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES"], &rows)
+}
+
+async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Create { name, role, exports, run_as, valid_for, output } = arguments;
+    let mut target = Target::named(&name, output, invocation)?;
+    target.export = exports.first().cloned();
+    // Never the key of an earlier user of this name, which may have been revoked because the key was stolen.
+    let key = NodeKey::generate()?;
+    let request = v1::CreateUserRequest {
+        name,
+        role: role.number(),
+        exports,
+        run_as: run_as.map(|credentials| credentials.to_string()),
+        lifetime: Some(wire::seconds_message(valid_for)),
+        certificate_request_pem: key.signing_request()?,
+    };
+    target.save(client.create_user(request).await?, &key, invocation)
+}
+
+async fn renew(
+    name: Option<String>,
+    output: Option<PathBuf>,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let target = match (&name, invocation.cluster.selected()?) {
+        (Some(name), _) => Target::named(name, output, invocation)?,
+        (None, Some((context, _))) => Target { options: invocation.cluster.clone(), context, export: None },
+        (None, None) => {
+            return Err(CliError::Usage { message: "the admin socket has no certificate: name a user".into() });
+        }
+    };
+    // With the key unchanged, replacing the certificate is one atomic step.
+    let key = match target.options.private_key(&target.context)? {
+        Some(pem) => NodeKey::from_pem(&SecretText::new(pem.to_string()))?,
+        None => NodeKey::generate()?,
+    };
+    let request =
+        v1::RenewUserRequest { name: name.unwrap_or_default(), certificate_request_pem: key.signing_request()? };
+    target.save(client.renew_user(request).await?, &key, invocation)
+}
+
+/// The context that receives a certificate.
+struct Target {
+    options: ClusterOptions,
+    context: String,
+    /// The default export of a new context.
+    export: Option<String>,
+}
+
+impl Target {
+    /// Selects the context named after a user, and checks that it can be saved.
+    fn named(user: &str, output: Option<PathBuf>, invocation: &Invocation) -> Result<Self, CliError> {
+        let is_own_directory = output.is_some();
+        let options = match output {
+            Some(dir) => ClusterOptions { config: Some(dir.join("config.toml")), ..ClusterOptions::default() },
+            None => invocation.cluster.clone(),
+        };
+        // The directory will be handed to the user, with every key in it.
+        if is_own_directory && let Some((name, ..)) = options.contexts()?.into_iter().find(|(name, ..)| name != user) {
+            let advice = "the --output directory holds another user's key; choose an empty one";
+            return Err(CliError::Exists { what: "context", name, advice });
+        }
+        options.prepare_for_user(user)?;
+        Ok(Self { options, context: user.to_owned(), export: None })
+    }
+
+    fn save(self, issued: v1::UserCertificate, key: &NodeKey, invocation: &mut Invocation) -> Result<(), CliError> {
+        let is_own_file = self.options.config != invocation.cluster.config;
+        let file = self.options.save_user(&self.context, &issued, key.to_pem().expose(), self.export, is_own_file)?;
+        let user = issued.user.unwrap_or_default();
+        let selection =
+            if is_own_file { format!("--config {}", file.display()) } else { format!("--context {}", self.context) };
+        let line = format!(
+            "issued a certificate for {} {}, valid until {}\nsaved it as context {:?} in {}; use it with `holdfast {selection}`",
+            user.role().name(),
+            user.name,
+            expires(&user).map(text::time).unwrap_or_default(),
+            self.context,
+            file.display(),
+        );
+        let mut value = value(&user);
+        if let Some(object) = value.as_object_mut() {
+            let config = json!(file.to_string_lossy());
+            object.extend([("context".to_owned(), json!(self.context)), ("config".to_owned(), config)]);
+        }
+        invocation.output.result(line, &value)
+    }
+}
+
+fn seconds(input: &str) -> Result<u64, String> {
+    let days = jiff::SpanRelativeTo::days_are_24_hours();
+    let duration = input.parse::<jiff::Span>().and_then(|span| span.to_duration(days)).ok();
+    let seconds = duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()).filter(|seconds| *seconds > 0);
+    seconds.ok_or_else(|| "expected a duration such as 90d or 12h".to_owned())
+}
+
+fn expires(user: &v1::User) -> Option<Timestamp> {
+    user.expires?.try_into().ok()
+}
+
+fn cells(user: &v1::User) -> Vec<String> {
+    let expires = if user.revoked { "revoked".to_owned() } else { expires(user).map(text::time).unwrap_or_default() };
+    let name = client::printable(user.name.as_bytes());
+    let run_as = user.run_as.clone().unwrap_or_default();
+    let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
+    [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires].map(or_dash).into()
+}
+
+fn value(user: &v1::User) -> Value {
+    json!({
+        "name": user.name,
+        "role": user.role().name(),
+        "exports": user.exports,
+        "run_as": user.run_as,
+        "expires": expires(user).map(text::exact_time),
+        "revoked": user.revoked,
+    })
+}

@@ -1,0 +1,48 @@
+//! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
+
+use import::ImportError;
+use tonic::{Request, Response, Status};
+use types::SnapshotId;
+use wire::v1;
+use wire::v1::restores_server::Restores;
+
+use crate::rpc::admin::jobs::read_job;
+use crate::rpc::{invalid_setting, principal, service};
+use crate::snapshot_restore::SnapshotRestore;
+
+/// Linux's `PATH_MAX`, which bounds the size of a job's record.
+const PATH_LENGTH_MAX: usize = 4096;
+
+service!(RestoresService);
+
+#[tonic::async_trait]
+impl Restores for RestoresService {
+    async fn start(&self, request: Request<v1::StartRestoreRequest>) -> Result<Response<v1::Job>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        member.require_formed().await?;
+        member.state.flush_holders().await?;
+        let name = Box::pin(member.imports().start(principal, request.into_inner())).await;
+        read_job(member, name.map_err(ImportError::into_failure)?).await.map(Response::new)
+    }
+
+    async fn start_from_snapshot(
+        &self,
+        request: Request<v1::StartFromSnapshotRequest>,
+    ) -> Result<Response<v1::Job>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request.into_inner();
+        if path.len().max(destination.len()) > PATH_LENGTH_MAX {
+            return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")).into());
+        }
+        let snapshot = member.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
+        let restore = SnapshotRestore {
+            snapshot: snapshot.id,
+            snapshot_name: snapshot.name,
+            path: path.into(),
+            destination: destination.into(),
+        };
+        Ok(Response::new(member.jobs().start(principal, &restore).await?))
+    }
+}

@@ -1,0 +1,185 @@
+//! The `Verification` service: verifies repositories, reports on paths, and restores lost blocks.
+
+use std::time::Duration;
+
+use backup::jobs::Verify;
+use backup::verify::{self, ReadData, Verifier};
+use cluster::ClusterError;
+use cluster::data::{Put, StoredBlock};
+use control::By;
+use runtime::OnError;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use types::{Action, ErrorKind, Extent, Name, SiteId, SnapshotId};
+use wire::v1::verification_server::Verification;
+use wire::{Failure, InvalidMessage, code, v1};
+
+use crate::daemon::Member;
+use crate::rpc::{principal, service};
+
+/// Messages buffered for a slow client.
+const QUEUE: usize = 16;
+/// Characters kept of the reason why a drill failed.
+const REASON_LENGTH_MAX: usize = 1000;
+
+service!(VerificationService);
+
+#[tonic::async_trait]
+impl Verification for VerificationService {
+    type FindLostBlocksStream = ReceiverStream<Result<v1::LostBlock, Status>>;
+
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<v1::Job>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::VerifyRequest { site, read_data } = request.into_inner();
+        let read = read_data.map(ReadData::try_from).transpose()?.unwrap_or(ReadData::Bytes(0));
+        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let job = member.jobs().start(principal, &Verify::new(&site, read)).await?;
+        Ok(Response::new(job))
+    }
+
+    async fn schedule(
+        &self,
+        request: Request<v1::ScheduleVerificationRequest>,
+    ) -> Result<Response<v1::SiteVerification>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::ScheduleVerificationRequest { site, interval, read_data } = request.into_inner();
+        let interval = wire::duration("interval", interval)?.unwrap_or_default();
+        let read = read_data.map(ReadData::try_from).transpose()?;
+        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let change = move |record: &mut verify::Verification| {
+            record.interval = Duration::from_secs(interval.as_secs().min(u32::MAX.into()));
+            record.read_data = read.unwrap_or(record.read_data);
+        };
+        let by = By::user(principal, Action::ScheduleVerification, site.name.clone());
+        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
+        Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
+    }
+
+    async fn status(
+        &self,
+        _: Request<v1::VerificationStatusRequest>,
+    ) -> Result<Response<v1::VerificationStatusResponse>, Status> {
+        let read = |view: namespace::View| {
+            let status = |site| verify::Verification::of(&view, &site).map(|record| record.status(&site));
+            view.sites()?.into_iter().map(status).collect::<Result<Vec<_>, _>>()
+        };
+        Ok(Response::new(v1::VerificationStatusResponse { sites: self.daemon.member()?.state.read(read).await? }))
+    }
+
+    async fn record_drill(
+        &self,
+        request: Request<v1::RecordDrillRequest>,
+    ) -> Result<Response<v1::SiteVerification>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::RecordDrillRequest { site, drill } = request.into_inner();
+        let v1::Drill { paths, bytes, failure, .. } = drill.ok_or(InvalidMessage::Missing { field: "drill" })?;
+        let failure = failure.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
+        let now = member.platform.clock.wall();
+        let drill =
+            verify::Drill { time: types::Timestamp { seconds: now.seconds, nanoseconds: 0 }, paths, bytes, failure };
+        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
+        let by = By::user(principal, Action::RecordDrill, site.name.clone());
+        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
+        Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
+    }
+
+    async fn describe_path(
+        &self,
+        request: Request<v1::DescribePathRequest>,
+    ) -> Result<Response<v1::DescribePathResponse>, Status> {
+        let path = components(&request.get_ref().path)?;
+        let now = self.daemon.platform.wall();
+        self.daemon.member()?.state.flush_holders().await?;
+        let read = move |view| verify::describe_path(&view, &path, now).map_err(|error| failed(error.kind(), &error));
+        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
+    }
+
+    async fn find_lost_blocks(
+        &self,
+        request: Request<v1::FindLostBlocksRequest>,
+    ) -> Result<Response<Self::FindLostBlocksStream>, Status> {
+        let member = self.daemon.member()?;
+        let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
+        let names = components(&path)?;
+        let verifier = verifier(member)?;
+        member.state.flush_holders().await?;
+        let read = move |view: namespace::View| {
+            let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
+            verify::resolve(&view, &names).map(|root| (root, view))
+        };
+        let (root, view) = member.state.read(read).await?;
+        let missing = || format!("{} does not exist", String::from_utf8_lossy(&path));
+        let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, "no_entry", missing()))?;
+        let (sender, blocks) = mpsc::channel(QUEUE);
+        spawn_until_closed(member, "find lost blocks", sender.clone(), async move {
+            if let Err(error) = verify::find_lost_blocks(verifier.context(), view, root, quick, &sender).await {
+                let _gone = sender.send(Err(failed(error.kind(), &error).into())).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(blocks)))
+    }
+
+    async fn restore_block(
+        &self,
+        request: Request<v1::RestoreBlockRequest>,
+    ) -> Result<Response<v1::RestoreBlockResponse>, Status> {
+        let member = self.daemon.member()?;
+        let v1::RestoreBlockRequest { extent, data } = request.into_inner();
+        let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
+        let read = move |view: namespace::View| {
+            let Extent { block, digest, .. } = extent;
+            let invalid =
+                || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {block}"));
+            let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
+            // A block that has been freed or tiered meanwhile needs no healing.
+            let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(block)? else { return Ok(None) };
+            let blocks = vec![StoredBlock { id, digest, stored }];
+            Ok::<_, ClusterError>(Some(Put { group: view.placement_group(pg)?, blocks }))
+        };
+        if let Some(put) = member.state.read(read).await? {
+            member.writer.replicate(put).await?;
+        }
+        Ok(Response::new(v1::RestoreBlockResponse {}))
+    }
+}
+
+pub fn verifier(member: &Member) -> Result<Verifier, Failure> {
+    let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting");
+    member.verifier.get().cloned().ok_or_else(starting)
+}
+
+/// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
+/// take the stream for complete.
+pub fn spawn_until_closed<T: Send + 'static>(
+    member: &Member,
+    name: &str,
+    sender: mpsc::Sender<Result<T, Status>>,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let shutdown = member.background.shutdown();
+    let work = Box::pin(work);
+    member.background.spawn(name, OnError::Log, async move {
+        tokio::select! {
+            () = work => {}
+            () = sender.closed() => {}
+            () = shutdown.cancelled() => {
+                let stopping = Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down");
+                let _gone = sender.send(Err(stopping.into())).await;
+            }
+        }
+    });
+}
+
+fn components(path: &[u8]) -> Result<Vec<Name>, Failure> {
+    let invalid = |error| Failure::new(ErrorKind::InvalidRequest, "invalid_path", format!("invalid path: {error}"));
+    types::RelativePath::parse(path).map(|path| path.names()).map_err(invalid)
+}
+
+fn failed(kind: ErrorKind, error: &impl ToString) -> Failure {
+    Failure::new(kind, "verification", error.to_string())
+}
