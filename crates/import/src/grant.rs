@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use repo::{Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
+use repo::{Fallback, Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
 use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
+use types::{RepositoryId, SiteSettings};
 
 use crate::ImportError;
 use crate::job::{Job, Source};
@@ -20,6 +21,18 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 pub struct Grant {
     pub private: PrivateKey,
     pub credentials: Credentials,
+    /// The repositories that supply lost blocks.
+    pub fallbacks: Vec<Access>,
+}
+
+/// Everything needed to read a repository.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Access {
+    pub url: String,
+    pub settings: SiteSettings,
+    pub repository: RepositoryId,
+    pub private_key: [u8; 32],
+    pub credentials: Credentials,
 }
 
 /// The format in the keystore.
@@ -27,17 +40,18 @@ pub struct Grant {
 struct Encoded {
     private_key: [u8; 32],
     credentials: Credentials,
+    fallbacks: Vec<Access>,
 }
 
 impl Grant {
     pub fn encode(&self) -> Vec<u8> {
-        let encoded = Encoded { private_key: *self.private.expose(), credentials: self.credentials.clone() };
+        let encoded = Encoded { private_key: *self.private.expose(), credentials: self.credentials.clone(), fallbacks: self.fallbacks.clone() };
         serde_json::to_vec(&encoded).expect("a grant serializes to JSON")
     }
 
     pub fn decode(json: &str) -> Option<Self> {
-        let Encoded { private_key, credentials } = serde_json::from_str(json).ok()?;
-        Some(Self { private: PrivateKey::new(Secret::new(private_key)), credentials })
+        let Encoded { private_key, credentials, fallbacks } = serde_json::from_str(json).ok()?;
+        Some(Self { private: PrivateKey::new(Secret::new(private_key)), credentials, fallbacks })
     }
 
     /// Opens a job's repository at its newest commit, unless that lacks a source. It is
@@ -47,10 +61,7 @@ impl Grant {
         let repository = job.site.repository;
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
         let opening = async {
-            let location: site::Location = url.parse()?;
-            site::settings::validate(&location, &config.settings)?;
-            let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
-            let site = site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST));
+            let site = connect(&url, config, clock).await?;
             let site = if job.scope.adopts() { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
             let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;
@@ -63,4 +74,30 @@ impl Grant {
         };
         Box::pin(opening).await.map_err(ImportError::Open)
     }
+
+    /// Returns the other repositories, which are opened when a block is first lost.
+    pub fn fallbacks(&self, clock: &Clock) -> Vec<Fallback> {
+        let on_demand = |access: &Access| {
+            let access = access.clone();
+            let clock = clock.clone();
+            Fallback::on_demand(move || Box::pin(access.clone().open(clock.clone())))
+        };
+        self.fallbacks.iter().map(on_demand).collect()
+    }
+}
+
+impl Access {
+    async fn open(self, clock: Clock) -> Result<Repository<Listed>, RepoError> {
+        let Self { url, settings, repository, private_key, credentials } = self;
+        let site = connect(&url, Config { settings, credentials }, &clock).await?.read_only();
+        let kit = RecoveryKit { url, repository, private: PrivateKey::new(Secret::new(private_key)) };
+        Repository::open_head(&site, Unlock::Kit(kit)).await
+    }
+}
+
+async fn connect(url: &str, config: Config, clock: &Clock) -> Result<Site, site::SiteError> {
+    let location: site::Location = url.parse()?;
+    site::settings::validate(&location, &config.settings)?;
+    let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
+    Ok(site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST)))
 }

@@ -89,7 +89,7 @@ impl Extension<'_> {
             };
             let Err(RepoError::JournalGap { name, reason, intact, .. }) = result else { return result };
             let failure = PathFailure::Damaged(format!("gap at {name}: {reason}; later changes are lost"));
-            self.job.report.fail(&format!("the journal of policy {:?}", backup.policy), &failure);
+            self.job.report.fail(&format!("the journal of policy {:?}", backup.policy), failure);
             until = Some(intact);
         }
     }

@@ -26,6 +26,8 @@ mod prepare;
 mod recall;
 mod requests;
 mod runner;
+#[cfg(test)]
+mod tests;
 
 pub use context::{Host, ImportContext};
 pub use error::ImportError;

@@ -29,7 +29,7 @@ pub async fn files(context: &ImportContext, mut lins: Range<u64>) -> Result<Repo
         let (files, next) = context.state.read(move |view| next_files(&view, range)).await?;
         for (lin, reason) in Box::pin(context.tiering.recall_files(files)).await? {
             let path = context.state.read(move |view| tiering::jobs::path(&view, lin)).await?;
-            report.fail(&path, &PathFailure::Damaged(reason));
+            report.fail(&path, PathFailure::Damaged(reason));
         }
         lins.start = next;
     }

@@ -13,13 +13,15 @@ use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::context::optional;
-use crate::grant::Grant;
+use crate::grant::{Access, Grant};
 use crate::job::{Job, Scope, Source, Stage};
 use crate::plan::components;
 use crate::{ImportContext, ImportError, parents, prepare};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
+/// Each may have to be searched for every lost block.
+const FALLBACKS_MAX: usize = 16;
 /// Ended jobs that stay listed.
 const ENDED_MAX: usize = 20;
 
@@ -103,7 +105,7 @@ impl ImportContext {
             let credentials = site_credentials(&keystore, &record).map_err(|error| ImportError::Open(error.into()))?;
             let mut site = Site::proposed(String::new(), record.url, record.repository, Generation::READ_ONLY);
             site.settings = record.settings;
-            Ok((Grant { private, credentials }, site))
+            Ok((Grant { private, credentials, fallbacks: Vec::new() }, site))
         })
         .await
     }
@@ -173,14 +175,29 @@ impl ImportContext {
 }
 
 fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
+    let v1::StartRestoreRequest { url, settings, repository, private_key, credentials, fallbacks, .. } = request.clone();
+    if fallbacks.len() > FALLBACKS_MAX {
+        let message = format!("a restore reads from at most {FALLBACKS_MAX} further sites: give fewer kits");
+        return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
+    }
+    let fallbacks = fallbacks.into_iter().map(parse_access).collect::<Result<_, _>>()?;
+    let Access { url, settings, repository, private_key, credentials } =
+        parse_access(v1::RepositoryGrant { url, settings, repository, private_key, credentials })?;
+    let mut site = Site::proposed(String::new(), url, repository, Generation::READ_ONLY);
+    *site.settings = settings;
+    Ok((Grant { private: PrivateKey::new(Secret::new(private_key)), credentials, fallbacks }, site))
+}
+
+fn parse_access(grant: v1::RepositoryGrant) -> Result<Access, ImportError> {
     let invalid = |message: String| ImportError::rejected(ErrorKind::InvalidRequest, message);
-    let length = InvalidMessage::Length { field: "private_key", found: request.private_key.len(), expected: 32 };
-    let private = PrivateKey::new(Secret::new(request.private_key.as_ref().try_into().map_err(|_| length)?));
-    let credentials = Credentials::decode(&request.credentials).map_err(|error| invalid(error.to_string()))?;
-    let repository = request.repository.parse().map_err(|error| invalid(format!("invalid repository ID: {error}")))?;
-    let mut site = Site::proposed(String::new(), request.url.clone(), repository, Generation::READ_ONLY);
-    *site.settings = request.settings.clone().unwrap_or_default().into();
-    Ok((Grant { private, credentials }, site))
+    let length = InvalidMessage::Length { field: "private_key", found: grant.private_key.len(), expected: 32 };
+    Ok(Access {
+        private_key: grant.private_key.as_ref().try_into().map_err(|_| length)?,
+        credentials: Credentials::decode(&grant.credentials).map_err(|error| invalid(error.to_string()))?,
+        repository: grant.repository.parse().map_err(|error| invalid(format!("invalid repository ID: {error}")))?,
+        url: grant.url,
+        settings: grant.settings.unwrap_or_default().into(),
+    })
 }
 
 fn destination_names(destination: &[u8]) -> Result<Vec<Name>, ImportError> {

@@ -12,7 +12,7 @@ use control::{Supervisor, Task, TaskRunner};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use namespace::{StoreError, View};
-use repo::{Backup, Listed, Repository};
+use repo::{Backup, Fallback, Listed, Repository};
 use runtime::{Clock, blocking};
 use types::{ErrorKind, ImportLock};
 use wire::JobName;
@@ -232,8 +232,9 @@ impl Runner {
         }
         let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
+            let fallbacks = self.grant().await?.fallbacks(&self.context.clock);
             let workers: Vec<_> =
-                (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup)).collect();
+                (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup, &fallbacks)).collect();
             try_join_all(workers).await?;
         }
         Ok(())
@@ -257,10 +258,10 @@ impl Runner {
         Ok(self.context.update(self.id, publish).await?.0)
     }
 
-    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup) -> Result<(), ImportError> {
+    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup, fallbacks: &[Fallback]) -> Result<(), ImportError> {
         while let Some(unit) = self.claim(job, worker).await? {
             let items = plan.read(unit).await?;
-            let report = Box::pin(copy::run(&self.context, job, backup, unit, items)).await?;
+            let report = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items)).await?;
             if report.damaged > 0 {
                 self.check_not_pruned(job, plan.pruned).await?;
             }

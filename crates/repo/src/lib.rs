@@ -13,7 +13,7 @@
 //! and [`Prune`] reclaims the space of expired backups. [`Journals`] hold the changes between backups.
 //!
 //! To read, call [`Repository::open`] with a passphrase, private key, recovery kit or a node's keys, then
-//! [`Repository::list`], then [`Repository::at`].
+//! [`Repository::list`], then [`Repository::at`]. A [`BlockReader`] reads file data, from further sites if need be.
 //!
 //! The format needs no locks, no clock and no index that must be loaded into memory.
 
@@ -36,6 +36,7 @@ pub mod mirror;
 pub mod names;
 mod object;
 mod prune;
+mod read;
 mod repository;
 mod requests;
 mod rows;
@@ -47,7 +48,7 @@ pub use check::{
 };
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
-pub use copy::{BackupCopier, Fallback};
+pub use copy::BackupCopier;
 pub use error::RepoError;
 pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
 pub use journal::{Chain, JournalEntry, JournalObject, Journals};
@@ -71,6 +72,7 @@ pub use object::{
 pub use prune::{
     Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport, Unrecovered,
 };
+pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
     Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,
     Unlock, newest_commit,

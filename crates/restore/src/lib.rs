@@ -5,10 +5,13 @@
 //! offset and merged, with up to 32 in flight overall. Every block is verified against its digest, and the target is
 //! synced before success is reported.
 //!
+//! [`sites`] chooses among the copies at several sites, and a [`drill`] tests a backup without writing it.
+//!
 //! Memory use does not depend on the number of files or directories, whose paths spill to disk. Concurrency scales down
 //! with `RLIMIT_NOFILE` (see [`RestoreOptions`]).
 
 pub mod browse;
+pub mod drill;
 mod error;
 mod filter;
 mod keyed;
@@ -18,6 +21,8 @@ mod plan;
 mod report;
 mod run;
 mod selection;
+pub mod sites;
+mod spool;
 mod target;
 
 pub use error::RestoreError;
@@ -25,8 +30,9 @@ pub use filter::{Filter, Matcher};
 pub use metadata::{Metadata, Warnings};
 pub use options::RestoreOptions;
 pub use plan::{Plan, Source, Summary};
-pub use report::{FailedPath, Progress, Report};
+pub use report::{Counts, FailedPath, PathFailure, Progress, Report};
 pub use run::run;
 pub use selection::Selection;
+pub use spool::Spool;
 pub use target::{Existing, Found, LocalFile, LocalTarget, NewFile, TargetError};
 pub use types::RelativePath;

@@ -1,6 +1,7 @@
 //! File metadata to restore.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use types::{FileKind, Timestamp};
 
 /// The metadata that a restore applies to an inode.
@@ -23,7 +24,7 @@ pub struct Metadata {
 }
 
 /// Counts of metadata that could not be applied. These do not fail the restore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warnings {
     /// Owners or groups that only a privileged user may set.
     pub owners: u64,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use repo::{Fallback, ReadOptions};
 use rustix::process::{Resource, getrlimit};
 
 use crate::Filter;
@@ -12,7 +13,7 @@ pub struct RestoreOptions {
     /// Patterns that narrow the selection.
     pub filter: Filter,
     /// Other repositories, which supply the blocks that the source has lost.
-    pub fallbacks: Vec<repo::Fallback>,
+    pub fallbacks: Vec<Fallback>,
     /// Scratch directory for file names that do not fit in memory. If used, it is deleted afterwards.
     pub spool: PathBuf,
     /// Memory limit for each sort of file names, in bytes. Up to five exist at a time.
@@ -23,14 +24,8 @@ pub struct RestoreOptions {
     pub window_open_files: usize,
     /// Approximate bytes of file data per window. A window holds only their locations in memory.
     pub window_bytes: u64,
-    /// The longest range read with one request, in bytes.
-    pub range_length: u64,
-    /// Unwanted bytes between two slots that are read to save a request.
-    pub gap_length: u64,
-    /// Ranges being fetched or written concurrently.
-    pub reads_max: usize,
-    /// The total length of those ranges, in bytes.
-    pub read_bytes_max: u32,
+    /// The limits on requests.
+    pub reads: ReadOptions,
 }
 
 impl RestoreOptions {
@@ -45,11 +40,8 @@ impl RestoreOptions {
             // A quarter of the limit: four windows, and a file may keep its directory open.
             window_open_files: descriptor_share(32, 1024),
             window_bytes: 512 << 20,
-            range_length: 16 << 20,
-            gap_length: 256 << 10,
             // Another quarter: a connection, a file and two directories each.
-            reads_max: descriptor_share(16, 32),
-            read_bytes_max: 160 << 20,
+            reads: ReadOptions { reads_max: descriptor_share(16, 32), ..ReadOptions::default() },
         }
     }
 }

@@ -1,109 +1,182 @@
-//! Restore results and progress.
+//! The result and the progress of a restore, into a directory or into a cluster.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use repo::RepoError;
+use serde::{Deserialize, Serialize};
 use types::ErrorKind;
 
 use crate::{RelativePath, TargetError, Warnings};
 
 /// Failures that are listed one by one; the rest are counted.
 const FAILURES_MAX: usize = 10_000;
+/// The same for a sum of reports, which is stored in the replicated state.
+const SUMMED_FAILURES_MAX: usize = 100;
 
-/// The outcome of a restore.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// Regular files restored, counting hard links once.
-    pub files: u64,
-    /// Restored files whose existing content was already correct.
-    pub files_kept: u64,
+/// Counts of inodes, names and bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
     /// Directories.
     pub directories: u64,
+    /// Regular files, counting hard links once.
+    pub files: u64,
     /// Symbolic links.
     pub symlinks: u64,
     /// Pipes, sockets and devices.
-    pub specials: u64,
-    /// Additional hard links created.
-    pub links: u64,
-    /// Bytes written.
-    pub bytes_written: u64,
+    pub special_files: u64,
+    /// Names beyond the first of each file.
+    pub hard_links: u64,
+    /// Uncompressed data, without holes.
+    pub bytes: u64,
+}
+
+/// The outcome of a restore, or of a part of one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// What was restored. Its bytes exclude those that were kept.
+    pub restored: Counts,
+    /// Restored files whose existing content was already correct.
+    pub files_kept: u64,
     /// Bytes reused from existing files.
     pub bytes_kept: u64,
     /// Range requests made.
     pub requests: u64,
-    /// Bytes fetched from the site.
+    /// Bytes fetched from sites.
     pub bytes_fetched: u64,
     /// Extents that the source has lost and a fallback supplied.
     pub extents_recovered: u64,
     /// Metadata that could not be applied.
     pub warnings: Warnings,
-    /// The first 10,000 failed paths.
+    /// The first failed paths.
     pub failures: Vec<FailedPath>,
     /// Total number of failed paths.
     pub failed: u64,
-    /// Failures caused by repository damage, which a retry cannot fix.
+    /// The failures that are [`PathFailure::Damaged`].
     pub damaged: u64,
-    /// Failures caused by content missing from a partial backup.
+    /// The failures that are [`PathFailure::Unreadable`].
     pub unreadable: u64,
-    /// Failures caused by archived objects. These are not listed in `failures`.
+    /// The paths that are [`PathFailure::Archived`], which do not count as failed.
     pub archived: u64,
     /// The objects that must be thawed before those paths can be restored.
     pub archived_objects: BTreeSet<String>,
 }
 
 /// A path that could not be restored. Any existing file at that path is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedPath {
-    /// The path in the target.
-    pub path: RelativePath,
+    /// The path, as it is shown to users.
+    pub path: String,
     /// The reason, without the path.
     pub reason: String,
-    /// Error category.
-    pub kind: ErrorKind,
 }
 
 /// Why a path cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PathFault {
-    reason: String,
-    kind: ErrorKind,
-    is_archived: bool,
+pub enum PathFailure {
+    /// Its data is damaged or missing in the repository, which a retry cannot fix.
+    Damaged(String),
+    /// The backup is partial, and lacks its data.
+    Unreadable,
+    /// Its data must be thawed first.
+    Archived,
+    /// The target rejected it, for example because of a quota.
+    Rejected(ErrorKind, String),
 }
 
-impl PathFault {
-    /// Creates a failure caused by inconsistent tables.
-    pub(crate) fn tables(reason: &str) -> Self {
-        Self { reason: format!("{reason}: the tables are damaged"), kind: ErrorKind::Corrupt, is_archived: false }
+impl Counts {
+    /// Adds the counts of `other`.
+    pub const fn add(&mut self, other: Self) {
+        self.directories += other.directories;
+        self.files += other.files;
+        self.symlinks += other.symlinks;
+        self.special_files += other.special_files;
+        self.hard_links += other.hard_links;
+        self.bytes = self.bytes.saturating_add(other.bytes);
     }
 
-    pub(crate) fn repository(error: &RepoError) -> Self {
-        Self { reason: error.to_string(), kind: error.kind(), is_archived: error.archived_object().is_some() }
+    /// Returns the number of inodes.
+    pub const fn inodes(&self) -> u64 {
+        self.directories + self.files + self.symlinks + self.special_files
+    }
+}
+
+impl PathFailure {
+    /// Creates a failure caused by inconsistent tables.
+    pub(crate) fn tables(reason: &str) -> Self {
+        Self::Damaged(format!("{reason}: the tables are damaged"))
     }
 
     pub(crate) fn target(path: &RelativePath, error: &TargetError) -> Self {
-        Self { reason: error.reason(path), kind: error.kind(), is_archived: false }
+        match error.kind() {
+            ErrorKind::Corrupt => Self::Damaged(error.reason(path)),
+            kind => Self::Rejected(kind, error.reason(path)),
+        }
+    }
+}
+
+/// Converts the reason why a block is lost.
+impl From<&RepoError> for PathFailure {
+    fn from(error: &RepoError) -> Self {
+        if error.archived_object().is_some() { Self::Archived } else { Self::Damaged(error.to_string()) }
+    }
+}
+
+impl fmt::Display for FailedPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path, self.reason)
     }
 }
 
 impl Report {
+    /// The archived objects that a sum of reports lists.
+    pub const ARCHIVED_MAX: usize = 1000;
+
     /// Returns whether everything was restored.
     pub const fn is_complete(&self) -> bool {
-        self.failed == 0
+        self.failed == 0 && self.archived == 0
     }
 
-    pub(crate) fn skip_unreadable(&mut self, path: &RelativePath) {
-        self.unreadable += 1;
-        let reason = "not restored: the file was unreadable when this backup was taken".to_owned();
-        self.fail(path, PathFault { reason, kind: ErrorKind::NotFound, is_archived: false });
+    /// Adds the report of another part of the restore.
+    pub fn add(&mut self, other: &Self) {
+        self.restored.add(other.restored);
+        self.files_kept += other.files_kept;
+        self.bytes_kept += other.bytes_kept;
+        self.requests += other.requests;
+        self.bytes_fetched += other.bytes_fetched;
+        self.extents_recovered += other.extents_recovered;
+        self.warnings.add(other.warnings);
+        self.failed += other.failed;
+        self.damaged += other.damaged;
+        self.unreadable += other.unreadable;
+        self.archived += other.archived;
+        let room = Self::ARCHIVED_MAX.saturating_sub(self.archived_objects.len());
+        self.archived_objects.extend(other.archived_objects.iter().take(room).cloned());
+        let room = SUMMED_FAILURES_MAX.saturating_sub(self.failures.len());
+        self.failures.extend(other.failures.iter().take(room).cloned());
     }
 
-    pub(crate) fn fail(&mut self, path: &RelativePath, PathFault { reason, kind, is_archived }: PathFault) {
+    /// Records that a path was not restored.
+    pub fn fail(&mut self, path: &impl fmt::Display, failure: PathFailure) {
+        let reason = match failure {
+            PathFailure::Archived => {
+                self.archived += 1;
+                return;
+            }
+            PathFailure::Damaged(reason) => {
+                self.damaged += 1;
+                reason
+            }
+            PathFailure::Unreadable => {
+                self.unreadable += 1;
+                "contents missing from this partial backup".to_owned()
+            }
+            PathFailure::Rejected(_, reason) => reason,
+        };
         self.failed += 1;
-        self.damaged += u64::from(kind == ErrorKind::Corrupt);
-        self.archived += u64::from(is_archived);
-        if !is_archived && self.failures.len() < FAILURES_MAX {
-            self.failures.push(FailedPath { path: path.clone(), reason, kind });
+        if self.failures.len() < FAILURES_MAX {
+            self.failures.push(FailedPath { path: path.to_string(), reason });
         }
     }
 }

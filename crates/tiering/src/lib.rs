@@ -16,6 +16,8 @@ mod recall;
 mod scan;
 mod status;
 mod task;
+#[cfg(test)]
+mod tests;
 
 pub use cloud::{CloudTier, TierContext, TierError, TierOutcome};
 pub use pins::set_pin;

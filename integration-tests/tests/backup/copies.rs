@@ -330,3 +330,35 @@ fn recovery_brings_back_all_sites_of_a_policy() {
     let fenced = Fixture { cli: old_cli, ..f };
     assert_eq!(fenced.back_up(1, &["only 0 of 3 copies"]), "");
 }
+
+#[test]
+fn a_cluster_is_recovered_from_two_sites_that_each_lack_different_objects() {
+    let old = Fixture::new(1, &[]);
+    let new = Cluster::formed(1).unwrap();
+    old.add_directory("a", "");
+    old.add_directory("b", "");
+    old.cli.rows("policy create p /data --site a --site b");
+    old.put("one", "/data/one");
+    old.back_up(0, &[]);
+    let first_at_a = old.objects("a");
+    let first_at_b = old.objects("b");
+    old.put("two", "/data/two");
+    old.cli.rows("fs get -r /data DIR/expected");
+    old.back_up(0, &[]);
+    let second_at_b = old.objects("b").into_iter().filter(|object| !first_at_b.contains(object));
+    first_at_a.into_iter().chain(second_at_b).for_each(|object| fs::remove_file(object).unwrap());
+
+    let f = Fixture { cli: new.cli(1).in_dir(old.cluster.dir()), ..old };
+    let has_everything = |path: &str, copy: &str| {
+        f.cli.rows(&format!("fs get -r {path} DIR/{copy}"));
+        assert_eq!(compare(&f.path("expected"), &f.path(copy), CompareOptions::default()).unwrap().differences, []);
+    };
+    f.cli.run_json("cluster recover --kit DIR/a.kit --kit DIR/b.kit").assert_code(0).assert_stderr("from other sites");
+    has_everything("/data", "recovered");
+    f.cli.run_json("restore --kit DIR/b.kit --path /data --to-cluster /partial").assert_code(7);
+    f.cli.rows("restore --kit DIR/b.kit --kit DIR/a.kit --path /data --to-cluster /again");
+    has_everything("/again", "again");
+
+    f.cli.run_json("backup run p");
+    f.restores("expected", "--kit DIR/a.kit");
+}

@@ -303,7 +303,7 @@ impl Copying<'_> {
         let set = previous.map_or(SetId(FIRST_SET + epoch.0), |previous| previous.set);
         let base = previous.map(|previous| previous.epoch);
         let before = previous.map(|previous| &previous.source);
-        let fallbacks: Vec<_> = self.sources.iter().filter_map(|other| Fallback::new(&other.repository)).collect();
+        let fallbacks: Vec<_> = self.sources.iter().map(|other| Fallback::new(&other.repository)).collect();
         let objects = self.maintainer.options.objects;
         let share = source.info().totals.bytes_uploaded;
         let uploaded = &|bytes: u64| self.progress.set_bytes(self.bytes_done.saturating_add(bytes.min(share)));

@@ -30,7 +30,7 @@ async fn failures(length: usize, object_capacity: usize) -> Vec<String> {
     let out = cluster.dir.path().join("out");
     let target = LocalTarget::open(&out, Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
-    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.to_string()).collect();
+    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.clone()).collect();
     if failed == ["/data/forged"] {
         assert!(Files::real().read(&out.join("data/genuine")).unwrap() == genuine);
     }

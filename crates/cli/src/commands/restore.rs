@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use clap::Args;
 use repo::{Backup, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
-use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
+use restore::{Counts, Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 use site::{Recording, Requests, Site};
 use types::ErrorKind;
 
-use super::repo::kits::{Copies, find_copies, label};
+use super::repo::kits::{Copies, Opened, find_copies, label};
 use super::repo::open::{BackupOptions, warn_about_damage};
-use super::repo::spool::Spool;
+use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::progress::Progress;
-use crate::ui::summary::{Copied, add_warnings};
+use crate::ui::summary::{add_warnings, counts_line, counts_value};
 use crate::ui::text;
 
 /// Refresh interval of the progress line.
@@ -64,10 +64,11 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Copies { sources, repositories } = Box::pin(find_copies(&arguments.source, &invocation.output)).await?;
+    let Copies { sources, opened } = Box::pin(find_copies(&arguments.source, &invocation.output)).await?;
     if let (Arguments { to_cluster: true, path, target, .. }, Some(source)) = (&arguments, sources.first()) {
         return Box::pin(super::import::restore(
             source,
+            &opened,
             path.as_deref(),
             target.as_os_str(),
             arguments.detach,
@@ -84,7 +85,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let mut sources = sources.into_iter().peekable();
     while let Some(source) = sources.next() {
         let attempt = Arguments { source, overwrite, ..arguments.clone() };
-        match (Box::pin(restore(attempt, &repositories, &Spool::new(), invocation)).await, sources.peek()) {
+        match (Box::pin(restore(attempt, &opened, &Spool::default(), invocation)).await, sources.peek()) {
             (Err(error), Some(next)) if is_fault_of_site(&error) => {
                 warn(invocation.output.format(), &format!("{error}; continuing with {}", label(&next.repository)));
                 overwrite = may_overwrite;
@@ -124,7 +125,7 @@ fn suggest_rebuild(error: CliError) -> CliError {
 /// Restores from one repository. The others of `all` supply the blocks that it has lost.
 async fn restore(
     arguments: Arguments,
-    all: &[Repository<Listed>],
+    all: &[Opened],
     spool: &Spool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
@@ -143,7 +144,8 @@ async fn restore(
     };
     let has_includes = !arguments.include.is_empty();
     let filter = Filter { include: arguments.include, exclude: arguments.exclude };
-    let fallbacks = all.iter().filter(|other| other.id() != source.repository.id()).filter_map(Fallback::new).collect();
+    let others = all.iter().filter(|other| other.repository.id() != source.repository.id());
+    let fallbacks = others.map(|other| Fallback::new(&other.repository)).collect();
     let options = RestoreOptions { filter, fallbacks, ..spool.options("names") };
     let plan = Plan::build(&source, &selection, &Files::real(), options).await?;
     warn_about_damage(&source.repository, &invocation.output);
@@ -166,7 +168,7 @@ async fn restore(
     }
     let report = report?;
     for failed in &report.failures {
-        progress.warn(format!("{}: {}", failed.path, failed.reason));
+        progress.warn(failed.to_string());
     }
     progress.finish();
     warn_about_damage(&source.repository, &invocation.output);
@@ -174,12 +176,11 @@ async fn restore(
         let url = format!("{}/{name}", site.url());
         notify(invocation.output.format(), &format!("{url} is archived"));
     }
-    let found = report.files + report.files_kept + report.directories + report.symlinks + report.specials;
-    if has_includes && found + report.links + report.failed == 0 {
+    if has_includes && report.restored.inodes() == 0 && report.is_complete() {
         return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
     }
     show_report(&report, &backup, names_time, &counter.take(), &mut invocation.output)?;
-    outcome(&report)
+    outcome(&report, "choose another backup with --backup")
 }
 
 /// Rebuilds damaged tables and reports the result for each backup.
@@ -205,17 +206,15 @@ async fn rebuild_tables(
 
 /// Maps a report to an error. Failures caused only by repository damage get their own exit code, because retrying
 /// cannot help.
-fn outcome(report: &Report) -> Result<(), CliError> {
-    match (report.failed, report.damaged) {
-        (0, _) => Ok(()),
+pub fn outcome(report: &Report, if_partial: &'static str) -> Result<(), CliError> {
+    match report.failed {
         _ if report.archived > 0 => {
             Err(CliError::Archived { failed: report.archived, objects: report.archived_objects.len() })
         }
-        (files, _) if files == report.unreadable => {
-            Err(CliError::PartialBackup { files, advice: "choose another backup with --backup" })
-        }
-        (failed, damaged) if failed == damaged => Err(CliError::Damaged { failed }),
-        (failed, _) => Err(CliError::Partial { failed, what: "path" }),
+        0 => Ok(()),
+        files if files == report.unreadable => Err(CliError::PartialBackup { files, advice: if_partial }),
+        failed if failed == report.damaged + report.unreadable => Err(CliError::Damaged { failed }),
+        failed => Err(CliError::Partial { failed, what: "path" }),
     }
 }
 
@@ -230,7 +229,7 @@ async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress
             done = &mut running => return done,
             summary = async { counting.as_mut()?.await.ok() }, if counting.is_some() => {
                 counting = None;
-                progress.set_total(summary.map(|summary| summary.bytes));
+                progress.set_total(summary.map(|summary| summary.restored.bytes));
             }
             () = clock.sleep(TICK) => progress.set_counts(state.files(), state.bytes()),
         }
@@ -239,8 +238,8 @@ async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress
 
 /// `metadata` counts the requests that planning made, which a restore would make too.
 fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Result<(), CliError> {
-    let Summary { directories, files, symlinks, specials, link_groups, bytes, requests, bytes_fetched, unreadable } =
-        summary;
+    let Summary { restored, link_groups, requests, bytes_fetched, unreadable } = summary;
+    let Counts { directories, files, symlinks, special_files, bytes, .. } = restored;
     for path in unreadable {
         warn(output.format(), &format!("{path}: contents missing from this partial backup"));
     }
@@ -250,7 +249,7 @@ fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Res
         "directories": directories,
         "files": files,
         "symlinks": symlinks,
-        "special_files": specials,
+        "special_files": special_files,
         "hard_linked_files": link_groups,
         "bytes": bytes,
         "unreadable": unreadable.len(),
@@ -259,16 +258,8 @@ fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Res
         "total_requests": total_requests,
         "total_bytes_fetched": total_bytes,
     });
-    let copied = Copied {
-        files: *files,
-        directories: *directories,
-        symlinks: *symlinks,
-        specials: *specials,
-        links: 0,
-        bytes: *bytes,
-    };
     let requests = text::count(total_requests, "request", "requests");
-    let line = format!("would restore {}; would download {} in {requests}", copied.line(), text::bytes(total_bytes));
+    let line = format!("would restore {}; would download {} in {requests}", counts_line(*restored), text::bytes(total_bytes));
     output.result(line, &value)
 }
 
@@ -279,16 +270,8 @@ fn show_report(
     total: &Requests,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let copied = Copied {
-        files: report.files,
-        directories: report.directories,
-        symlinks: report.symlinks,
-        specials: report.specials,
-        links: report.links,
-        bytes: report.bytes_written,
-    };
-    let mut line = format!("restored {}", copied.line());
-    let mut value = copied.value();
+    let mut line = format!("restored {}", counts_line(report.restored));
+    let mut value = counts_value(report.restored);
     let epoch = backup.info().epoch;
     let time = text::exact_time(backup.info().snapshot_time);
     let interval = backup.interval().map(|interval| interval.number);
@@ -314,7 +297,7 @@ fn show_report(
         ("total_requests", total.total()),
         ("total_bytes_fetched", total.bytes_down),
         ("extents_from_other_sites", report.extents_recovered),
-        ("failed", report.failed),
+        ("failed", report.failed + report.archived),
     ];
     value.extend(counts.map(|(name, count)| (name.to_owned(), count.into())));
     value.insert("archived_objects".to_owned(), json!(report.archived_objects));
@@ -328,7 +311,7 @@ mod tests {
 
     #[test]
     fn exit_code_is_corrupt_only_if_all_failures_are_damage() {
-        let outcome = |failed, damaged| outcome(&Report { failed, damaged, ..Report::default() });
+        let outcome = |failed, damaged| outcome(&Report { failed, damaged, ..Report::default() }, "");
         assert!(outcome(0, 0).is_ok());
         let exits = [(3, 3), (3, 2), (3, 0)].map(|(failed, damaged)| outcome(failed, damaged).unwrap_err().exit());
         assert_eq!(exits, [Exit::Corrupt, Exit::Failed, Exit::Failed]);

@@ -16,7 +16,7 @@ use wire::Failure;
 
 use crate::error::CliError;
 use crate::ui::progress::Progress;
-use crate::ui::summary::Copied;
+use restore::Counts;
 
 /// Files read concurrently.
 const IN_FLIGHT: usize = 8;
@@ -28,7 +28,7 @@ const DESCRIBE_BATCH: usize = 256;
 /// The result of a download.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DownloadReport {
-    pub copied: Copied,
+    pub copied: Counts,
     pub failed: u64,
     pub warnings: Warnings,
 }
@@ -169,7 +169,7 @@ impl Download {
                 let at = path.clone();
                 let device = inode.device.unwrap_or_default();
                 let result = blocking(move || target.create_special(&at, device, &metadata)).await;
-                self.record(&path, result, |copied| copied.specials += 1)?;
+                self.record(&path, result, |copied| copied.special_files += 1)?;
             }
             FileKind::File => self.file(path, inode, metadata).await?,
         }
@@ -181,7 +181,7 @@ impl Download {
         &mut self,
         path: &RelativePath,
         result: Result<Warnings, TargetError>,
-        count: impl FnOnce(&mut Copied),
+        count: impl FnOnce(&mut Counts),
     ) -> Result<(), CliError> {
         match result {
             Ok(warnings) => {
@@ -232,7 +232,7 @@ impl Download {
             let at = path.clone();
             match blocking(move || target.link(&first, &at)).await {
                 Ok(()) => {
-                    self.report.copied.links += 1;
+                    self.report.copied.hard_links += 1;
                     self.progress.add_file();
                 }
                 Err(error) => self.handle_error(&path, error.into())?,

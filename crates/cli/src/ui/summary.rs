@@ -1,65 +1,28 @@
 //! The summary printed by `fs put`, `fs get` and `restore`.
 
-use restore::Warnings;
+use restore::{Counts, Warnings};
 use serde_json::{Map, Value};
 
 use crate::ui::text;
 
-/// Counts of copied items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Copied {
-    pub files: u64,
-    pub directories: u64,
-    pub symlinks: u64,
-    /// Pipes, sockets and devices.
-    pub specials: u64,
-    /// Hard links, excluding the first name of each file.
-    pub links: u64,
-    pub bytes: u64,
+/// Formats the non-zero counts as text.
+pub fn counts_line(counts: Counts) -> String {
+    let kinds = [
+        (counts.files, "file", "files"),
+        (counts.directories, "directory", "directories"),
+        (counts.symlinks, "symbolic link", "symbolic links"),
+        (counts.special_files, "special file", "special files"),
+        (counts.hard_links, "hard link", "hard links"),
+    ];
+    let present = kinds.iter().filter(|(count, ..)| *count > 0);
+    let mut parts: Vec<_> = present.map(|(count, one, many)| text::count(*count, one, many)).collect();
+    parts.push(text::bytes(counts.bytes));
+    parts.join(", ")
 }
 
-impl Copied {
-    /// Adds the counts of `other`.
-    pub const fn add(&mut self, other: Self) {
-        self.files += other.files;
-        self.directories += other.directories;
-        self.symlinks += other.symlinks;
-        self.specials += other.specials;
-        self.links += other.links;
-        self.bytes += other.bytes;
-    }
-
-    /// Formats the non-zero counts as text.
-    pub fn line(&self) -> String {
-        let counts = [
-            (self.files, "file", "files"),
-            (self.directories, "directory", "directories"),
-            (self.symlinks, "symbolic link", "symbolic links"),
-            (self.specials, "special file", "special files"),
-            (self.links, "hard link", "hard links"),
-        ];
-        let mut parts: Vec<_> = counts
-            .iter()
-            .filter(|(count, ..)| *count > 0)
-            .map(|(count, one, many)| text::count(*count, one, many))
-            .collect();
-        parts.push(text::bytes(self.bytes));
-        parts.join(", ")
-    }
-
-    /// Returns the counts as JSON fields.
-    pub fn value(&self) -> Map<String, Value> {
-        let Self { files, directories, symlinks, specials, links, bytes } = *self;
-        let counts = [
-            ("files", files),
-            ("directories", directories),
-            ("symlinks", symlinks),
-            ("special_files", specials),
-            ("hard_links", links),
-            ("bytes", bytes),
-        ];
-        counts.map(|(name, count)| (name.to_owned(), count.into())).into_iter().collect()
-    }
+/// Returns the counts as JSON fields.
+pub fn counts_value(counts: Counts) -> Map<String, Value> {
+    serde_json::json!(counts).as_object().cloned().unwrap_or_default()
 }
 
 /// Appends counts of the metadata that could not be set, which is reported once rather than per file.
@@ -88,10 +51,10 @@ mod tests {
 
     #[test]
     fn line_omits_zero_counts() {
-        let copied = Copied { files: 1, directories: 1200, symlinks: 0, specials: 3, links: 2, bytes: 500 };
-        assert_eq!(copied.line(), "1 file, 1,200 directories, 3 special files, 2 hard links, 500 B");
-        assert_eq!(Copied::default().line(), "0 B");
-        assert_eq!(copied.value().get("symlinks"), Some(&0.into()));
+        let copied = Counts { files: 1, directories: 1200, symlinks: 0, special_files: 3, hard_links: 2, bytes: 500 };
+        assert_eq!(counts_line(copied), "1 file, 1,200 directories, 3 special files, 2 hard links, 500 B");
+        assert_eq!(counts_line(Counts::default()), "0 B");
+        assert_eq!(counts_value(copied).get("symlinks"), Some(&0.into()));
     }
 
     #[test]

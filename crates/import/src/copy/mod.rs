@@ -10,14 +10,15 @@ mod session;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 use namespace::View;
+use parking_lot::Mutex;
 use placement::PlacementKey;
-use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, RowStream};
+use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RowStream};
 use types::{
     Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
     Operation,
 };
 
-use self::fetch::{Payload, Wanted, fetch};
+use self::fetch::{Payload, Wanted, fetch, read_options};
 use self::session::{NewBlock, Publisher};
 use crate::context::optional;
 use crate::job::{Job, PathFailure, Report, Scope};
@@ -39,10 +40,13 @@ pub async fn run(
     context: &ImportContext,
     job: &Job,
     backup: &Backup,
+    fallbacks: &[Fallback],
     unit: u64,
     items: Vec<Item>,
 ) -> Result<Report, ImportError> {
-    let copier = Copier { context, job, backup, unit, session: Publisher::open(context, job).await? };
+    let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
+    let session = Publisher::open(context, job).await?;
+    let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
     let result = copier.restore(&items).await;
     // After an error, the session keeps a large file for the next attempt until its lease expires.
     if result.is_ok() || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
@@ -55,6 +59,9 @@ struct Copier<'a> {
     context: &'a ImportContext,
     job: &'a Job,
     backup: &'a Backup,
+    reader: BlockReader,
+    /// The requests so far.
+    costs: Mutex<Report>,
     unit: u64,
     session: Publisher<'a>,
 }
@@ -90,7 +97,7 @@ impl Copier<'_> {
             failures.push(created.as_ref().err().cloned());
             steps.push(created.map(|create| self.steps(item, create)).unwrap_or_default());
         }
-        let rejections = self.session.apply(steps).await?.into_iter().map(|error| error.map(PathFailure::Rejected));
+        let rejections = self.session.apply(steps).await?.into_iter().map(|error| error.as_ref().map(rejected));
         Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
     }
 
@@ -122,7 +129,9 @@ impl Copier<'_> {
                 deferred => Ok(Content::Extents(deferred?)),
             });
         }
-        let mut fetched = fetch(self.backup, wanted).await?.into_iter();
+        let (fetched, costs) = fetch(&self.reader, wanted).await?;
+        self.costs.lock().add(&costs);
+        let mut fetched = fetched.into_iter();
         let mut blocks = Vec::new();
         let mut owners = Vec::new();
         for (index, ((item, extents), content)) in parts.iter().zip(&mut contents).enumerate() {
@@ -194,7 +203,7 @@ impl Copier<'_> {
     }
 
     async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>, ImportError> {
-        Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().map(PathFailure::Rejected))
+        Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().as_ref().map(rejected))
     }
 
     /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.
@@ -238,7 +247,8 @@ impl Copier<'_> {
     async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, ImportError> {
         let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
-        let mut report = Report { archived: self.archived_objects(archived).await?, ..Report::default() };
+        let archived_objects = self.archived_objects(archived).await?;
+        let mut report = Report { archived_objects, ..self.costs.lock().clone() };
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {
                 report.restored.add(item.counts());
@@ -248,10 +258,10 @@ impl Copier<'_> {
                 continue;
             };
             let path = self.path(item).await?;
-            if let (Some((Item::DESTINATION, _)), PathFailure::Rejected(error)) = (item.links.first(), &failure) {
-                return Err(ImportError::rejected(error.kind(), format!("cannot create {path}: {error}")));
+            if let (Some((Item::DESTINATION, _)), PathFailure::Rejected(kind, error)) = (item.links.first(), &failure) {
+                return Err(ImportError::rejected(*kind, format!("cannot create {path}: {error}")));
             }
-            report.fail(&path, &failure);
+            report.fail(&path, failure);
         }
         Ok(report)
     }
@@ -281,6 +291,10 @@ impl Copier<'_> {
             _ => Lin(planned.0.saturating_add(self.job.lin_offset.unwrap_or_default())),
         }
     }
+}
+
+fn rejected(error: &types::OperationError) -> PathFailure {
+    PathFailure::Rejected(error.kind(), error.to_string())
 }
 
 /// Returns the key that places the block at `offset` of a file of `size` bytes in the directory `parent`.

@@ -6,8 +6,7 @@ use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{Failure, JobDetails as _, JobName};
 
-use super::report::ARCHIVED_MAX;
-use super::{Counts, Job, Scope, Source, Stage};
+use super::{Counts, Job, Report, Scope, Source, Stage};
 
 /// The failed paths that the problems of a job name.
 const FAILURES_SHOWN: usize = 5;
@@ -115,11 +114,11 @@ impl From<Job> for v1::RestoreJob {
             phase: phase.into(),
             problem: problem.unwrap_or_default(),
             sources: job.sources.into_iter().map(source).collect(),
-            restored: Some(report.restored.into()),
-            total: Some(total.into()),
+            restored: Some(counts(report.restored)),
+            total: Some(counts(total)),
             failed: report.failed,
             damaged: report.damaged,
-            failures: report.failures,
+            failures: report.failures.iter().map(ToString::to_string).collect(),
             warnings: job.warnings,
             bytes_by_node: job.bytes_by_node,
             generation: job.site.generation.0,
@@ -137,7 +136,7 @@ impl From<Job> for v1::RestoreJob {
 fn thaw_advice(job: &Job) -> Option<String> {
     let what = match job.archived.len() {
         0 => return None,
-        ARCHIVED_MAX.. => "everything below objects/".to_owned(),
+        Report::ARCHIVED_MAX.. => "everything below objects/".to_owned(),
         _ => format!("those that `holdfast job wait {}` lists", JobName::restore(job.id)),
     };
     Some(format!("files are waiting for archived objects: thaw {what} (S3 restore-object, Azure rehydration)"))
@@ -156,8 +155,6 @@ impl From<Scope> for restore_job::Scope {
     }
 }
 
-impl From<Counts> for v1::RestoreCounts {
-    fn from(Counts { directories, files, symlinks, special_files, hard_links, bytes }: Counts) -> Self {
-        Self { directories, files, symlinks, special_files, hard_links, bytes }
-    }
+const fn counts(Counts { directories, files, symlinks, special_files, hard_links, bytes }: Counts) -> v1::RestoreCounts {
+    v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes }
 }

@@ -2,19 +2,18 @@
 
 mod convert;
 mod queue;
-mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use repo::ExtentRecord;
+pub use restore::{Counts, PathFailure, Report};
 use serde::{Deserialize, Serialize};
 use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
 pub use self::convert::{get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
-pub use self::report::{Counts, PathFailure, Report};
 
 /// Warnings kept per job.
 const WARNINGS_MAX: usize = 50;
@@ -243,9 +242,9 @@ impl Job {
             *self.bytes_by_node.entry(worker.node.0).or_default() += report.restored.bytes;
             self.problem = None;
         }
-        match (self.queue.is_done(), self.queue.report.postponed) {
+        match (self.queue.is_done(), self.queue.report.archived) {
             (true, 0) => self.advance(),
-            (true, _) => self.archived.clone_from(&self.queue.report.archived),
+            (true, _) => self.archived.clone_from(&self.queue.report.archived_objects),
             (false, _) => {}
         }
     }
@@ -259,13 +258,18 @@ impl Job {
         let Some(source) = source else { return self.enter(Stage::Failed(reason.to_owned())) };
         source.is_skipped = true;
         let what = format!("backup {} of policy {:?}", source.epoch, source.policy);
-        self.queue.report.fail(&what, &PathFailure::Damaged(reason.to_owned()));
+        self.queue.report.fail(&what, PathFailure::Damaged(reason.to_owned()));
         self.advance();
     }
 
     /// Moves to the next stage.
     pub fn advance(&mut self) {
-        let is_exact = self.queue.plan.is_some_and(|plan| plan.is_exact) && self.queue.report.failed == 0;
+        let Report { failed, extents_recovered, .. } = self.queue.report;
+        // The next backup must not build on one whose site has lost some of its data.
+        let is_exact = self.queue.plan.is_some_and(|plan| plan.is_exact) && failed == 0 && extents_recovered == 0;
+        if extents_recovered > 0 {
+            self.warn(format!("extents that came from other sites, because {} lacks them: {extents_recovered}", self.site.url));
+        }
         if let Stage::Copy(index) = self.stage
             && let Some(source) = self.sources.get_mut(index)
         {

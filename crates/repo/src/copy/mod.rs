@@ -5,28 +5,24 @@
 //! block is verified against its digest. Nothing is visible until the caller commits the runs.
 
 mod changes;
-mod fallback;
-
-pub use fallback::Fallback;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
 use runtime::blocking;
 use types::{ObjectReport, SetId};
 
 use self::changes::{Changes, Target};
 use crate::{
-    Backup, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow, InodeRow,
-    Inventory, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectOptions, ObjectWriter, RepoError, StoredBlock,
+    Backup, BlockReader, BlockRow, Fallback, ReadOptions, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow, InodeRow,
+    Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectWriter, RepoError, StoredBlock,
     Writer, coalesce,
 };
 
 /// Extents per pass over the target's `blocks` table: about 20 MiB of rows.
 const BATCH: usize = 1 << 16;
-/// Slots, of up to 8 MiB each, that are read concurrently.
-const READS_MAX: usize = 8;
+/// Uncompressed bytes of blocks that are read before they are added to objects.
+const READ_LENGTH_MAX: u64 = 64 << 20;
 /// Blocks of up to this many bytes are bundled (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
@@ -51,11 +47,9 @@ pub struct BackupCopier<'a> {
 type Waiting = BTreeMap<KeyedDigest, Vec<ExtentRow>>;
 
 /// A verified block, encoded for the target.
-struct Block {
-    digest: KeyedDigest,
-    plain: Bytes,
-    /// `None` for inline data.
-    encoded: Option<block::Encoded>,
+enum Block {
+    Inline(Bytes),
+    Encoded(block::Encoded),
 }
 
 /// The copy of one backup, in progress.
@@ -121,56 +115,40 @@ impl Upload<'_> {
                 self.object().await?.add_extent(located(row, location));
             }
         }
-        let mut in_source = BTreeMap::new();
-        for (digest, rows) in &waiting {
+        let mut blocks = Vec::new();
+        for (digest, rows) in waiting {
             let Some(ExtentRecord { location, .. }) = rows.first().and_then(|row| row.extent) else { continue };
-            in_source
-                .insert(*digest, BlockRow { digest: source.keys().keyed(&context.keys.unkeyed(digest)), location });
+            blocks.push((BlockRow { digest: source.keys().keyed(&context.keys.unkeyed(&digest)), location }, rows));
         }
-        let mut damage = Box::pin(self.add_blocks(source, in_source, &mut waiting)).await?;
-        for fallback in fallbacks {
-            let digests: BTreeSet<_> = waiting.keys().copied().collect();
-            let found = fallback.locate(context.keys, &digests).await?;
-            damage = damage.or(Box::pin(self.add_blocks(&fallback.reader, found, &mut waiting)).await?);
-        }
-        if waiting.is_empty() {
-            return Ok(());
-        }
-        Err(damage.unwrap_or_else(|| RepoError::damaged(&source.info().commit, "no repository has one of its blocks")))
-    }
-
-    /// Adds the intact ones of some blocks, each followed by the extents that wait for it. Returns the first damage.
-    async fn add_blocks(
-        &mut self,
-        from: &Backup,
-        blocks: BTreeMap<KeyedDigest, BlockRow>,
-        waiting: &mut Waiting,
-    ) -> Result<Option<RepoError>, RepoError> {
-        let mut slots = BTreeMap::<_, Vec<_>>::new();
-        for (digest, row) in blocks.into_iter().filter(|(_, row)| row.location.is_within_limits()) {
-            slots.entry((row.location.object, row.location.slot_offset)).or_default().push((digest, row));
-        }
-        let from = from.clone();
-        let mut damage = None;
-        let reads = slots.into_values().map(move |members| read_slot(from.clone(), members));
-        let mut reads = stream::iter(reads).buffered(READS_MAX).boxed();
-        while let Some(read) = reads.next().await {
-            let blocks = match read {
-                Err(error) if error.is_damage() || error.archived_object().is_some() => {
-                    damage.get_or_insert(error);
-                    continue;
-                }
-                read => read?,
-            };
-            for block in blocks {
-                let object = self.object().await?;
-                let location = block.add_to(object)?;
-                for row in waiting.remove(&block.digest).unwrap_or_default() {
-                    object.add_extent(located(row, location));
-                }
+        blocks.sort_by_key(|(block, _)| block.location);
+        let reader = BlockReader::new(source.clone(), fallbacks.to_vec(), ReadOptions::default());
+        let mut batch = Vec::new();
+        let mut length = 0;
+        for (block, rows) in blocks {
+            length += u64::from(block.location.plain_length);
+            batch.push((block, rows));
+            if length >= READ_LENGTH_MAX {
+                self.add_blocks(&reader, std::mem::take(&mut batch)).await?;
+                length = 0;
             }
         }
-        Ok(damage)
+        self.add_blocks(&reader, batch).await
+    }
+
+    /// Adds blocks, each followed by the extents that wait for it.
+    async fn add_blocks(&mut self, reader: &BlockReader, batch: Vec<(BlockRow, Vec<ExtentRow>)>) -> Result<(), RepoError> {
+        let (wanted, extents): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let (blocks, outcome) = Box::pin(reader.collect(wanted, |_, block| Block::of(block))).await?;
+        if let Some((error, _)) = outcome.lost.into_iter().next() {
+            return Err(error);
+        }
+        for (block, rows) in blocks.into_iter().zip(extents) {
+            let Some(block) = block else { continue };
+            let object = self.object().await?;
+            let location = block.add_to(object)?;
+            rows.into_iter().for_each(|row| object.add_extent(located(row, location)));
+        }
+        Ok(())
     }
 
     /// Returns an object that has room, after uploading a full one.
@@ -206,29 +184,20 @@ impl Upload<'_> {
 }
 
 impl Block {
-    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location, RepoError> {
-        let Some(encoded) = &self.encoded else { return Ok(object.add_inline(&self.plain)?.1) };
-        let stored = StoredBlock::new(encoded.digest, encoded.plain_length, &encoded.stored);
-        if self.plain.len() <= BUNDLED_LENGTH_MAX { object.add_small_block(&stored) } else { object.add_block(&stored) }
+    fn of(block: &crate::Block) -> Self {
+        let encoded = block.stored.as_ref().and_then(|_| block::encode(&block.plain).ok());
+        encoded.map_or_else(|| Self::Inline(Bytes::copy_from_slice(&block.plain)), Self::Encoded)
     }
-}
 
-/// Reads members of one slot, each given with its digest in the target.
-async fn read_slot(from: Backup, mut members: Vec<(KeyedDigest, BlockRow)>) -> Result<Vec<Block>, RepoError> {
-    members.sort_by_key(|(_, row)| row.location.offset);
-    let Some(slot) = members.first().map(|(_, row)| row.location) else { return Ok(Vec::new()) };
-    let end = slot.slot_offset.saturating_add(slot.slot_length.into());
-    let sealed = Box::pin(from.fetch(slot.object, slot.slot_offset..end)).await?;
-    let opened = Box::pin(from.open_slot(&slot, &sealed)).await?;
-    let mut blocks = Vec::new();
-    for (digest, row) in members {
-        blocks.push((digest, row.location.codec, Box::pin(from.member(&opened, &row.location, &row.digest)).await?));
+    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location, RepoError> {
+        let encoded = match self {
+            Self::Inline(plain) => return Ok(object.add_inline(plain)?.1),
+            Self::Encoded(encoded) => encoded,
+        };
+        let stored = StoredBlock::new(encoded.digest, encoded.plain_length, &encoded.stored);
+        let is_bundled = encoded.plain_length as usize <= BUNDLED_LENGTH_MAX;
+        if is_bundled { object.add_small_block(&stored) } else { object.add_block(&stored) }
     }
-    let encode = |(digest, codec, plain): (KeyedDigest, MemberCodec, Bytes)| {
-        let encoded = (codec == MemberCodec::Frames).then(|| block::encode(&plain).ok()).flatten();
-        Block { digest, plain, encoded }
-    };
-    Ok(blocking(move || blocks.into_iter().map(encode).collect()).await)
 }
 
 fn located(row: ExtentRow, location: Location) -> ExtentRow {

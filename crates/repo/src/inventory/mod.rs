@@ -26,8 +26,8 @@ use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
 use crate::{
-    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, ObjectKey, RepoError, Repository, Row,
-    RunReference, WriterKeys,
+    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Row,
+    RunReference, Table, WriterKeys,
 };
 
 /// The contents of a repository as of one commit.
@@ -111,7 +111,7 @@ impl Inventory {
         Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, is_intact)).await.map(TableScan)
     }
 
-    /// Returns all copies of some blocks, in one pass over the `blocks` table.
+    /// Returns all copies of some blocks, oldest first. Reads only the row groups of the `blocks` table that may list one.
     ///
     /// # Errors
     /// Same as [`Inventory::scan`].
@@ -119,13 +119,26 @@ impl Inventory {
         &self,
         digests: &BTreeSet<KeyedDigest>,
     ) -> Result<BTreeMap<KeyedDigest, Vec<BlockRow>>, RepoError> {
-        let mut found = BTreeMap::<_, Vec<_>>::new();
-        let Some(last) = digests.last() else { return Ok(found) };
-        let mut rows = self.scan::<BlockRow>().await?;
-        while let Some(row) = rows.next().await?.filter(|row| row.digest <= *last) {
-            if digests.contains(&row.digest) {
-                found.entry(row.digest).or_default().push(row);
+        let mut found = BTreeMap::<_, Vec<BlockRow>>::new();
+        for run in self.runs() {
+            if run.table != Table::Blocks || digests.is_empty() {
+                continue;
             }
+            let Some(reader) = unless_damaged(self.runs.reader(&self.shared, run).await)? else { continue };
+            let groups: Vec<usize> = (0..reader.groups()).filter(|group| reader.may_list(*group, digests)).collect();
+            let stretches: Vec<Vec<usize>> = groups.chunk_by(|one, next| one + 1 == *next).map(<[_]>::to_vec).collect();
+            for stretch in stretches {
+                let last = stretch.last().copied().unwrap_or_default();
+                for group in stretch {
+                    let mut rows = Box::pin(Arc::clone(&reader).group::<BlockRow>(group, last)).await?;
+                    rows.retain(|row| digests.contains(&row.digest));
+                    rows.into_iter().for_each(|row| found.entry(row.digest).or_default().push(row));
+                }
+            }
+        }
+        for copies in found.values_mut() {
+            copies.sort_by_key(Row::key);
+            copies.dedup();
         }
         Ok(found)
     }
@@ -154,13 +167,10 @@ impl Inventory {
 
     async fn read_copy(&self, BlockRow { digest, location }: &BlockRow) -> Result<Option<Bytes>, RepoError> {
         let Shared { site, id, keys, private, .. } = &*self.shared;
-        let object = self.runs.object(&self.shared, location.object).await?;
-        let Some(object) = object.filter(|_| location.is_within_limits()) else { return Ok(None) };
-        let name = Name::Object(object.writer).to_string();
+        let Some(address) = self.address(*location).await? else { return Ok(None) };
+        let name = Name::Object(address.object.writer).to_string();
         let private = private.as_ref().ok_or_else(|| RepoError::NeedsPrivateKey { name: name.clone() })?;
-        let range = location.slot_offset..location.slot_offset.saturating_add(location.slot_length.into());
-        let sealed = site.get_range(&name, range).await.map_err(|error| RepoError::missing(error, "a block"))?;
-        let key = ObjectKey::unwrap(&object, *id, private)?;
-        key.member(&key.open(location.slot, &sealed)?, location, digest, keys).map(Some)
+        let slot = address.read_slot(site, *id, private).await?;
+        slot.member(location, digest, keys).map(Some).map_err(|reason| RepoError::damaged(name, reason))
     }
 }

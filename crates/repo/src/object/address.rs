@@ -43,7 +43,7 @@ impl BlockAddress {
         if !location.is_within_limits() {
             return Err(RepoError::damaged(self.name(), "slot is larger than the format allows"));
         }
-        let range = location.slot_offset..location.slot_offset.saturating_add(location.slot_length.into());
+        let range = location.slot_range();
         let sealed = site.get_range(&self.name(), range).await.map_err(|error| RepoError::missing(error, "a block"))?;
         runtime::blocking(move || ObjectKey::unwrap(&object, id, &key)?.open(location.slot, &sealed)).await
     }

@@ -312,12 +312,16 @@ impl Backup {
         bytes.map_err(|error| RepoError::missing(error, &self.info.commit))
     }
 
-    /// Decrypts a slot read with [`Backup::fetch`].
+    /// Fetches and decrypts the slot that holds a block.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
-    pub async fn open_slot(&self, location: &Location, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
-        self.key(location.object).await?.open(location.slot, sealed)
+    /// [`RepoError::NeedsPrivateKey`], or as for [`Backup::fetch`].
+    pub async fn slot(&self, location: &Location) -> Result<OpenedSlot, RepoError> {
+        if !location.is_within_limits() {
+            return Err(RepoError::damaged(&self.info.commit, "a row references a block larger than the format allows"));
+        }
+        let sealed = self.fetch(location.object, location.slot_range()).await?;
+        self.key(location.object).await?.open(location.slot, &sealed)
     }
 
     /// Extracts a block from an opened slot and verifies its digest.
@@ -333,24 +337,12 @@ impl Backup {
         self.key(location.object).await?.member(slot, location, digest, &self.shared.keys)
     }
 
-    /// Fetches, decrypts and verifies one block.
-    ///
-    /// # Errors
-    /// Same as [`Backup::fetch`], [`Backup::open_slot`] and [`Backup::member`].
+    /// Fetches, decrypts and verifies one block. A [`crate::BlockReader`] reads many with fewer requests.
     pub async fn block(&self, location: &Location, digest: &KeyedDigest) -> Result<Bytes, RepoError> {
-        if !location.is_within_limits() {
-            return Err(RepoError::damaged(
-                &self.info.commit,
-                "a row references a block larger than the format allows",
-            ));
-        }
-        let end = location.slot_offset.saturating_add(u64::from(location.slot_length));
-        let sealed = self.fetch(location.object, location.slot_offset..end).await?;
-        let slot = self.open_slot(location, &sealed).await?;
-        self.member(&slot, location, digest).await
+        self.member(&self.slot(location).await?, location, digest).await
     }
 
-    async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>, RepoError> {
+    pub(crate) async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>, RepoError> {
         let CachedObject { row, key } = self.cached(object).await?;
         let name = || crate::names::Name::Object(row.writer).to_string();
         key.ok_or_else(|| RepoError::NeedsPrivateKey { name: name() })

@@ -40,3 +40,9 @@ impl Row for BlockRow {
         Some(&mut self.location)
     }
 }
+
+impl From<&super::ExtentRecord> for BlockRow {
+    fn from(extent: &super::ExtentRecord) -> Self {
+        Self { digest: extent.digest, location: extent.location }
+    }
+}

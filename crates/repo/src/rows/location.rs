@@ -60,6 +60,11 @@ pub struct Location {
 }
 
 impl Location {
+    /// Returns the bytes of the object that the sealed slot occupies.
+    pub const fn slot_range(&self) -> std::ops::Range<u64> {
+        self.slot_offset..self.slot_offset.saturating_add(self.slot_length as u64)
+    }
+
     /// Returns whether the slot and block lengths are within the format's limits. Readers allocate buffers of these
     /// sizes before they can authenticate anything, and any holder of the metadata key can forge rows.
     pub const fn is_within_limits(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Reading a run, a row group at a time.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use crate::keys::WriterKeys;
 use crate::mirror::{self, DamageLog};
 use crate::names::Name;
 use crate::requests::slice_of_tail;
-use crate::rows::{Column, Columns, GROUP_LENGTH_MAX, Row, Table, schema_of};
+use crate::rows::{Column, Columns, GROUP_LENGTH_MAX, KeyedDigest, Row, Table, schema_of};
 
 /// Runs up to this many bytes are read in one request, which is faster than a second round trip.
 const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
@@ -137,6 +138,16 @@ impl RunReader {
         let names = self.metadata.row_groups().get(group).and_then(|group| group.columns().get(NAME_COLUMN));
         let last = names.and_then(ColumnChunkMetaData::statistics).and_then(Statistics::max_bytes_opt);
         last.is_none_or(|last| last >= name)
+    }
+
+    /// Returns whether the statistics of a row group of `blocks` allow it to contain one of `digests`.
+    pub(crate) fn may_list(&self, group: usize, digests: &BTreeSet<KeyedDigest>) -> bool {
+        let column = self.metadata.row_groups().get(group).and_then(|group| group.columns().first());
+        let statistics = column.and_then(ColumnChunkMetaData::statistics);
+        let digest = |bytes: Option<&[u8]>| bytes?.try_into().ok().map(KeyedDigest);
+        let first = digest(statistics.and_then(Statistics::min_bytes_opt));
+        let last = digest(statistics.and_then(Statistics::max_bytes_opt));
+        first.zip(last).is_none_or(|(first, last)| digests.range(first..).next().is_some_and(|next| *next <= last))
     }
 
     /// Reads and decodes a row group. The request may extend to the end of group `last`.

@@ -114,3 +114,25 @@ async fn listing_from_a_name_skips_the_earlier_row_groups() {
     }
     assert_eq!(backup.entry(Lin(1), &Name::new("z").unwrap()).await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn finding_a_block_reads_one_row_group_of_a_large_table() {
+    let mut fixture = Fixture::new(73).await;
+    fixture.options = repo::CoalesceOptions::default();
+    let mut object = fixture.object(1, 0);
+    let mut digests = Vec::new();
+    for number in 0..100_000_u32 {
+        digests.push(object.add_inline(&number.to_be_bytes()).unwrap().0);
+    }
+    let report = fixture.put(&object.finish().unwrap()).await;
+    fixture.commit(1, None, &[report]).await;
+    let inventory = repo::Inventory::of(&fixture.open().await.list().await.unwrap());
+    let size = inventory.runs().iter().find(|run| run.table == repo::Table::Blocks).unwrap().size;
+    let last = *digests.iter().max().unwrap();
+    let _ = fixture.recording.take();
+    let wanted = [digests[0], last].into();
+    assert_eq!(inventory.find_blocks(&wanted).await.unwrap().into_keys().collect::<Vec<_>>(), Vec::from_iter(wanted));
+    let read = fixture.recording.take().bytes_down;
+    assert!(read < size / 4, "{read} of {size} bytes");
+    assert_eq!(inventory.find_blocks(&digests.into_iter().collect()).await.unwrap().len(), 100_000);
+}

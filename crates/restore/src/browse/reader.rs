@@ -78,13 +78,10 @@ impl BlockCache {
     /// # Errors
     /// Same as [`Backup::block`].
     pub async fn block(&self, backup: &Backup, location: Location, digest: KeyedDigest) -> Result<Bytes, RepoError> {
-        if !location.is_within_limits() {
-            return Err(damaged(backup, "a block is larger than the format allows"));
-        }
         let load = async {
             let is_bundled = location.offset > 0 || location.stored_length < location.slot_length / 2;
             let key = (location.object, location.slot_offset);
-            let fetch = Box::pin(fetch_slot(backup, location));
+            let fetch = Box::pin(backup.slot(&location));
             let slot = if is_bundled { self.bundles.get_or_insert_async(&key, fetch).await? } else { fetch.await? };
             let backup = backup.clone();
             // The future awaits only the object's key, which is cached.
@@ -109,12 +106,6 @@ impl BlockCache {
             cache.prefetching.lock().remove(&digest);
         });
     }
-}
-
-async fn fetch_slot(backup: &Backup, location: Location) -> Result<OpenedSlot, RepoError> {
-    let end = location.slot_offset.saturating_add(location.slot_length.into());
-    let sealed = backup.fetch(location.object, location.slot_offset..end).await?;
-    backup.open_slot(&location, &sealed).await
 }
 
 fn damaged(backup: &Backup, reason: &'static str) -> RepoError {

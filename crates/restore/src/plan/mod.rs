@@ -7,14 +7,12 @@
 mod directories;
 mod inodes;
 mod paths;
-mod ranges;
 mod rows;
 mod summary;
 mod window;
 
 pub(crate) use directories::{Directories, Link};
 pub(crate) use inodes::{Inodes, Selected};
-pub(crate) use ranges::{Piece, Range, Slot, ranges, ranges_of};
 pub use summary::Summary;
 pub(crate) use window::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window, Windows, metadata};
 

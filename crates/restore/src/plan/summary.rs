@@ -1,24 +1,16 @@
 //! What a restore would do.
 
-use super::{Part, Plan, ranges};
-use crate::{Found, LocalTarget, RelativePath, RestoreError};
+use super::{Part, Plan};
+use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
 
 /// Totals of a plan, as for a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Directories.
-    pub directories: u64,
-    /// Regular files, counting hard links once.
-    pub files: u64,
-    /// Symbolic links.
-    pub symlinks: u64,
-    /// Pipes, sockets and devices.
-    pub specials: u64,
+    /// What would be restored, except for hard links.
+    pub restored: Counts,
     /// Files with more than one hard link.
     pub link_groups: u64,
-    /// Bytes of content to write, without holes.
-    pub bytes: u64,
-    /// Range requests needed for that content.
+    /// Range requests needed for the content.
     pub requests: u64,
     /// Total size of those requests, in bytes.
     pub bytes_fetched: u64,
@@ -38,22 +30,24 @@ impl Plan {
         let mut windows = self.windows().await?;
         while let Some(mut window) = windows.next().await? {
             summary.unreadable.append(&mut window.unreadable);
-            summary.directories += window.directories.len() as u64;
-            summary.symlinks += window.symlinks.len() as u64;
-            summary.specials += window.specials.len() as u64;
+            summary.restored.directories += window.directories.len() as u64;
+            summary.restored.symlinks += window.symlinks.len() as u64;
+            summary.restored.special_files += window.specials.len() as u64;
             for part in &mut window.parts {
                 if let Some(target) = target {
                     self.drop_present(part, target);
                 }
                 let is_first = u64::from(part.is_first);
-                summary.files += is_first;
+                summary.restored.files += is_first;
                 summary.link_groups += if part.file.paths.len() > 1 { is_first } else { 0 };
-                summary.bytes += part.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum::<u64>();
+                summary.restored.bytes += part.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum::<u64>();
             }
             self.load_objects(&window.parts).await?;
-            for range in ranges(&window.parts, &self.options) {
+            let extents = window.parts.iter().flat_map(|part| &part.extents);
+            let blocks: Vec<_> = extents.map(|(_, extent)| extent.into()).collect();
+            for length in self.options.reads.requests(&blocks) {
                 summary.requests += 1;
-                summary.bytes_fetched += range.end - range.start;
+                summary.bytes_fetched += length;
             }
         }
         Ok(summary)

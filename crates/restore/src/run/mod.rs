@@ -17,14 +17,12 @@ use std::sync::Arc;
 use futures::{TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
-use repo::{Backup, InodeRecord, WriterKeys};
-use tokio::sync::Semaphore;
+use repo::{BlockReader, InodeRecord, WriterKeys};
 use types::ErrorKind;
 
 use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
-use crate::report::PathFault;
-use crate::{LocalTarget, Progress, RelativePath, Report, RestoreError, RestoreOptions, TargetError};
+use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
 const WINDOWS_MAX: usize = 3;
@@ -36,16 +34,11 @@ type Directory = Keyed<Reverse<RelativePath>, InodeRecord>;
 
 /// State shared by all windows.
 struct Restore {
-    backup: Backup,
+    reader: BlockReader,
     keys: WriterKeys,
-    options: RestoreOptions,
     target: LocalTarget,
     progress: Arc<Progress>,
     report: Mutex<Report>,
-    /// Bounds the ranges in memory across all windows.
-    reads: Semaphore,
-    /// Bounds their total length.
-    read_bytes: Semaphore,
 }
 
 /// Executes a plan.
@@ -54,14 +47,11 @@ struct Restore {
 /// The repository or the target became unusable. Failures of single files go in the report instead.
 pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
     let restore = Arc::new(Restore {
-        backup: plan.backup.clone(),
+        reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),
         keys: plan.keys.clone(),
-        options: plan.options.clone(),
         target,
         progress,
         report: Mutex::default(),
-        reads: Semaphore::new(plan.options.reads_max),
-        read_bytes: Semaphore::new(plan.options.read_bytes_max as usize),
     });
     for_each(&restore, &plan.paths.directories, Restore::create_directory).await?;
     let directories = Box::pin(restore_files(&restore, plan)).await?;
@@ -130,7 +120,7 @@ impl Restore {
         if error.kind() == ErrorKind::NoSpace {
             return Err(error.into());
         }
-        self.report().fail(path, PathFault::target(path, &error));
+        self.report().fail(path, PathFailure::target(path, &error));
         Ok(())
     }
 
@@ -164,7 +154,7 @@ impl Restore {
         match self.target.finish_directory(&path, &metadata(inode)) {
             Ok(warnings) => {
                 let mut report = self.report();
-                report.directories += 1;
+                report.restored.directories += 1;
                 report.warnings.add(warnings);
                 Ok(())
             }

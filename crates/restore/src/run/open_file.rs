@@ -6,7 +6,7 @@ use types::ErrorKind;
 
 use super::Restore;
 use crate::plan::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window};
-use crate::report::{PathFault, Report};
+use crate::report::{PathFailure, Report};
 use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
 
 /// A file that is being restored.
@@ -19,7 +19,7 @@ pub(super) struct OpenFile {
     /// Offset up to which the existing file has been compared, in bytes.
     position: u64,
     /// The first reason why the file cannot be restored.
-    failure: Arc<OnceLock<PathFault>>,
+    failure: Arc<OnceLock<PathFailure>>,
 }
 
 /// A window that is ready for its data.
@@ -38,11 +38,11 @@ pub(super) struct Sink {
     plan: Arc<PlannedFile>,
     /// `None` for a [single](Part::is_single) part, whose file is created only when its data arrives.
     handle: Option<Arc<LocalFile>>,
-    failure: Arc<OnceLock<PathFault>>,
+    failure: Arc<OnceLock<PathFailure>>,
 }
 
 impl Sink {
-    pub(super) fn fail(&self, failure: PathFault) {
+    pub(super) fn fail(&self, failure: PathFailure) {
         self.failure.get_or_init(|| failure);
     }
 }
@@ -57,7 +57,7 @@ impl OpenFile {
         Sink { plan: Arc::clone(&self.plan), handle, failure: Arc::clone(&self.failure) }
     }
 
-    fn fail(&self, failure: PathFault) {
+    fn fail(&self, failure: PathFailure) {
         self.failure.get_or_init(|| failure);
     }
 
@@ -87,10 +87,10 @@ impl Restore {
         mut carried: Option<OpenFile>,
     ) -> Result<(OpenWindow, Option<OpenFile>), RestoreError> {
         for path in &window.unreadable {
-            self.report().skip_unreadable(path);
+            self.report().fail(path, PathFailure::Unreadable);
         }
         for (path, reason) in &window.failures {
-            self.report().fail(path, PathFault::tables(reason));
+            self.report().fail(path, PathFailure::tables(reason));
         }
         for symlink in &window.symlinks {
             self.create_symlink(symlink)?;
@@ -146,7 +146,7 @@ impl Restore {
         match written {
             Ok(new) => {
                 self.progress.add_bytes(bytes.len() as u64);
-                self.report().bytes_written += bytes.len() as u64;
+                self.report().restored.bytes += bytes.len() as u64;
                 if new.is_some() {
                     self.finish_file(OpenFile { new, ..OpenFile::unopened(&sink.plan) })?;
                 }
@@ -161,7 +161,7 @@ impl Restore {
         self.create_and_link(
             paths,
             |path| self.target.create_symlink(path, target, metadata),
-            |report| report.symlinks += 1,
+            |report| report.restored.symlinks += 1,
         )
     }
 
@@ -170,7 +170,7 @@ impl Restore {
         self.create_and_link(
             paths,
             |path| self.target.create_special(path, *device, metadata),
-            |report| report.specials += 1,
+            |report| report.restored.special_files += 1,
         )
     }
 
@@ -190,7 +190,7 @@ impl Restore {
                 report.warnings.add(warnings);
             }
             Err(error) => {
-                let failure = PathFault::target(first, &abort_if_full(error)?);
+                let failure = PathFailure::target(first, &abort_if_full(error)?);
                 paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
                 return Ok(());
             }
@@ -200,7 +200,7 @@ impl Restore {
 
     fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), RestoreError> {
         match self.with_ancestors(path, || self.target.link(first, path)) {
-            Ok(()) => self.report().links += 1,
+            Ok(()) => self.report().restored.hard_links += 1,
             Err(error) => self.record_failure(path, error)?,
         }
         Ok(())
@@ -240,11 +240,11 @@ impl Restore {
             end(*offset, extent.length).is_some_and(|end| end <= file.plan.size)
         };
         if !part.extents.iter().all(fits) {
-            file.fail(PathFault::tables("an extent ends past the end of the file"));
+            file.fail(PathFailure::tables("an extent ends past the end of the file"));
             return Ok(());
         }
         if !part.extents.iter().all(|(_, extent)| extent.location.is_within_limits()) {
-            file.fail(PathFault::tables("a block is larger than the format allows"));
+            file.fail(PathFailure::tables("a block is larger than the format allows"));
             return Ok(());
         }
         let Some(old) = file.old.take() else { return Ok(()) };
@@ -303,7 +303,7 @@ impl Restore {
         match finished {
             Ok(warnings) => {
                 let mut report = self.report();
-                report.files += 1;
+                report.restored.files += 1;
                 report.files_kept += u64::from(is_kept);
                 report.warnings.add(warnings);
             }
@@ -320,16 +320,16 @@ impl Restore {
         &self,
         path: &RelativePath,
         outcome: Result<T, TargetError>,
-    ) -> Result<Result<T, PathFault>, RestoreError> {
+    ) -> Result<Result<T, PathFailure>, RestoreError> {
         outcome.map_or_else(
-            |error| abort_if_full(error).map(|error| Err(PathFault::target(path, &error))),
+            |error| abort_if_full(error).map(|error| Err(PathFailure::target(path, &error))),
             |value| Ok(Ok(value)),
         )
     }
 }
 
-fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFault, RestoreError> {
-    Ok(PathFault::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
+fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFailure, RestoreError> {
+    Ok(PathFailure::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.

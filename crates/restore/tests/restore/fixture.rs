@@ -145,7 +145,7 @@ impl Fixture {
             settings.names_in_memory = 1;
             settings.window_files = 1;
             settings.window_bytes = BLOCK as u64;
-            settings.range_length = 1000;
+            settings.reads.range_length = 1000;
         }
         Plan::build(&source, &selection, &Files::real(), settings).await
     }

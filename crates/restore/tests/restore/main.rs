@@ -62,10 +62,10 @@ async fn restores_everything_under_original_paths() {
     let (summary, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
     check(&fixture.out().join("srv/data"));
     assert_eq!((report.failed, report.warnings.total()), (0, 0), "{:?}", report.failures);
-    assert_eq!((report.directories, report.files, report.symlinks, report.links), (4, 44, 1, 2));
-    assert_eq!((summary.directories, summary.files, summary.symlinks, summary.link_groups), (4, 44, 1, 1));
+    assert_eq!((report.restored.directories, report.restored.files, report.restored.symlinks, report.restored.hard_links), (4, 44, 1, 2));
+    assert_eq!((summary.restored.directories, summary.restored.files, summary.restored.symlinks, summary.link_groups), (4, 44, 1, 1));
     assert_eq!((summary.requests, summary.bytes_fetched), (report.requests, report.bytes_fetched));
-    assert_eq!(summary.bytes, report.bytes_written);
+    assert_eq!(summary.restored.bytes, report.restored.bytes);
     assert_eq!(report.requests, 1, "all slots are adjacent in one object");
     assert_eq!(fixture.findings().await, [] as [String; 0]);
 }
@@ -86,16 +86,16 @@ async fn restores_selected_directory_or_file() {
     let fixture = Fixture::new().await;
     let (_, report) = fixture.restore(Some("/srv/data"), Existing::Reject, Options::Default).await;
     check(&fixture.out());
-    assert_eq!(report.files, 44);
+    assert_eq!(report.restored.files, 44);
 
     Files::real().remove_dir_all(&fixture.out()).unwrap();
     let (_, report) = fixture.restore(Some("/srv/data/d/deep/"), Existing::Reject, Options::Default).await;
-    assert_eq!((report.directories, report.files, report.failed), (1, 42, 0));
+    assert_eq!((report.restored.directories, report.restored.files, report.failed), (1, 42, 0));
     assert_eq!(read(&fixture.out().join("and again")), vec![7; 1000]);
 
     Files::real().remove_dir_all(&fixture.out()).unwrap();
     let (_, report) = fixture.restore(Some("/srv/data/d/large"), Existing::Reject, Options::Default).await;
-    assert_eq!((report.directories, report.files), (0, 1));
+    assert_eq!((report.restored.directories, report.restored.files), (0, 1));
     assert_eq!(read(&fixture.out().join("large"))[..BLOCK], block_bytes(0));
 
     Files::real().remove_dir_all(&fixture.out()).unwrap();
@@ -121,7 +121,7 @@ async fn overwrite_fetches_only_differences() {
     let (_, again) = fixture.restore(None, Existing::Overwrite, Options::Default).await;
     check(&data);
     // One file uses part of a block, so its digest cannot verify it.
-    assert_eq!((again.files_kept, again.bytes_written), (43, 1000));
+    assert_eq!((again.files_kept, again.restored.bytes), (43, 1000));
 
     let files = Files::real();
     let damaged = files.open_write(&data.join("d/large")).unwrap();
@@ -131,7 +131,7 @@ async fn overwrite_fetches_only_differences() {
     files.remove(&data.join("d/again")).unwrap();
     let (_, repaired) = fixture.restore(None, Existing::Overwrite, Options::Default).await;
     check(&data);
-    assert_eq!(repaired.bytes_written, BLOCK as u64 + 5000 + 1000);
+    assert_eq!(repaired.restored.bytes, BLOCK as u64 + 5000 + 1000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +147,10 @@ async fn damage_fails_only_affected_files() {
 
     assert!(!report.is_complete());
     assert!(report.failures.iter().all(|failure| failure.reason.contains("damaged")), "{:?}", report.failures);
-    assert!(report.files > 0, "unaffected files must be restored");
+    assert!(report.restored.files > 0, "unaffected files must be restored");
     let data = fixture.out().join("srv/data");
     for failure in &report.failures {
-        assert!(!fixture.out().join(std::ffi::OsStr::from_bytes(failure.path.as_bytes())).exists(), "{}", failure.path);
+        assert!(!fixture.out().join(failure.path.trim_start_matches('/')).exists(), "{}", failure.path);
     }
     assert_eq!(read(&data.join("inline"))[..14], *b"inline content");
 }
@@ -170,7 +170,7 @@ async fn truncated_object_fails_only_lost_files() {
     let plan = fixture.plan(None, Options::Default).await.unwrap();
     let target = restore::LocalTarget::open(&fixture.out(), Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
-    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.to_string()).collect();
+    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.clone()).collect();
     assert_eq!((failed, report.damaged), (vec!["/srv/data/2".to_owned()], 1), "{:?}", report.failures);
     for number in 0..2 {
         assert!(read(&fixture.out().join(format!("srv/data/{number}"))) == random(number), "{number}");
@@ -191,10 +191,9 @@ async fn missing_object_is_named_for_each_file() {
     let plan = fixture.plan(None, Options::Default).await.unwrap();
     let target = restore::LocalTarget::open(&fixture.out(), Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
-    assert_eq!((report.files, report.symlinks), (1, 1), "only files without data are restored");
+    assert_eq!((report.restored.files, report.restored.symlinks), (1, 1), "only files without data are restored");
     assert!(report.failures.iter().all(|failure| failure.reason.contains(&fixture.object)), "{:?}", report.failures);
     assert_eq!(report.damaged, report.failed);
-    assert!(report.failures.iter().all(|failure| failure.kind == ErrorKind::Corrupt));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,7 +213,7 @@ async fn large_xattrs_limit_window_size() {
     };
     let fixture = Fixture::of(b"/srv/data", fill).await;
     let (_, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
-    assert_eq!((report.failed, report.files), (0, 3), "{:?}", report.failures);
+    assert_eq!((report.failed, report.restored.files), (0, 3), "{:?}", report.failures);
     for lin in 10..13_u8 {
         assert_eq!(read(&fixture.out().join(format!("srv/data/{lin}"))), [lin; 5000]);
     }
@@ -316,7 +315,7 @@ async fn restores_special_files() {
     });
     let fixture = fixture.await;
     let (summary, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
-    assert_eq!((summary.specials, report.links, report.damaged), (3, 1, 1), "{:?}", report.failures);
+    assert_eq!((summary.restored.special_files, report.restored.hard_links, report.damaged), (3, 1, 1), "{:?}", report.failures);
     let stat = |name: &str| fixture.out().join("srv").join(name).symlink_metadata().ok();
     let pipe = stat("pipe").unwrap();
     assert!(pipe.file_type().is_fifo());
@@ -324,14 +323,14 @@ async fn restores_special_files() {
     assert_eq!(pipe.ino(), stat("same pipe").unwrap().ino());
     assert!(stat("socket").unwrap().file_type().is_socket());
     assert!(stat("damaged").is_none());
-    let failed: Vec<_> = report.failures.iter().map(|failed| (failed.path.to_string(), failed.kind)).collect();
-    let damaged = ("/srv/damaged".to_owned(), ErrorKind::Corrupt);
+    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.clone()).collect();
+    let damaged = "/srv/damaged".to_owned();
     match stat("disk") {
         Some(disk) => {
             assert!(disk.file_type().is_block_device() && disk.rdev() == rustix::fs::makedev(7, 300));
-            assert_eq!((report.specials, failed), (3, vec![damaged]));
+            assert_eq!((report.restored.special_files, failed), (3, vec![damaged]));
         }
         // Creating devices requires privileges.
-        None => assert_eq!((report.specials, failed), (2, vec![damaged, ("/srv/disk".to_owned(), ErrorKind::Denied)])),
+        None => assert_eq!((report.restored.special_files, failed), (2, vec![damaged, "/srv/disk".to_owned()])),
     }
 }

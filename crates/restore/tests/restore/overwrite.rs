@@ -91,10 +91,10 @@ async fn replaces_other_file_types_except_non_empty_directories() {
     std::fs::write(data.join("d/deep/small-20/mine"), "mine").unwrap();
 
     let report = restore_over(&fixture).await;
-    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.to_string()).collect();
+    let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.clone()).collect();
     assert_eq!(failed, ["/srv/data/d/deep/small-20"], "{:?}", report.failures);
     assert_eq!(report.failures[0].reason, "a directory is in the way");
-    assert_eq!((report.damaged, report.failures[0].kind), (0, types::ErrorKind::AlreadyExists));
+    assert_eq!(report.damaged, 0);
     assert_eq!(read(&data.join("d/deep/small-20/mine")), b"mine");
     assert_eq!(read(&outside), b"outside");
 

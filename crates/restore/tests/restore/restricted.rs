@@ -89,6 +89,6 @@ async fn unprivileged_user_restores_read_only_directories() {
     assert!(std::fs::write(out.join("d/x"), "x").is_err(), "the process must be unprivileged");
     let (_, again) = fixture.restore(Some("/srv/data"), Existing::Overwrite, Options::Default).await;
     assert_eq!((first.failed, again.failed), (0, 0), "{:?} {:?}", first.failures, again.failures);
-    assert_eq!((again.directories, again.files, again.files_kept), (3, 44, 42));
+    assert_eq!((again.restored.directories, again.restored.files, again.files_kept), (3, 44, 42));
     assert_eq!(out.metadata().unwrap().permissions().mode() & 0o7777, mode_of(1));
 }

@@ -80,17 +80,17 @@ async fn restores_fragmented_and_sparse_files() {
     let fixture = Fixture::of(b"/srv/data", fill).await;
     let report = restore(&fixture, Existing::Reject, Options::Default).await;
     check(&fixture.out());
-    assert_eq!(report.bytes_written, 14_500 * EXTENT as u64 + 17, "no zeros are written");
+    assert_eq!(report.restored.bytes, 14_500 * EXTENT as u64 + 17, "no zeros are written");
 
     let kept = restore(&fixture, Existing::Overwrite, Options::Default).await;
-    assert_eq!((kept.files_kept, kept.bytes_written), (5, 0));
+    assert_eq!((kept.files_kept, kept.restored.bytes), (5, 0));
 
     let files = Files::real();
     let wrong = files.open_write(&fixture.out().join("of 12000")).unwrap();
     wrong.write_all_at(FIRST + 11_000 * STRIDE, b"wrong").unwrap();
     files.open_write(&fixture.out().join("hole")).unwrap().write_all_at(TERABYTE / 3, b"not a hole").unwrap();
     let repaired = restore(&fixture, Existing::Overwrite, Options::Default).await;
-    assert_eq!((repaired.files_kept, repaired.bytes_written), (3, EXTENT as u64));
+    assert_eq!((repaired.files_kept, repaired.restored.bytes), (3, EXTENT as u64));
     check(&fixture.out());
 }
 
@@ -105,6 +105,6 @@ async fn restores_file_spanning_many_windows() {
         file.write_all_at(FIRST + number * STRIDE, b"wrong").unwrap();
     }
     let repaired = restore(&fixture, Existing::Overwrite, Options::Tiny).await;
-    assert_eq!((repaired.files_kept, repaired.bytes_written), (4, 2 * EXTENT as u64));
+    assert_eq!((repaired.files_kept, repaired.restored.bytes), (4, 2 * EXTENT as u64));
     check(&fixture.out());
 }

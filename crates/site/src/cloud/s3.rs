@@ -8,11 +8,33 @@ use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector as _, HttpResponse};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::fault::{Class, Fault};
 use super::transport::Connector;
 use crate::lock::{format_time, parse_time};
 use crate::{DefaultLock, Lock, LockMode};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct LockConfiguration {
+    rule: Option<LockRule>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct LockRule {
+    default_retention: Option<Retention>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Retention {
+    mode: String,
+    days: Option<u16>,
+    years: Option<u16>,
+}
 
 /// A client for one bucket.
 pub struct S3 {
@@ -37,10 +59,8 @@ impl S3 {
     /// `GetObjectLockConfiguration`.
     pub async fn default_lock(&self) -> Result<Option<DefaultLock>, Fault> {
         let Some(xml) = unless_refused(self.get("?object-lock=").await)? else { return Ok(None) };
-        let number = |name| element(&xml, name)?.parse::<u16>().ok().map(u64::from).filter(|number| *number > 0);
-        let days = number("Days").or(number("Years").map(|years| years * 365));
-        let mode = element(&xml, "Mode").and_then(|mode| parse_mode(&mode));
-        Ok(mode.zip(days).map(|(mode, days)| DefaultLock { mode, period: Duration::from_hours(24 * days) }))
+        // Some stores without Object Lock answer with an empty body.
+        if xml.is_empty() { Ok(None) } else { parse_default_lock(&xml) }
     }
 
     /// `HeadObject`, whose response includes the retention if the caller has `s3:GetObjectRetention`.
@@ -109,10 +129,22 @@ fn parse_mode(text: &str) -> Option<LockMode> {
     }
 }
 
-/// Returns the text of the first element with a name.
-pub fn element(xml: &str, name: &str) -> Option<String> {
-    let text = xml.split_once(&format!("<{name}>"))?.1.split('<').next()?;
-    Some(quick_xml::escape::unescape(text).ok()?.into_owned())
+/// Parses a response.
+pub fn parse<T: DeserializeOwned>(xml: &str) -> Result<T, Fault> {
+    quick_xml::de::from_str(xml).map_err(malformed)
+}
+
+pub fn malformed(reason: impl std::fmt::Display) -> Fault {
+    Fault::new(Class::Misconfigured, format!("the store's response is malformed: {reason}"))
+}
+
+fn parse_default_lock(xml: &str) -> Result<Option<DefaultLock>, Fault> {
+    let Some(Retention { mode, days, years }) = parse::<LockConfiguration>(xml)?.rule.and_then(|rule| rule.default_retention) else {
+        return Ok(None);
+    };
+    let mode = parse_mode(&mode).ok_or_else(|| malformed(format!("unknown lock mode {mode:?}")))?;
+    let days = u64::from(days.unwrap_or_default()).max(365 * u64::from(years.unwrap_or_default()));
+    Ok((days > 0).then(|| DefaultLock { mode, period: Duration::from_hours(24 * days) }))
 }
 
 fn path(key: &str) -> String {
@@ -125,4 +157,22 @@ fn escape(text: &str) -> String {
     text.bytes()
         .map(|byte| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_default_retention_is_an_error() {
+        let period = |retention: &str| {
+            let rule = format!("<Rule><DefaultRetention>{retention}</DefaultRetention></Rule>");
+            let lock = parse_default_lock(&format!("<ObjectLockConfiguration>{rule}</ObjectLockConfiguration>"));
+            lock.ok().map(|lock| lock.unwrap().period)
+        };
+        assert_eq!(period("<Mode>COMPLIANCE</Mode><Years>1</Years>"), Some(Duration::from_hours(365 * 24)));
+        assert_eq!(period("<Mode>COMPLIANCE</Mode><Days>soon</Days>"), None);
+        assert_eq!(period("<Mode>OTHER</Mode><Days>1</Days>"), None);
+        assert!(matches!(parse_default_lock("<ObjectLockConfiguration/>"), Ok(None)));
+    }
 }

@@ -8,11 +8,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quick_cache::sync::Cache;
+use serde::Deserialize;
 use types::Timestamp;
 
 use super::Cloud;
 use super::fault::{Class, Fault};
-use super::s3::{S3, element};
+use super::s3::{self, S3};
 use crate::lock::parse_time;
 use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, SiteError};
 
@@ -68,9 +69,9 @@ impl VersionsAt {
         // Unless the bucket was tampered with, most objects have one version.
         let mut page = (limit + 1).min(LIST_LIMIT_MAX);
         loop {
-            let xml = s3.versions(&format!("{root}{prefix}"), &markers, page).await?;
+            let Page { versions, next } = parse(&s3.versions(&format!("{root}{prefix}"), &markers, page).await?)?;
             page = (2 * page).min(LIST_LIMIT_MAX);
-            for (key, version) in parse(&xml).filter(|(_, version)| version.time <= self.time) {
+            for (key, version) in versions.into_iter().filter(|(_, version)| version.time <= self.time) {
                 let name = key.strip_prefix(root).filter(|name| Some(*name) > after && !name.ends_with('/'));
                 // Versions are listed newest first, which decides between equal times.
                 if let Some(name) = name.filter(|name| newest.get(*name).is_none_or(|known| known.time < version.time))
@@ -83,10 +84,9 @@ impl VersionsAt {
             newest.retain(|_, version| version.size.is_some());
             let is_enough = newest.len() >= limit;
             newest.extend(last);
-            if is_enough || element(&xml, "IsTruncated").as_deref() != Some("true") {
+            let Some(next) = next.filter(|_| !is_enough) else {
                 return Ok(newest.into_iter().filter(|(_, version)| version.size.is_some()).take(limit).collect());
-            }
-            let next = ["NextKeyMarker", "NextVersionIdMarker"].map(|name| element(&xml, name).unwrap_or_default());
+            };
             if std::mem::replace(&mut markers, next) == markers {
                 return Err(Fault::new(Class::Misconfigured, "the store repeats a page of its listing"));
             }
@@ -103,14 +103,67 @@ impl VersionsAt {
     }
 }
 
-/// Parses the `Version` and `DeleteMarker` elements of a listing, in order. Skips malformed ones.
-fn parse(xml: &str) -> impl Iterator<Item = (String, Version)> {
-    xml.split_inclusive("</Version>").flat_map(|part| part.split_inclusive("</DeleteMarker>")).filter_map(|entry| {
-        let size = if entry.ends_with("</DeleteMarker>") { None } else { Some(element(entry, "Size")?.parse().ok()?) };
-        let id = element(entry, "VersionId")?;
-        let time = parse_time(&element(entry, "LastModified")?)?;
-        Some((element(entry, "Key")?, Version { id, time, size }))
-    })
+/// The response of `ListObjectVersions`. Versions and delete markers are interleaved, and their order matters.
+#[derive(Deserialize)]
+struct Listing {
+    #[serde(rename = "$value", default)]
+    elements: Vec<Element>,
+}
+
+#[derive(Deserialize)]
+enum Element {
+    Version(Entry),
+    DeleteMarker(Entry),
+    IsTruncated(bool),
+    NextKeyMarker(String),
+    NextVersionIdMarker(String),
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    key: String,
+    version_id: String,
+    last_modified: String,
+    size: Option<u64>,
+}
+
+/// One page of a listing.
+struct Page {
+    versions: Vec<(String, Version)>,
+    /// The key and the version after which the next page starts, if there is one.
+    next: Option<[String; 2]>,
+}
+
+/// Fails at a malformed entry, since skipping it would present an older version as the current one.
+fn parse(xml: &str) -> Result<Page, Fault> {
+    let mut versions = Vec::new();
+    let mut is_truncated = None;
+    let mut next_key = String::new();
+    let mut next_version = String::new();
+    for element in s3::parse::<Listing>(xml)?.elements {
+        match element {
+            Element::Version(Entry { key, size: None, .. }) => return Err(s3::malformed(format!("{key:?} has no size"))),
+            Element::Version(entry) => versions.push(entry.parse()?),
+            Element::DeleteMarker(entry) => versions.push(Entry { size: None, ..entry }.parse()?),
+            Element::IsTruncated(flag) => is_truncated = Some(flag),
+            Element::NextKeyMarker(key) => next_key = key,
+            Element::NextVersionIdMarker(version) => next_version = version,
+            Element::Other => {}
+        }
+    }
+    let is_truncated = is_truncated.ok_or_else(|| s3::malformed("it is not a listing"))?;
+    Ok(Page { versions, next: is_truncated.then_some([next_key, next_version]) })
+}
+
+impl Entry {
+    fn parse(self) -> Result<(String, Version), Fault> {
+        let Self { key, version_id: id, last_modified, size } = self;
+        let time = parse_time(&last_modified).ok_or_else(|| s3::malformed(format!("{key:?} has an invalid time")))?;
+        Ok((key, Version { id, time, size }))
+    }
 }
 
 fn read_only<'a, T>() -> Reply<'a, T> {
@@ -149,5 +202,44 @@ impl Backend for VersionsAt {
 
     fn detects_stalls(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LISTING: &str = "<?xml version=\"1.0\"?>
+        <ListVersionsResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">
+          <Name>bucket</Name><Prefix/><IsTruncated>true</IsTruncated>
+          <NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker></NextVersionIdMarker>
+          <Version><Key>a&amp;b</Key><VersionId>3</VersionId><LastModified>2027-01-03T00:00:00.000Z</LastModified>
+            <Size>7</Size><Owner><ID>me</ID></Owner></Version>
+          <DeleteMarker><Key>b</Key><VersionId>2</VersionId><LastModified>2027-01-02T00:00:00Z</LastModified></DeleteMarker>
+          <CommonPrefixes><Prefix>c/</Prefix></CommonPrefixes>
+          <Version><Key>b</Key><VersionId>1</VersionId><LastModified>2027-01-01T00:00:00Z</LastModified><Size>0</Size></Version>
+        </ListVersionsResult>";
+
+    #[test]
+    fn versions_and_delete_markers_keep_their_order() {
+        let Page { versions, next } = parse(LISTING).unwrap();
+        let found: Vec<_> = versions.iter().map(|(key, version)| (&**key, &*version.id, version.size)).collect();
+        assert_eq!(found, [("a&b", "3", Some(7)), ("b", "2", None), ("b", "1", Some(0))]);
+        assert_eq!(next, Some(["b".to_owned(), String::new()]));
+    }
+
+    #[test]
+    fn a_malformed_entry_is_an_error() {
+        let damage = [
+            ("<Size>7</Size>", ""),
+            ("<Size>7", "<Size>seven"),
+            ("<VersionId>2</VersionId>", ""),
+            ("2027-01-02", "yesterday"),
+            ("<IsTruncated>true</IsTruncated>", ""),
+            ("</ListVersionsResult>", ""),
+        ];
+        for (intact, damaged) in damage {
+            assert!(parse(&LISTING.replace(intact, damaged)).is_err(), "{intact}");
+        }
     }
 }

@@ -13,6 +13,7 @@ use types::{FileKind, Name, SnapshotId};
 use super::{At, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::summary;
 use crate::transfer::{Download, DownloadReport};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
@@ -108,8 +109,8 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
 }
 
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
-    let mut line = format!("downloaded {}", report.copied.line());
-    let mut value = report.copied.value();
+    let mut line = format!("downloaded {}", summary::counts_line(report.copied));
+    let mut value = summary::counts_value(report.copied);
     add_warnings(&report.warnings, &mut line, &mut value);
     value.insert("failed".to_owned(), report.failed.into());
     output.summary(line, &value.into())

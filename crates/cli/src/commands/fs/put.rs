@@ -12,6 +12,7 @@ use super::destination::{Destination, Location};
 use super::{new_inode, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::summary;
 use crate::transfer::{Report, Upload, read_stream, write_all};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
@@ -137,8 +138,8 @@ fn is_directory(path: &Path) -> Result<bool, CliError> {
 }
 
 fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
-    let mut line = format!("uploaded {}", report.copied.line());
-    let mut value = report.copied.value();
+    let mut line = format!("uploaded {}", summary::counts_line(report.copied));
+    let mut value = summary::counts_value(report.copied);
     value.insert("changed_while_read".to_owned(), report.changed.into());
     value.insert("failed".to_owned(), report.failed.into());
     if report.changed > 0 {

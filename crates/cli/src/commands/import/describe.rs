@@ -1,10 +1,11 @@
 //! Restore jobs as text and JSON.
 
 use client::printable;
+use restore::Counts;
 use serde_json::{Value, json};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 
-use crate::ui::summary::Copied;
+use crate::ui::summary::{counts_line, counts_value};
 use crate::ui::text;
 
 fn destination(job: &RestoreJob) -> String {
@@ -14,10 +15,10 @@ fn destination(job: &RestoreJob) -> String {
     }
 }
 
-fn copied(counts: Option<v1::RestoreCounts>) -> Copied {
+fn copied(counts: Option<v1::RestoreCounts>) -> Counts {
     let v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes } =
         counts.unwrap_or_default();
-    Copied { files, directories, symlinks, specials: special_files, links: hard_links, bytes }
+    Counts { directories, files, symlinks, special_files, hard_links, bytes }
 }
 
 /// Describes how much a job has restored.
@@ -26,7 +27,7 @@ pub fn counts(job: &RestoreJob) -> String {
         return format!("{} left to download", text::bytes(job.tiered_bytes));
     }
     let failed = if job.failed == 0 { String::new() } else { format!("; {} failed", job.failed) };
-    format!("{}{failed}", copied(job.restored).line())
+    format!("{}{failed}", counts_line(copied(job.restored)))
 }
 
 /// Says that a recovery which has stopped early leaves the old cluster fenced.
@@ -54,7 +55,7 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
     };
     let sources: Vec<_> = job.sources.iter().map(source).collect();
     let origin = if sources.is_empty() { printable(job.url.as_bytes()) } else { sources.join(", ") };
-    let restored = format!("restored {} from {origin}", copied(job.restored).line());
+    let restored = format!("restored {} from {origin}", counts_line(copied(job.restored)));
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
             Some(format!("{restored} to {}", destination(job)))
@@ -94,12 +95,12 @@ pub fn value(job: &RestoreJob) -> Value {
     let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
     let time = |time: Option<v1::Timestamp>| time.and_then(|time| time.try_into().ok()).map(text::exact_time);
-    let mut value = copied(job.restored).value();
+    let mut value = counts_value(copied(job.restored));
     let fields = [
         ("url", json!(job.url)),
         ("destination", json!(matches!(job.scope, Some(restore_job::Scope::Path(_))).then(|| destination(job)))),
         ("sources", job.sources.iter().map(source).collect()),
-        ("total", copied(job.total).value().into()),
+        ("total", counts_value(copied(job.total)).into()),
         ("by_node", by_node.collect()),
         ("failed", json!(job.failed)),
         ("failures", json!(job.failures)),

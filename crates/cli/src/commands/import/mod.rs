@@ -1,7 +1,6 @@
 //! Jobs that restore into the cluster: `cluster recover` and `restore --to-cluster`. The result of
 //! `snapshot restore` has the same form.
 
-mod choose;
 mod describe;
 mod recover;
 
@@ -11,6 +10,7 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 
 use client::{Client, printable};
+use restore::Report;
 use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
@@ -18,6 +18,7 @@ use self::describe::summary;
 pub use self::describe::{counts, fence_note, value};
 pub use self::recover::{Recover, recover};
 use super::job;
+use super::repo::kits::Opened;
 use super::repo::open::BackupOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -31,9 +32,10 @@ pub enum Until {
     Ended,
 }
 
-/// Restores `path`, or else the whole backup, as `destination` in the cluster.
+/// Restores `path`, or else the whole backup, as `destination` in the cluster. The others of `all` supply lost blocks.
 pub async fn restore(
     source: &BackupOptions,
+    all: &[Opened],
     path: Option<&OsStr>,
     destination: &OsStr,
     detach: bool,
@@ -54,7 +56,11 @@ pub async fn restore(
         destination: destination.as_bytes().to_vec().into(),
     });
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));
-    let job = client.start_restore(source.repository.grant(key, scope).await?).await?;
+    let mut request = source.repository.grant(key, scope).await?;
+    for other in all.iter().filter(|other| other.repository.id() != repository.id()) {
+        request.fallbacks.push(other.options.fallback().await?);
+    }
+    let job = client.start_restore(request).await?;
     Box::pin(job::follow(&job, detach, &client, &mut invocation.output)).await
 }
 
@@ -82,13 +88,6 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
     job.warnings.iter().chain(&fence_note(&job)).for_each(|warning| warn(output.format(), warning));
     output.summary(summary(&job).unwrap_or_else(|| job::status_line(&described)), &job::value(&described, &[]))?;
     job::check_outcome(&described)?;
-    match job.failed {
-        0 => Ok(()),
-        failed if failed == job.unreadable => Err(CliError::PartialBackup {
-            files: job.failed,
-            advice: "restore older versions with --backup and --to-cluster",
-        }),
-        failed if failed == job.damaged + job.unreadable => Err(CliError::Damaged { failed: job.failed }),
-        _ => Err(CliError::Partial { failed: job.failed, what: "path" }),
-    }
+    let report = Report { failed: job.failed, damaged: job.damaged, unreadable: job.unreadable, ..Report::default() };
+    super::restore::outcome(&report, "restore older versions with --backup and --to-cluster")
 }

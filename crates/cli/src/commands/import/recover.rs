@@ -9,10 +9,10 @@ use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
-use super::choose::newest_site;
 use super::{Until, wait};
 use crate::commands::job;
 use crate::commands::repo::kit::{KIT_MODE, check_kit_path};
+use crate::commands::repo::kits::newest_site;
 use crate::commands::repo::open::{RepositoryOptions, read_kit};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -45,13 +45,20 @@ pub struct Recover {
 pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let mut others = arguments.repository.each()?;
-    let newest =
-        if others.len() > 1 { Box::pin(newest_site(&others, arguments.at, &invocation.output)).await? } else { 0 };
+    let (newest, answering) = match others.len() {
+        1 => (0, Vec::new()),
+        _ => Box::pin(newest_site(&others, arguments.at, &invocation.output)).await?,
+    };
+    let mut fallbacks = Vec::new();
+    for other in answering.into_iter().filter_map(|index| others.get(index)) {
+        fallbacks.push(other.fallback().await?);
+    }
     let options = others.remove(newest);
     let adopt = !arguments.no_adopt;
     let at = arguments.at.map(Into::into);
     let cluster = v1::RecoverCluster { adopt, instant: arguments.instant, at, has_kit: options.kit()?.is_some() };
-    let request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
+    let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
+    request.fallbacks = fallbacks;
     if let Some(kit) = options.kit()?.filter(|_| adopt)
         && let Some(advice) = renew_kit(kit, arguments.new_kit.as_deref(), &request)?
     {

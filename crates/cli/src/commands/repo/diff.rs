@@ -12,7 +12,7 @@ use serde_json::json;
 use types::FileKind;
 
 use super::open::{BackupSelector, RepositoryOptions};
-use super::spool::Spool;
+use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
@@ -40,7 +40,7 @@ pub struct Arguments {
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let repository = self.repository.open_head(&invocation.output).await?;
-        let spool = Spool::new();
+        let spool = Spool::default();
         let old = Box::pin(self.plan(&repository, self.old, spool.options("old"))).await?;
         let new = Box::pin(self.plan(&repository, self.new, spool.options("new"))).await?;
         let Some(mut diff) = Diff::new(old.as_ref(), new.as_ref()).await? else {

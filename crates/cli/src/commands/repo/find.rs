@@ -8,7 +8,7 @@ use runtime::Files;
 use serde_json::json;
 
 use super::open::BackupsOptions;
-use super::spool::Spool;
+use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
@@ -31,7 +31,7 @@ impl Arguments {
         let pattern = Pattern::new(&self.pattern, self.ignore_case).map_err(RestoreError::from)?;
         let (repository, backups) = self.source.open(&invocation.output).await?;
         let width = backups.iter().map(|backup| backup.policy.len()).max().unwrap_or(0);
-        let spool = Spool::new();
+        let spool = Spool::default();
         let mut matches =
             Matches::find(&repository, backups, &pattern, &Files::real(), &spool.options("names")).await?;
         let mut is_found = false;

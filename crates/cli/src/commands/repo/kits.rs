@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use repo::{BackupInfo, Listed, Repository};
+use repo::{Listed, Repository};
+use restore::sites::{self, Choice, Newest};
 use runtime::Clock;
+use types::Timestamp;
 
 use super::open::{BackupOptions, RepositoryOptions};
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
+use crate::ui::text;
 
 /// How long the other sites may take once one has answered.
 const GRACE: Duration = Duration::from_secs(20);
@@ -28,11 +31,11 @@ pub struct Copies {
     /// Selects each copy, the preferred one first.
     pub sources: Vec<BackupOptions>,
     /// All readable repositories, if there are several kits.
-    pub repositories: Vec<Repository<Listed>>,
+    pub opened: Vec<Opened>,
 }
 
 /// Opens repositories concurrently, and warns about those that fail or lag. Fails only if all do.
-pub async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Opened>, CliError> {
+async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Opened>, CliError> {
     let open = |(index, options): (usize, RepositoryOptions)| async move {
         let repository = Box::pin(options.open_head(output)).await;
         (index, options, repository)
@@ -66,15 +69,19 @@ pub async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec
 pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copies, CliError> {
     let kits = wanted.repository.each()?;
     if kits.len() < 2 {
-        return Ok(Copies { sources: vec![wanted.clone()], repositories: Vec::new() });
+        return Ok(Copies { sources: vec![wanted.clone()], opened: Vec::new() });
     }
     let opened = open_all(&kits, output).await?;
-    let mut found = Vec::<(BackupInfo, usize, BackupOptions)>::new();
+    let mut found = Vec::new();
+    let mut backups = Vec::new();
     let mut failure = None;
     for site in opened.iter().filter(|site| site.index == 0 || !wanted.is_numbered()) {
         let source = wanted.at_repository(site.options.clone(), None);
         match Box::pin(source.open(output)).await {
-            Ok((_, backup)) => found.push((backup.info().clone(), site.index, source)),
+            Ok((_, backup)) => {
+                found.push((site.index, source));
+                backups.push(backup.info().clone());
+            }
             Err(error @ CliError::Usage { .. }) => return Err(error),
             Err(error) => {
                 warn(output.format(), &format!("{}: {error}", label(&site.options)));
@@ -83,27 +90,66 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
         }
     }
     let usage = |message: &str| CliError::Usage { message: message.to_owned() };
-    let rank = |(info, index, _): &&(BackupInfo, usize, BackupOptions)| {
-        (std::cmp::Reverse(info.snapshot_time), info.unreadable.len(), *index)
-    };
-    let Some((best, index, source)) = found.iter().min_by_key(rank) else {
+    let newest = sites::newest_backup(&backups);
+    let Some((best, (index, source))) = newest.and_then(|newest| backups.get(newest).zip(found.get(newest))) else {
         return Err(
             failure.unwrap_or_else(|| usage("--backup is a number at the first kit's site: give another first"))
         );
     };
-    if found.iter().any(|(info, ..)| info.policy != best.policy) {
+    if backups.iter().any(|info| info.policy != best.policy) {
         return Err(usage("the repositories have backups of several policies: choose one with --policy"));
     }
     let mut sources = vec![source.clone()];
     for site in opened.iter().filter(|site| site.index != *index) {
-        let is_copy = |info: &&BackupInfo| info.has_same_origin(best) && info.snapshot_time == best.snapshot_time;
-        let copy = site.repository.backups().iter().find(is_copy);
-        sources.extend(copy.map(|copy| wanted.at_repository(site.options.clone(), Some(copy.epoch))));
+        let copy = sites::copy_of(best, &site.repository);
+        sources.extend(copy.map(|epoch| wanted.at_repository(site.options.clone(), Some(epoch))));
     }
-    Ok(Copies { sources, repositories: opened.into_iter().map(|site| site.repository).collect() })
+    Ok(Copies { sources, opened })
 }
 
 /// Names a repository in messages.
 pub fn label(options: &RepositoryOptions) -> String {
     options.kit().ok().flatten().map_or_else(|| "the repository".to_owned(), |kit| kit.display().to_string())
+}
+
+/// Returns the index of the kit to recover a cluster from, and of the others whose sites have answered.
+pub async fn newest_site(
+    kits: &[RepositoryOptions],
+    until: Option<Timestamp>,
+    output: &Output,
+) -> Result<(usize, Vec<usize>), CliError> {
+    let show = |warning: String| warn(output.format(), &warning);
+    let opened = open_all(kits, output).await?;
+    let mut surveyed = Vec::new();
+    let mut candidates = Vec::new();
+    for site in &opened {
+        match Box::pin(sites::survey(label(&site.options), &site.repository, until, show)).await {
+            Ok(candidate) => {
+                surveyed.push(site);
+                candidates.push(candidate);
+            }
+            Err(error) => show(format!("{}: {error}; it may have newer recovery points", label(&site.options))),
+        }
+    }
+    let describe = |Newest { policy, kit, time }: &Newest| {
+        format!("policy {policy} is newest at {kit} ({})", text::exact_time(*time))
+    };
+    let choice = sites::newest_site(&candidates).map_err(|error| CliError::Usage {
+        message: format!(
+            "{error}: {}. Run `holdfast cluster recover --kit {}`, then for the other policies `holdfast restore --kit \
+             KIT --policy NAME --to-cluster PATH` and `holdfast site adopt`",
+            error.newest.iter().map(describe).collect::<Vec<_>>().join("; "),
+            error.best
+        ),
+    })?;
+    let mut chosen = 0;
+    if let Some(Choice { index, behind }) = choice
+        && let Some(site) = surveyed.get(index)
+    {
+        chosen = site.index;
+        for state in &behind {
+            show(format!("{}: {} may lack the changes of its last interval", describe(state), label(&site.options)));
+        }
+    }
+    Ok((chosen, opened.iter().map(|site| site.index).filter(|index| *index != chosen).collect()))
 }

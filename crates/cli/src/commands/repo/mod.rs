@@ -14,8 +14,7 @@ mod mount;
 pub(super) mod open;
 mod points;
 pub(super) mod prune;
-pub(super) mod spool;
-mod stats;
+pub(super) mod stats;
 pub(super) mod verify;
 
 use clap::Subcommand;

@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, BackupInfo, Journals, Listed, RebuildOptions, RecoveryKit, RepoError, Repository, Unlock};
-use runtime::{Clock, Files, Seed, blocking};
+use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
+use runtime::{Clock, Files, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
-use super::spool::Spool;
+use restore::Spool;
+use restore::sites::is_before;
 use crate::commands::site::{AccessOptions, SiteOptions};
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
@@ -133,6 +134,20 @@ impl RepositoryOptions {
         key: Option<(types::RepositoryId, repo::PrivateKey)>,
         scope: wire::v1::start_restore_request::Scope,
     ) -> Result<wire::v1::StartRestoreRequest, CliError> {
+        let wire::v1::RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
+        let scope = Some(scope);
+        Ok(wire::v1::StartRestoreRequest { url, settings, repository, private_key, credentials, scope, ..Default::default() })
+    }
+
+    /// Lets the nodes read the blocks that a job's own repository has lost from this one.
+    pub async fn fallback(&self) -> Result<wire::v1::RepositoryGrant, CliError> {
+        self.access_to(None).await
+    }
+
+    async fn access_to(
+        &self,
+        key: Option<(types::RepositoryId, repo::PrivateKey)>,
+    ) -> Result<wire::v1::RepositoryGrant, CliError> {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
             let message =
                 "--at-commit and --version-at apply only to restores into a local directory; see --at".to_owned();
@@ -149,14 +164,12 @@ impl RepositoryOptions {
                 (opened.id(), opened.private_key().ok_or_else(usage)?.clone())
             }
         };
-        Ok(wire::v1::StartRestoreRequest {
+        Ok(wire::v1::RepositoryGrant {
             url: location.to_string(),
             settings: Some(settings.into()),
             repository: repository.to_string(),
             private_key: private.expose().to_vec().into(),
             credentials: SiteOptions::from((*self.access).clone()).credentials(&location)?.encode().into(),
-            scope: Some(scope),
-            site: None,
         })
     }
 
@@ -221,7 +234,7 @@ impl BackupOptions {
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
             if let Some(interval) = journals.newest(&found, self.backup.at)? {
-                let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir: Spool::new_path() };
+                let options = Spool::for_replay();
                 repository = Box::pin(journals.replay(&repository, interval, &options)).await?.0;
                 found = journals.anchor(interval.journal).cloned().unwrap_or(found);
             }
@@ -300,24 +313,6 @@ impl BackupSelector {
             ),
         }
     }
-}
-
-/// A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
-pub fn is_before(time: Timestamp, at: Timestamp) -> bool {
-    time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds)
-}
-
-/// Checks that the newest interval after a backup can be replayed. Returns its time and its journal's period.
-pub async fn replay_newest(
-    repository: &Repository<Listed>,
-    journals: &Journals,
-    backup: &BackupInfo,
-    until: Option<Timestamp>,
-) -> Result<Option<(Timestamp, Duration)>, RepoError> {
-    let Some(interval) = journals.newest(backup, until)? else { return Ok(None) };
-    let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir: Spool::new_path() };
-    let (_, chain) = Box::pin(journals.replay(repository, interval, &options)).await?;
-    Ok(Some((interval.time, chain.last.period)))
 }
 
 /// Returns a site's location and settings. A plain `url` inherits the settings in `kit_url` if both have the same

@@ -9,7 +9,7 @@ use serde_json::json;
 use site::{DATA_PREFIX, Site};
 
 use super::open::BackupsOptions;
-use super::spool::Spool;
+use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -46,23 +46,23 @@ impl Arguments {
         let mut values = Vec::new();
         for (policy, backup) in newest {
             let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
-            let spool = Spool::new();
+            let spool = Spool::default();
             let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
             let summary = plan.summary().await?;
             lines.push(format!(
                 "backup {} of {policy}: {}, {}, {} to restore",
                 backup.epoch,
-                text::count(summary.files, "file", "files"),
-                text::count(summary.directories, "directory", "directories"),
-                text::bytes(summary.bytes)
+                text::count(summary.restored.files, "file", "files"),
+                text::count(summary.restored.directories, "directory", "directories"),
+                text::bytes(summary.restored.bytes)
             ));
             values.push(json!({
                 "backup": backup.epoch,
                 "policy": policy,
-                "files": summary.files,
-                "directories": summary.directories,
-                "symlinks": summary.symlinks,
-                "bytes": summary.bytes,
+                "files": summary.restored.files,
+                "directories": summary.restored.directories,
+                "symlinks": summary.restored.symlinks,
+                "bytes": summary.restored.bytes,
             }));
         }
         let value = json!({

@@ -8,12 +8,12 @@ use types::{ErrorKind, FileKind};
 use wire::Failure;
 
 use crate::ui::progress::Progress;
-use crate::ui::summary::Copied;
+use restore::Counts;
 
 /// The result of an upload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    pub copied: Copied,
+    pub copied: Counts,
     /// Files that were modified while being read.
     pub changed: u64,
     pub failed: u64,
@@ -40,7 +40,7 @@ impl Tally {
             FileKind::File => copied.files += 1,
             FileKind::Directory => copied.directories += 1,
             FileKind::Symlink => copied.symlinks += 1,
-            FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => copied.specials += 1,
+            FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => copied.special_files += 1,
         }
         copied.bytes += bytes;
     }
@@ -48,7 +48,7 @@ impl Tally {
     /// Counts a created hard link.
     pub fn linked(&mut self) {
         self.progress.add_file();
-        self.report.copied.links += 1;
+        self.report.copied.hard_links += 1;
     }
 
     /// Prints and counts a failure.

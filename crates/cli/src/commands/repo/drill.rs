@@ -2,22 +2,22 @@
 //!
 //! The sample is read as in a disaster, with the kit and this machine's credentials, and is never written to disk.
 
-mod sample;
-
 use std::collections::BTreeSet;
 
 use clap::Args;
-use client::{Session, printable};
+use client::{Client, FilePath, LastLink, Parts, Session, printable};
 use futures::{StreamExt as _, stream};
 use repo::{BackupInfo, Listed, Repository};
+use restore::RelativePath;
 use restore::browse::BlockCache;
+use restore::drill::{self, Checker, choose};
+use restore::sites::replay_newest;
 use runtime::Tasks;
 use serde_json::json;
-use types::{ErrorKind, Policy, Site, SnapshotId};
+use types::{ErrorKind, Lin, Policy, Site, SnapshotId};
 use wire::v1;
 
-use self::sample::{Checker, choose};
-use super::open::{RepositoryOptions, replay_newest};
+use super::open::RepositoryOptions;
 use crate::commands::site::site_of_kit;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -156,7 +156,8 @@ impl Drill<'_> {
         let sample = Box::pin(choose(repository, info, sample as usize, max_bytes)).await?;
         let backup = repository.at(info.set, info.epoch)?;
         let cache = BlockCache::new(self.tasks.clone());
-        let checker = &Checker { backup, cache, client: self.session.client().clone(), snapshot };
+        let original = snapshot.map(|snapshot| Original { client: self.session.client().clone(), snapshot });
+        let checker = &Checker { backup, cache, snapshot: original };
         let checks = stream::iter(&sample).map(|item| async move { (item, Box::pin(checker.check(item)).await) });
         let mut checks = checks.buffer_unordered(CHECKS_MAX);
         while let Some((item, result)) = checks.next().await {
@@ -188,5 +189,37 @@ impl Drill<'_> {
     fn fail(&mut self, failure: String) {
         warn(self.output.format(), &failure);
         self.failures.push(failure);
+    }
+}
+
+/// A snapshot in the cluster.
+struct Original {
+    client: Client,
+    snapshot: SnapshotId,
+}
+
+impl drill::Snapshot for Original {
+    type Error = CliError;
+
+    async fn inode(&self, path: &RelativePath) -> Result<Option<drill::Inode>, CliError> {
+        let snapshot = Some(self.snapshot);
+        let found = match self.client.resolve(&FilePath::new(path.absolute())?, LastLink::Keep, snapshot).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            found => found?,
+        };
+        let client::Inode { attributes, target, device, xattrs, .. } =
+            self.client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
+        Ok(Some(drill::Inode { attributes, target, device, xattrs }))
+    }
+
+    async fn read(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>, CliError> {
+        let mut reader = self.client.read_file(lin, Some(self.snapshot)).await?.within(start..start + u64::from(length));
+        let mut bytes = Vec::with_capacity(length as usize);
+        while let Some(piece) = reader.next().await? {
+            bytes.resize(usize::try_from(piece.offset - start).unwrap_or_default(), 0);
+            bytes.extend_from_slice(&piece.bytes);
+        }
+        bytes.resize(length as usize, 0);
+        Ok(bytes)
     }
 }

@@ -2,19 +2,28 @@
 
 use std::path::PathBuf;
 
-use restore::RestoreOptions;
+use repo::RebuildOptions;
 use runtime::{Files, Seed};
+
+use crate::RestoreOptions;
 
 /// Holds spilled file lists and rebuilt tables. It is removed on drop, also after an error or signal.
 pub struct Spool(PathBuf);
 
-impl Spool {
-    pub fn new() -> Self {
+impl Default for Spool {
+    fn default() -> Self {
         Self(Self::new_path())
+    }
+}
+
+impl Spool {
+    /// Returns the options for replaying a journal. The result removes its own directory.
+    pub fn for_replay() -> RebuildOptions {
+        RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir: Self::new_path() }
     }
 
     /// Returns a path for a temporary directory. It is random, so that another user cannot create it in advance.
-    pub fn new_path() -> PathBuf {
+    fn new_path() -> PathBuf {
         std::env::temp_dir().join(format!("holdfast-restore-{}", Seed::from_os().uuid()))
     }
 

@@ -1,23 +1,22 @@
-//! Chooses the sample of a drill, and compares each path in it with the snapshot.
+//! Restore drills: chooses a sample of a backup, and compares each path in it with the snapshot that was backed up.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use client::{Client, FilePath, Inode, LastLink, Parts};
-use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository};
-use restore::browse::{BlockCache, Diff, Difference, FileReader};
-use restore::{Plan, RelativePath, Selection, Source};
+use bytes::Bytes;
+use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
 use runtime::{Files, Seed};
-use types::{ErrorKind, FileKind, Lin, SnapshotId};
+use types::{Attributes, Device, FileKind, Lin};
 
-use crate::commands::repo::spool::Spool;
-use crate::error::CliError;
+use crate::browse::{BlockCache, Diff, Difference, FileReader};
+use crate::{Plan, RelativePath, RestoreError, Selection, Source, Spool};
 
 /// Bytes compared at a time.
 const CHUNK: u32 = 8 << 20;
 
 /// A path in the sample.
 pub struct Item {
+    /// Its path in the backup.
     pub path: RelativePath,
     inode: InodeRecord,
     /// The part of a regular file to restore; empty for other types.
@@ -30,8 +29,8 @@ pub async fn choose(
     info: &BackupInfo,
     count: usize,
     mut bytes_max: u64,
-) -> Result<Vec<Item>, CliError> {
-    let spool = Spool::new();
+) -> Result<Vec<Item>, RestoreError> {
+    let spool = Spool::default();
     let seed = Seed::from_os();
     let source = Source { repository: repository.clone(), set: info.set, epoch: info.epoch };
     let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
@@ -53,33 +52,61 @@ pub async fn choose(
     for Item { range, .. } in &mut sample {
         let length = range.end.min(bytes_max.div_ceil(left));
         let start = seed.below((range.end - length).saturating_add(1));
-        (*range, bytes_max, left) = (start..start + length, bytes_max - length, left - 1);
+        *range = start..start + length;
+        bytes_max -= length;
+        left -= 1;
     }
     // Neighbouring small files share a request.
     sample.sort_by(|first, second| first.path.cmp(&second.path));
     Ok(sample)
 }
 
-/// Restores paths of one backup.
-pub struct Checker {
-    pub backup: Backup,
-    pub cache: Arc<BlockCache>,
-    pub client: Client,
-    /// What to compare them with.
-    pub snapshot: Option<SnapshotId>,
+/// The snapshot that a backup is a copy of.
+pub trait Snapshot {
+    /// Why it, or the backup, cannot be read.
+    type Error: From<RepoError> + From<RestoreError>;
+
+    /// Returns the inode at a path, if there is one.
+    fn inode(&self, path: &RelativePath) -> impl Future<Output = Result<Option<Inode>, Self::Error>>;
+
+    /// Reads `length` bytes of a file, with zeros for its holes.
+    fn read(&self, lin: Lin, start: u64, length: u32) -> impl Future<Output = Result<Vec<u8>, Self::Error>>;
 }
 
-impl Checker {
+/// An inode of a [`Snapshot`].
+pub struct Inode {
+    /// Its attributes.
+    pub attributes: Attributes,
+    /// The target of a symbolic link.
+    pub target: Bytes,
+    /// The number of a device.
+    pub device: Option<Device>,
+    /// Its extended attributes.
+    pub xattrs: Vec<(Bytes, Bytes)>,
+}
+
+/// Restores paths of one backup, without writing them.
+pub struct Checker<S> {
+    /// The backup.
+    pub backup: Backup,
+    /// The cache for its blocks.
+    pub cache: Arc<BlockCache>,
+    /// What to compare them with. Without it, only their digests are verified.
+    pub snapshot: Option<S>,
+}
+
+impl<S: Snapshot> Checker<S> {
     /// Restores an item, and describes how it differs from the snapshot, if it does.
-    pub async fn check(&self, item: &Item) -> Result<Option<&'static str>, CliError> {
+    pub async fn check(&self, item: &Item) -> Result<Option<&'static str>, S::Error> {
         let Some(entry) = self.backup.lookup(item.path.components().collect()).await? else {
             return Ok(Some("it is listed but cannot be looked up"));
         };
-        let original = match self.original(item).await {
-            Err(CliError::Client(error)) if error.kind() == ErrorKind::NotFound => {
-                return Ok(Some("the snapshot has no such path"));
-            }
-            original => original?,
+        let original = match &self.snapshot {
+            Some(snapshot) => match snapshot.inode(&item.path).await? {
+                None => return Ok(Some("the snapshot has no such path")),
+                found => found,
+            },
+            None => None,
         };
         if original.as_ref().is_some_and(|original| !has_same_metadata(&item.inode, original)) {
             return Ok(Some("its metadata differs from the snapshot"));
@@ -101,44 +128,27 @@ impl Checker {
         }
     }
 
-    async fn original(&self, item: &Item) -> Result<Option<Inode>, CliError> {
-        let Some(snapshot) = self.snapshot else { return Ok(None) };
-        let found = self.client.resolve(&FilePath::new(item.path.absolute())?, LastLink::Keep, Some(snapshot)).await?;
-        Ok(Some(self.client.describe(found.lin, Parts { xattrs: true, content: false }, Some(snapshot)).await?))
-    }
-
     async fn check_content(
         &self,
         item: &Item,
         lin: Lin,
         original: Option<Lin>,
-    ) -> Result<Option<&'static str>, CliError> {
+    ) -> Result<Option<&'static str>, S::Error> {
         let reader = FileReader::open(&self.backup, lin, item.inode.size, &self.cache)?;
         for start in item.range.clone().step_by(CHUNK as usize) {
             let length = u32::try_from(item.range.end - start).map_or(CHUNK, |rest| rest.min(CHUNK));
             let restored = reader.read(start, length).await?;
-            if let Some(original) = original
-                && restored != self.read_original(original, start, length).await?
+            if let Some((snapshot, original)) = self.snapshot.as_ref().zip(original)
+                && restored != snapshot.read(original, start, length).await?
             {
                 return Ok(Some("its content differs from the snapshot"));
             }
         }
         Ok(None)
     }
-
-    async fn read_original(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>, CliError> {
-        let mut reader = self.client.read_file(lin, self.snapshot).await?.within(start..start + u64::from(length));
-        let mut bytes = Vec::with_capacity(length as usize);
-        while let Some(piece) = reader.next().await? {
-            bytes.resize(usize::try_from(piece.offset - start).unwrap_or_default(), 0);
-            bytes.extend_from_slice(&piece.bytes);
-        }
-        bytes.resize(length as usize, 0);
-        Ok(bytes)
-    }
 }
 
-fn has_same_metadata(saved: &InodeRecord, Inode { attributes: now, target, device, xattrs, .. }: &Inode) -> bool {
+fn has_same_metadata(saved: &InodeRecord, Inode { attributes: now, target, device, xattrs }: &Inode) -> bool {
     (saved.kind, saved.mode, saved.uid, saved.gid, saved.mtime) == (now.kind, now.mode, now.uid, now.gid, now.mtime)
         && (saved.kind != FileKind::File || saved.size == now.size)
         && (saved.kind != FileKind::Symlink || saved.target == *target)

@@ -1,0 +1,213 @@
+//! Recalls and pins on the replicated state alone, without Raft, a network or a site.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use backup::{BlockReadError, BlockSource, Keys, Sites};
+use bytes::Bytes;
+use cluster::ClusterError;
+use control::LocalCluster;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::{Clock, Files, Seed};
+use types::{
+    BlockId, BlockLocation, Change, CloudCopy, CommitReference, Content, Create, Epoch, ErrorKind, Extent, FileKind,
+    Generation, JobOperation, Lin, MaintenanceStep, Name, NewExtent, NewInode, NewLocation, NewNode, NewReplicas,
+    Operation, Outcome, PgId, Registration, Relocation, ReplicaSet, RepositoryId, SessionId, SiteId, VolumeId,
+};
+use wire::{Failure, v1};
+
+use crate::{CloudTier, Mover, Totals, TierContext, Tiering, set_pin};
+
+const LENGTH: u32 = 1 << 20;
+
+/// A node whose recalls change the state as real ones do, but copy nothing.
+struct Node {
+    cluster: LocalCluster,
+    session: SessionId,
+    site: SiteId,
+    sequence: AtomicU64,
+    /// The blocks that the site has lost.
+    lost: Mutex<BTreeSet<BlockId>>,
+    /// How many more recalls fail for lack of a quorum.
+    outages: AtomicU64,
+    /// The placement group of each recall.
+    recalls: Mutex<Vec<PgId>>,
+}
+
+impl Node {
+    fn start() -> (Arc<Self>, Tiering) {
+        let cluster = LocalCluster::default();
+        let seed = Seed::fixed(1);
+        let register = |registration| cluster.apply(None, Operation::Register(registration)).unwrap();
+        let volumes = vec![VolumeId(seed.uuid())];
+        let new = NewNode { name: "n1".into(), address: "n1:1".into(), volumes, key_fingerprint: "1".into() };
+        register(Registration::AddNode(new));
+        let node = cluster.view().nodes().unwrap()[0].id;
+        register(Registration::FormPool { replicas: 1, groups: 4, nodes: vec![node] });
+        let site = types::Site::proposed("cold".into(), "file:///cold".into(), RepositoryId(seed.uuid()), Generation::READ_ONLY);
+        register(Registration::AddSite(site.into()));
+        let site = cluster.view().sites().unwrap()[0].id;
+        let head = Some(CommitReference { number: 1, name: "commit".into() });
+        let step = MaintenanceStep::Adopt { generation: Generation(1), credentials: None, epoch: Epoch(1), head };
+        cluster.apply(None, JobOperation::Maintain { site, step }.into()).unwrap();
+        let Ok(Outcome::Session(session)) = cluster.apply(None, Operation::OpenSession { label: "test".into() }) else {
+            panic!("no session")
+        };
+        let state = cluster.state(node.0);
+        let node = Arc::new(Self {
+            cluster,
+            session,
+            site,
+            sequence: AtomicU64::new(1),
+            lost: Mutex::default(),
+            outages: AtomicU64::new(0),
+            recalls: Mutex::default(),
+        });
+        let cloud = CloudTier::new(TierContext {
+            state: state.clone(),
+            blocks: node.clone(),
+            keys: node.clone(),
+            sites: node.clone(),
+            clock: Clock::real(),
+            files: Files::real(),
+            dir: "/nonexistent".into(),
+            cache_bytes: 0,
+        });
+        (node.clone(), Tiering { state, cloud: Arc::new(cloud), mover: node })
+    }
+
+    fn apply(&self, operation: Operation) -> Outcome {
+        self.cluster.apply(None, operation).unwrap()
+    }
+
+    fn new_block(&self) -> BlockId {
+        BlockId { session: self.session, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    fn create(&self, parent: Lin, name: &str, inode: NewInode) -> Lin {
+        let create = Create::new(parent, Name::new(name.to_owned()).unwrap(), inode);
+        let Outcome::Inode(created) = self.apply(Operation::Change(Change::Create(create))) else { panic!("no inode") };
+        created.lin
+    }
+
+    fn directory(&self, name: &str) -> Lin {
+        self.create(Lin::ROOT, name, NewInode::new(FileKind::Directory, 0o700))
+    }
+
+    /// Creates a file of one block.
+    fn file(&self, parent: Lin, name: &str) -> (Lin, Extent) {
+        let group = self.cluster.view().placement_groups().unwrap().remove(0);
+        let block = self.new_block();
+        let digest = block::digest(name.as_bytes());
+        let extent = Extent { offset: 0, length: LENGTH, block, block_offset: 0, block_length: LENGTH, digest, pg: group.id };
+        let content = Content::Extents(vec![NewExtent { extent, pg_version: group.version, acknowledged: ReplicaSet(1) }]);
+        (self.create(parent, name, NewInode { content, size: LENGTH.into(), ..NewInode::new(FileKind::File, 0o600) }), extent)
+    }
+
+    fn tiered_file(&self, parent: Lin, name: &str) -> (Lin, BlockId) {
+        let (lin, Extent { block, digest, pg, .. }) = self.file(parent, name);
+        let copy = CloudCopy { site: self.site, digest, length: LENGTH, address: Bytes::new() };
+        let from = BlockLocation::Replicas { pg, id: block };
+        let relocation = Relocation { block, from, to: NewLocation::Cloud { copy, commit: 1 } };
+        assert_eq!(self.apply(Operation::Relocate(vec![relocation])), Outcome::Remaining(0));
+        (lin, block)
+    }
+
+    fn tiered(&self) -> Vec<BlockId> {
+        self.cluster.view().tiered_blocks(None, 100).unwrap().blocks.into_iter().map(|(block, _)| block).collect()
+    }
+}
+
+impl Mover for Node {
+    fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>> {
+        Box::pin(async move {
+            self.recalls.lock().push(pg);
+            if self.outages.load(Ordering::Relaxed) > 0 {
+                self.outages.fetch_sub(1, Ordering::Relaxed);
+                return Err(Failure::new(ErrorKind::Unavailable, "no_quorum", "no quorum").into());
+            }
+            let view = self.cluster.view();
+            let pg_version = view.placement_group(pg).unwrap().version;
+            let (lost, intact): (Vec<BlockId>, Vec<_>) = blocks.iter().partition(|block| self.lost.lock().contains(block));
+            for &block in &intact {
+                let from = view.block_location(block).unwrap().unwrap();
+                let new = NewReplicas { id: self.new_block(), length: LENGTH, pg, pg_version, acknowledged: ReplicaSet(1) };
+                self.apply(Operation::Relocate(vec![Relocation { block, from, to: NewLocation::Replicas(new) }]));
+            }
+            if lost.is_empty() { Ok(intact.len() as u64) } else { Err(Failure::new(ErrorKind::Corrupt, "site", "lost").into()) }
+        })
+    }
+}
+
+impl BlockSource for Node {
+    fn read(&self, _: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
+        panic!("no test reads a replica")
+    }
+}
+
+impl Keys for Node {
+    fn writer_keys(&self, _: RepositoryId) -> Option<repo::WriterKeys> {
+        None
+    }
+
+    fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {
+        None
+    }
+}
+
+impl Sites for Node {
+    fn open(&self, _: &types::Site) -> Result<site::Site, site::SiteError> {
+        panic!("no test opens a site")
+    }
+}
+
+fn totals() -> Totals {
+    Totals::new(v1::MoveReport::default())
+}
+
+#[tokio::test]
+async fn a_recall_covers_its_tree_and_tries_another_group_after_a_failure() {
+    let (node, tiering) = Node::start();
+    let directory = node.directory("wanted");
+    node.tiered_file(directory, "first");
+    node.tiered_file(directory, "second");
+    node.file(directory, "local");
+    let (_, outside) = node.tiered_file(Lin::ROOT, "outside");
+    node.outages.store(1, Ordering::Relaxed);
+    let totals = totals();
+    Box::pin(tiering.recall(directory, None, &totals)).await.unwrap();
+    assert_eq!(node.tiered(), [outside]);
+    assert_eq!(totals.borrow().moved_bytes, 2 * u64::from(LENGTH));
+    assert_eq!(node.recalls.lock().len(), 2, "both blocks are one batch");
+}
+
+#[tokio::test]
+async fn a_lost_block_fails_only_its_file() {
+    let (node, tiering) = Node::start();
+    let (damaged, lost) = node.tiered_file(Lin::ROOT, "damaged");
+    let (intact, _) = node.tiered_file(Lin::ROOT, "intact");
+    node.lost.lock().insert(lost);
+    let failed = Box::pin(tiering.recall_files(vec![damaged, intact])).await.unwrap();
+    assert_eq!(Vec::from_iter(failed.into_keys()), [damaged]);
+    assert_eq!(node.tiered(), [lost]);
+    assert_eq!(node.recalls.lock().len(), 1, "another group cannot help");
+}
+
+#[tokio::test]
+async fn a_pinned_directory_keeps_its_blocks_from_every_site() {
+    let (node, tiering) = Node::start();
+    let directory = node.directory("pinned");
+    node.file(directory, "file");
+    let tier = async || {
+        let batch = crate::scan::Scan::new(vec![Lin::ROOT], None).next(&*tiering.state).await.unwrap().unwrap();
+        let totals = totals();
+        let result = Box::pin(tiering.tier_batch(&[node.site], batch, &totals)).await;
+        result.map(|()| totals.borrow().pinned_bytes)
+    };
+    node.apply(set_pin(&node.cluster.view(), directory, true).unwrap().into());
+    assert_eq!(tier().await.unwrap(), u64::from(LENGTH));
+    node.apply(set_pin(&node.cluster.view(), directory, false).unwrap().into());
+    assert!(tier().await.unwrap_err().to_string().contains("no read key"));
+}
