@@ -45,7 +45,11 @@ struct Encoded {
 
 impl Grant {
     pub fn encode(&self) -> Vec<u8> {
-        let encoded = Encoded { private_key: *self.private.expose(), credentials: self.credentials.clone(), fallbacks: self.fallbacks.clone() };
+        let encoded = Encoded {
+            private_key: *self.private.expose(),
+            credentials: self.credentials.clone(),
+            fallbacks: self.fallbacks.clone(),
+        };
         serde_json::to_vec(&encoded).expect("a grant serializes to JSON")
     }
 

@@ -175,7 +175,8 @@ impl ImportContext {
 }
 
 fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
-    let v1::StartRestoreRequest { url, settings, repository, private_key, credentials, fallbacks, .. } = request.clone();
+    let v1::StartRestoreRequest { url, settings, repository, private_key, credentials, fallbacks, .. } =
+        request.clone();
     if fallbacks.len() > FALLBACKS_MAX {
         let message = format!("a restore reads from at most {FALLBACKS_MAX} further sites: give fewer kits");
         return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));

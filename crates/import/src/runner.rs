@@ -258,7 +258,14 @@ impl Runner {
         Ok(self.context.update(self.id, publish).await?.0)
     }
 
-    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup, fallbacks: &[Fallback]) -> Result<(), ImportError> {
+    async fn work(
+        &self,
+        worker: Worker,
+        job: &Job,
+        plan: &Plan,
+        backup: &Backup,
+        fallbacks: &[Fallback],
+    ) -> Result<(), ImportError> {
         while let Some(unit) = self.claim(job, worker).await? {
             let items = plan.read(unit).await?;
             let report = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items)).await?;

@@ -30,7 +30,7 @@ use types::{
 };
 use wire::v1::{self, RestorePhase};
 
-use crate::{Host, ImportTask, ImportContext};
+use crate::{Host, ImportContext, ImportTask};
 
 /// The files in the root directory of the backup. Each has one block, in an object of its own.
 const FILES: [&str; 3] = ["first", "second", "third"];
@@ -138,7 +138,8 @@ impl Fixture {
 
     /// Starts to restore the whole backup as `/restored`.
     async fn restore(&self, source: &v1::RepositoryGrant, fallbacks: &[v1::RepositoryGrant]) {
-        let path = v1::RestorePath { backup: EPOCH.0, path: "/".into(), destination: "/restored".into(), interval: None };
+        let path =
+            v1::RestorePath { backup: EPOCH.0, path: "/".into(), destination: "/restored".into(), interval: None };
         let request = v1::StartRestoreRequest {
             url: source.url.clone(),
             repository: source.repository.clone(),
@@ -230,7 +231,14 @@ async fn repository(dir: &Path, lost: &[&str]) -> v1::RepositoryGrant {
         let lin = Lin(10 + number);
         object.add_inode(inode(lin, FileKind::File, LENGTH.into()));
         let entry = Some(EntryRecord { lin, kind: FileKind::File });
-        object.add_entry(EntryRow { set: SET, parent: Lin::ROOT, name: Name::new(name).unwrap(), from: EPOCH, seq, entry });
+        object.add_entry(EntryRow {
+            set: SET,
+            parent: Lin::ROOT,
+            name: Name::new(name).unwrap(),
+            from: EPOCH,
+            seq,
+            entry,
+        });
         let encoded = block::encode(&content(name)).unwrap();
         let location = object.add_block(&StoredBlock::new(encoded.digest, LENGTH, &encoded.stored)).unwrap();
         let extent = ExtentRecord { length: LENGTH, digest: keys.keyed(&encoded.digest), block_offset: 0, location };
@@ -249,8 +257,11 @@ async fn repository(dir: &Path, lost: &[&str]) -> v1::RepositoryGrant {
     }
     let scratch = dir.with_extension("merge");
     let context = CoalesceContext { site: &site, repository, keys, seed: &seed, files: &files, dir: &scratch };
-    let merged = Box::pin(repo::coalesce(context, writer.with_sequence(10), &reports, CoalesceOptions::default())).await.unwrap();
-    let mut commit = NewCommit::after(None, repository, writer.with_sequence(100), CommitKind::Backup, Timestamp::default());
+    let merged = Box::pin(repo::coalesce(context, writer.with_sequence(10), &reports, CoalesceOptions::default()))
+        .await
+        .unwrap();
+    let mut commit =
+        NewCommit::after(None, repository, writer.with_sequence(100), CommitKind::Backup, Timestamp::default());
     commit.add_backup(BackupInfo { set: SET, policy: "data".into(), totals: merged.totals, ..BackupInfo::default() });
     commit.manifest.runs = merged.runs;
     let ticket = commit.prepare(&site, keys, &seed).await.unwrap();

@@ -18,7 +18,7 @@ use types::{
 };
 use wire::{Failure, v1};
 
-use crate::{CloudTier, Mover, Totals, TierContext, Tiering, set_pin};
+use crate::{CloudTier, Mover, TierContext, Tiering, Totals, set_pin};
 
 const LENGTH: u32 = 1 << 20;
 
@@ -46,7 +46,12 @@ impl Node {
         register(Registration::AddNode(new));
         let node = cluster.view().nodes().unwrap()[0].id;
         register(Registration::FormPool { replicas: 1, groups: 4, nodes: vec![node] });
-        let site = types::Site::proposed("cold".into(), "file:///cold".into(), RepositoryId(seed.uuid()), Generation::READ_ONLY);
+        let site = types::Site::proposed(
+            "cold".into(),
+            "file:///cold".into(),
+            RepositoryId(seed.uuid()),
+            Generation::READ_ONLY,
+        );
         register(Registration::AddSite(site.into()));
         let site = cluster.view().sites().unwrap()[0].id;
         let head = Some(CommitReference { number: 1, name: "commit".into() });
@@ -101,9 +106,21 @@ impl Node {
         let group = self.cluster.view().placement_groups().unwrap().remove(0);
         let block = self.new_block();
         let digest = block::digest(name.as_bytes());
-        let extent = Extent { offset: 0, length: LENGTH, block, block_offset: 0, block_length: LENGTH, digest, pg: group.id };
-        let content = Content::Extents(vec![NewExtent { extent, pg_version: group.version, acknowledged: ReplicaSet(1) }]);
-        (self.create(parent, name, NewInode { content, size: LENGTH.into(), ..NewInode::new(FileKind::File, 0o600) }), extent)
+        let extent =
+            Extent { offset: 0, length: LENGTH, block, block_offset: 0, block_length: LENGTH, digest, pg: group.id };
+        let content = Content::Extents(vec![NewExtent {
+            extent: extent.clone(),
+            pg_version: group.version,
+            acknowledged: ReplicaSet(1),
+        }]);
+        (
+            self.create(
+                parent,
+                name,
+                NewInode { content, size: LENGTH.into(), ..NewInode::new(FileKind::File, 0o600) },
+            ),
+            extent,
+        )
     }
 
     fn tiered_file(&self, parent: Lin, name: &str) -> (Lin, BlockId) {
@@ -130,13 +147,19 @@ impl Mover for Node {
             }
             let view = self.cluster.view();
             let pg_version = view.placement_group(pg).unwrap().version;
-            let (lost, intact): (Vec<BlockId>, Vec<_>) = blocks.iter().partition(|block| self.lost.lock().contains(block));
+            let (lost, intact): (Vec<BlockId>, Vec<_>) =
+                blocks.iter().partition(|block| self.lost.lock().contains(block));
             for &block in &intact {
                 let from = view.block_location(block).unwrap().unwrap();
-                let new = NewReplicas { id: self.new_block(), length: LENGTH, pg, pg_version, acknowledged: ReplicaSet(1) };
+                let new =
+                    NewReplicas { id: self.new_block(), length: LENGTH, pg, pg_version, acknowledged: ReplicaSet(1) };
                 self.apply(Operation::Relocate(vec![Relocation { block, from, to: NewLocation::Replicas(new) }]));
             }
-            if lost.is_empty() { Ok(intact.len() as u64) } else { Err(Failure::new(ErrorKind::Corrupt, "site", "lost").into()) }
+            if lost.is_empty() {
+                Ok(intact.len() as u64)
+            } else {
+                Err(Failure::new(ErrorKind::Corrupt, "site", "lost").into())
+            }
         })
     }
 }

@@ -314,7 +314,7 @@ fn recovery_brings_back_all_sites_of_a_policy() {
     old.cli.rows("policy create p /data --site a --site b --site c --distinct location");
     assert_eq!(old.back_up(0, &[]), "a b c");
     let old_cli = old.cli.clone();
-    let f = Fixture { cli: new.cli(1), ..old };
+    let f = Fixture { cli: new.cli(1).in_dir(old.cluster.dir()), ..old };
     f.cli.rows("cluster recover --kit DIR/b.kit --kit DIR/a.kit");
     assert_eq!(f.cli.rows("policy show p")[0]["site"], json!(["a", "b", "c"]));
     assert_eq!(f.back_up(1, &["only 2 of 3 copies", "site adopt c"]), "a b");

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use repo::{Backup, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
-use restore::{Counts, Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
+use restore::{
+    Counts, Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary,
+};
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 use site::{Recording, Requests, Site};
@@ -16,13 +18,13 @@ use types::ErrorKind;
 
 use super::repo::kits::{Copies, Opened, find_copies, label};
 use super::repo::open::{BackupOptions, warn_about_damage};
-use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::progress::Progress;
 use crate::ui::summary::{add_warnings, counts_line, counts_value};
 use crate::ui::text;
+use restore::Spool;
 
 /// Refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(200);
@@ -259,7 +261,8 @@ fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Res
         "total_bytes_fetched": total_bytes,
     });
     let requests = text::count(total_requests, "request", "requests");
-    let line = format!("would restore {}; would download {} in {requests}", counts_line(*restored), text::bytes(total_bytes));
+    let line =
+        format!("would restore {}; would download {} in {requests}", counts_line(*restored), text::bytes(total_bytes));
     output.result(line, &value)
 }
 

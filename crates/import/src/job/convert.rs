@@ -155,6 +155,8 @@ impl From<Scope> for restore_job::Scope {
     }
 }
 
-const fn counts(Counts { directories, files, symlinks, special_files, hard_links, bytes }: Counts) -> v1::RestoreCounts {
+const fn counts(
+    Counts { directories, files, symlinks, special_files, hard_links, bytes }: Counts,
+) -> v1::RestoreCounts {
     v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes }
 }

@@ -14,9 +14,9 @@ use types::{ObjectReport, SetId};
 
 use self::changes::{Changes, Target};
 use crate::{
-    Backup, BlockReader, BlockRow, Fallback, ReadOptions, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow, InodeRow,
-    Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectWriter, RepoError, StoredBlock,
-    Writer, coalesce,
+    Backup, BlockReader, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow,
+    Fallback, InodeRow, Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectWriter, ReadOptions,
+    RepoError, StoredBlock, Writer, coalesce,
 };
 
 /// Extents per pass over the target's `blocks` table: about 20 MiB of rows.
@@ -136,7 +136,11 @@ impl Upload<'_> {
     }
 
     /// Adds blocks, each followed by the extents that wait for it.
-    async fn add_blocks(&mut self, reader: &BlockReader, batch: Vec<(BlockRow, Vec<ExtentRow>)>) -> Result<(), RepoError> {
+    async fn add_blocks(
+        &mut self,
+        reader: &BlockReader,
+        batch: Vec<(BlockRow, Vec<ExtentRow>)>,
+    ) -> Result<(), RepoError> {
         let (wanted, extents): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let (blocks, outcome) = Box::pin(reader.collect(wanted, |_, block| Block::of(block))).await?;
         if let Some((error, _)) = outcome.lost.into_iter().next() {

@@ -26,8 +26,8 @@ use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
 use crate::{
-    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Row,
-    RunReference, Table, WriterKeys,
+    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, RepoError, Repository, Row, RunReference,
+    Table, WriterKeys,
 };
 
 /// The contents of a repository as of one commit.

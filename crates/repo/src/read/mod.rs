@@ -189,7 +189,8 @@ impl BlockReader {
         read: &Arc<Read<E>>,
         is_fallback: bool,
     ) -> Result<(), Abort<E>> {
-        let (wanted, forged): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|(_, row)| row.location.is_within_limits());
+        let (wanted, forged): (Vec<_>, Vec<_>) =
+            wanted.into_iter().partition(|(_, row)| row.location.is_within_limits());
         let too_large = "a row references a block larger than the format allows";
         read.lose(RepoError::damaged(&backup.info().commit, too_large), &forged)?;
         let mut ranges = ranges(wanted, &self.options).into_iter();

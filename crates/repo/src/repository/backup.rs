@@ -318,7 +318,10 @@ impl Backup {
     /// [`RepoError::NeedsPrivateKey`], or as for [`Backup::fetch`].
     pub async fn slot(&self, location: &Location) -> Result<OpenedSlot, RepoError> {
         if !location.is_within_limits() {
-            return Err(RepoError::damaged(&self.info.commit, "a row references a block larger than the format allows"));
+            return Err(RepoError::damaged(
+                &self.info.commit,
+                "a row references a block larger than the format allows",
+            ));
         }
         let sealed = self.fetch(location.object, location.slot_range()).await?;
         self.key(location.object).await?.open(location.slot, &sealed)

@@ -62,8 +62,14 @@ async fn restores_everything_under_original_paths() {
     let (summary, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
     check(&fixture.out().join("srv/data"));
     assert_eq!((report.failed, report.warnings.total()), (0, 0), "{:?}", report.failures);
-    assert_eq!((report.restored.directories, report.restored.files, report.restored.symlinks, report.restored.hard_links), (4, 44, 1, 2));
-    assert_eq!((summary.restored.directories, summary.restored.files, summary.restored.symlinks, summary.link_groups), (4, 44, 1, 1));
+    assert_eq!(
+        (report.restored.directories, report.restored.files, report.restored.symlinks, report.restored.hard_links),
+        (4, 44, 1, 2)
+    );
+    assert_eq!(
+        (summary.restored.directories, summary.restored.files, summary.restored.symlinks, summary.link_groups),
+        (4, 44, 1, 1)
+    );
     assert_eq!((summary.requests, summary.bytes_fetched), (report.requests, report.bytes_fetched));
     assert_eq!(summary.restored.bytes, report.restored.bytes);
     assert_eq!(report.requests, 1, "all slots are adjacent in one object");
@@ -315,7 +321,12 @@ async fn restores_special_files() {
     });
     let fixture = fixture.await;
     let (summary, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
-    assert_eq!((summary.restored.special_files, report.restored.hard_links, report.damaged), (3, 1, 1), "{:?}", report.failures);
+    assert_eq!(
+        (summary.restored.special_files, report.restored.hard_links, report.damaged),
+        (3, 1, 1),
+        "{:?}",
+        report.failures
+    );
     let stat = |name: &str| fixture.out().join("srv").join(name).symlink_metadata().ok();
     let pipe = stat("pipe").unwrap();
     assert!(pipe.file_type().is_fifo());

@@ -139,7 +139,9 @@ pub fn malformed(reason: impl std::fmt::Display) -> Fault {
 }
 
 fn parse_default_lock(xml: &str) -> Result<Option<DefaultLock>, Fault> {
-    let Some(Retention { mode, days, years }) = parse::<LockConfiguration>(xml)?.rule.and_then(|rule| rule.default_retention) else {
+    let Some(Retention { mode, days, years }) =
+        parse::<LockConfiguration>(xml)?.rule.and_then(|rule| rule.default_retention)
+    else {
         return Ok(None);
     };
     let mode = parse_mode(&mode).ok_or_else(|| malformed(format!("unknown lock mode {mode:?}")))?;

@@ -145,7 +145,9 @@ fn parse(xml: &str) -> Result<Page, Fault> {
     let mut next_version = String::new();
     for element in s3::parse::<Listing>(xml)?.elements {
         match element {
-            Element::Version(Entry { key, size: None, .. }) => return Err(s3::malformed(format!("{key:?} has no size"))),
+            Element::Version(Entry { key, size: None, .. }) => {
+                return Err(s3::malformed(format!("{key:?} has no size")));
+            }
             Element::Version(entry) => versions.push(entry.parse()?),
             Element::DeleteMarker(entry) => versions.push(Entry { size: None, ..entry }.parse()?),
             Element::IsTruncated(flag) => is_truncated = Some(flag),

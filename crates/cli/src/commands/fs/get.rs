@@ -13,10 +13,10 @@ use types::{FileKind, Name, SnapshotId};
 use super::{At, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::summary;
 use crate::transfer::{Download, DownloadReport};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
+use crate::ui::summary;
 use crate::ui::summary::add_warnings;
 
 /// Arguments of `fs get`.

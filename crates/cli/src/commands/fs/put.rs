@@ -12,10 +12,10 @@ use super::destination::{Destination, Location};
 use super::{new_inode, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::summary;
 use crate::transfer::{Report, Upload, read_stream, write_all};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
+use crate::ui::summary;
 use crate::ui::text;
 
 /// Arguments of `fs put`.

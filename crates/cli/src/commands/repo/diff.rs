@@ -12,11 +12,11 @@ use serde_json::json;
 use types::FileKind;
 
 use super::open::{BackupSelector, RepositoryOptions};
-use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
 use crate::ui::text;
+use restore::Spool;
 
 /// Arguments of `repo diff`.
 #[derive(Debug, Args)]

@@ -213,7 +213,8 @@ impl drill::Snapshot for Original {
     }
 
     async fn read(&self, lin: Lin, start: u64, length: u32) -> Result<Vec<u8>, CliError> {
-        let mut reader = self.client.read_file(lin, Some(self.snapshot)).await?.within(start..start + u64::from(length));
+        let mut reader =
+            self.client.read_file(lin, Some(self.snapshot)).await?.within(start..start + u64::from(length));
         let mut bytes = Vec::with_capacity(length as usize);
         while let Some(piece) = reader.next().await? {
             bytes.resize(usize::try_from(piece.offset - start).unwrap_or_default(), 0);

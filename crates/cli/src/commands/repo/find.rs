@@ -8,11 +8,11 @@ use runtime::Files;
 use serde_json::json;
 
 use super::open::BackupsOptions;
-use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
 use crate::ui::text;
+use restore::Spool;
 
 /// Arguments of `repo find`.
 #[derive(Debug, Args)]

@@ -12,13 +12,13 @@ use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
-use restore::Spool;
-use restore::sites::is_before;
 use crate::commands::site::{AccessOptions, SiteOptions};
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
+use restore::Spool;
+use restore::sites::is_before;
 
 /// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
 const RETRIES: u32 = 8;
@@ -134,9 +134,18 @@ impl RepositoryOptions {
         key: Option<(types::RepositoryId, repo::PrivateKey)>,
         scope: wire::v1::start_restore_request::Scope,
     ) -> Result<wire::v1::StartRestoreRequest, CliError> {
-        let wire::v1::RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
+        let wire::v1::RepositoryGrant { url, settings, repository, private_key, credentials } =
+            self.access_to(key).await?;
         let scope = Some(scope);
-        Ok(wire::v1::StartRestoreRequest { url, settings, repository, private_key, credentials, scope, ..Default::default() })
+        Ok(wire::v1::StartRestoreRequest {
+            url,
+            settings,
+            repository,
+            private_key,
+            credentials,
+            scope,
+            ..Default::default()
+        })
     }
 
     /// Lets the nodes read the blocks that a job's own repository has lost from this one.

@@ -9,10 +9,10 @@ use serde_json::json;
 use site::{DATA_PREFIX, Site};
 
 use super::open::BackupsOptions;
-use restore::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
+use restore::Spool;
 
 /// Arguments of `repo stats`.
 #[derive(Debug, Args)]

@@ -40,7 +40,9 @@ impl Tally {
             FileKind::File => copied.files += 1,
             FileKind::Directory => copied.directories += 1,
             FileKind::Symlink => copied.symlinks += 1,
-            FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => copied.special_files += 1,
+            FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
+                copied.special_files += 1
+            }
         }
         copied.bytes += bytes;
     }
