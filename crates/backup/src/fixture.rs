@@ -63,7 +63,7 @@ impl Fixture {
 
     /// Opens a handle on an inode from a new session.
     pub fn open_handle(&mut self, lin: Lin) {
-        let Outcome::ClaimedSite(session) = self.apply(Operation::OpenSession { label: String::new() }) else {
+        let Outcome::Session(session) = self.apply(Operation::OpenSession { label: String::new() }) else {
             panic!("no session was opened")
         };
         let key = Some(RequestKey { session, sequence: 1, low_water: 1 });
