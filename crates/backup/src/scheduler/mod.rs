@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use control::{State, StateError, Task, TaskRunner, wall_time};
 use namespace::{TIME_SLACK, View};
-use runtime::{Clock, Metrics};
 use policy::schedule::{self, Timing};
+use runtime::{Clock, Metrics};
 use types::{
     ClusterId, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
 };

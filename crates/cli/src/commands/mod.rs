@@ -3,14 +3,14 @@
 //! Doc comments on clap items are the help text, so they are imperative and have no final period. Every command has
 //! [`examples`], which a test parses.
 
-mod recovery;
-mod protection;
-mod sharing;
-mod files;
 mod cluster;
 mod context;
+mod files;
 mod generate;
 mod help;
+mod protection;
+mod recovery;
+mod sharing;
 
 use std::sync::LazyLock;
 
@@ -22,10 +22,10 @@ use wire::v1::namespace_server::SERVICE_NAME;
 
 use self::cluster::{apply, audit, console, disk, fsck, job, node, pool, status};
 use self::files::{fs, mount, placement, quota};
-use self::sharing::{billing, export, share, user};
+pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
-pub use self::help::command;
+use self::sharing::{billing, export, share, user};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use crate::commands::cluster::drain::Drain;
-use crate::commands::examples;
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;

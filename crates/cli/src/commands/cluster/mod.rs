@@ -6,13 +6,13 @@ pub mod console;
 pub mod disk;
 pub mod drain;
 pub mod fsck;
+pub mod health;
 pub mod job;
 pub mod labels;
 pub mod node;
 pub mod node_names;
 pub mod pool;
 pub mod status;
-pub mod health;
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ use types::Timestamp;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use crate::commands::examples;
-use crate::commands::cluster::labels::{self, LabelOptions};
+use crate::commands::cluster::labels::LabelOptions;
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::examples;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -123,7 +123,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Recover(arguments) => Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await,
+        Command::Recover(arguments) => {
+            Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await
+        }
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))

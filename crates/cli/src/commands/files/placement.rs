@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use types::{Constraint, Lin, Rank};
 use wire::v1;
 
-use crate::commands::{examples};
-use crate::commands::cluster::{labels};
+use crate::commands::cluster::labels;
+use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, warn};

@@ -8,10 +8,10 @@ use policy::{Name, Pattern, PolicyPatch};
 use serde_json::{Value, json};
 use types::{Policy, PolicySpec, Site, SiteId};
 
+use crate::commands::cluster::status;
 use crate::commands::protection::read_key::ReadKeyOptions;
+use crate::commands::protection::settings;
 use crate::commands::{examples, find_site};
-use crate::commands::protection::{settings};
-use crate::commands::cluster::{status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};

@@ -15,8 +15,8 @@ use types::{ErrorKind, JobId, JobOperation, Principal, Timestamp};
 use wire::v1::jobs_server::Jobs;
 use wire::{Failure, JobName, v1};
 
-use crate::rpc::admin::protection::verification::spawn_until_closed;
 use crate::daemon::Member;
+use crate::rpc::admin::protection::verification::spawn_until_closed;
 use crate::rpc::{invalid_setting, principal, service};
 
 const PAGE_SIZE_DEFAULT: u32 = 100;

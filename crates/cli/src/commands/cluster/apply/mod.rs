@@ -15,11 +15,11 @@ use types::{PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
 
 use self::diff::{Action, Diff};
 use self::file::{Declarations, SiteEntry, Source};
+use crate::commands::find_site;
+use crate::commands::protection::policy;
 use crate::commands::protection::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
 use crate::commands::protection::site::{self, SiteSpec};
-use crate::commands::{find_site};
-use crate::commands::protection::{policy};
-use crate::commands::recovery::{repo};
+use crate::commands::recovery::repo;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, notify, warn};

@@ -7,9 +7,9 @@ use wire::v1;
 use wire::v1::job_progress::Unit;
 
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::protection::backup;
 use crate::commands::protection::policy::site_name;
-use crate::commands::protection::{backup};
-use crate::commands::recovery::{import};
+use crate::commands::recovery::import;
 use crate::ui::text;
 
 /// Headings for [`cells`].

@@ -11,12 +11,12 @@ use wire::v1::{self, JobState};
 use wire::{Failure, InvalidMessage, JobName};
 
 pub use self::describe::{status_line, value};
-use crate::commands::recovery::import::{self, Until};
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::examples;
+use crate::commands::files::fs;
 use crate::commands::protection::{backup, site};
-use crate::commands::{examples};
-use crate::commands::files::{fs};
-use crate::commands::recovery::{repo};
+use crate::commands::recovery::import::{self, Until};
+use crate::commands::recovery::repo;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};

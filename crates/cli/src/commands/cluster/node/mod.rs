@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use wire::v1;
 use wire::v1::NodeMode;
 
-use crate::commands::cluster::role_name;
 use crate::commands::cluster::drain::Drain;
-use crate::commands::examples;
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::cluster::role_name;
+use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use types::{JobId, Timestamp};
 use wire::{JobName, v1};
 
+use crate::commands::cluster;
+use crate::commands::cluster::job;
 use crate::commands::protection::settings::{self, Fields};
-use crate::commands::{cluster};
-use crate::commands::cluster::{job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};

@@ -9,10 +9,10 @@ use types::{Epoch, ErrorKind, Job, JobPhase, Shrinkage, Site};
 use wire::v1::edit_backup_request::Edit;
 use wire::{JobName, v1};
 
+use crate::commands::cluster::job;
+use crate::commands::examples;
 use crate::commands::protection::policy::site_name;
 use crate::commands::protection::retention::Selection;
-use crate::commands::{examples};
-use crate::commands::cluster::{job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;

@@ -17,8 +17,8 @@ use wire::v1;
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
-use crate::commands::{examples, find_site};
 use crate::commands::cluster::node_names::NodeNames;
+use crate::commands::{examples, find_site};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};

@@ -13,9 +13,9 @@ use types::Site;
 use wire::v1;
 
 use super::SiteOptions;
+use crate::commands::cluster::job;
+use crate::commands::find_site;
 use crate::commands::recovery::repo::open::read_kit;
-use crate::commands::{find_site};
-use crate::commands::cluster::{job};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};

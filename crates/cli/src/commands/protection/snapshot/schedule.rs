@@ -6,9 +6,9 @@ use policy::{Name, SchedulePatch};
 use serde_json::{Value, json};
 use types::{Retention, SnapshotSchedule};
 
-use crate::commands::{examples};
-use crate::commands::protection::{settings};
-use crate::commands::cluster::{status};
+use crate::commands::cluster::status;
+use crate::commands::examples;
+use crate::commands::protection::settings;
 use crate::error::CliError;
 use crate::ui::output::Output;
 

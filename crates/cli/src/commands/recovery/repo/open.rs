@@ -234,7 +234,7 @@ impl RepositoryOptions {
             repository: repository.to_string(),
             private_key: private.expose().to_vec().into(),
             credentials: Some(SiteOptions::from((*self.access).clone()).credentials(&location)?.into()),
-                                })
+        })
     }
 
     /// Opens the repository and reads its commits.
