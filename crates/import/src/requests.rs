@@ -120,6 +120,21 @@ impl ImportContext {
     /// Creates the record of a new job. `jobs` are the existing ones, newest first.
     async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, ImportError> {
         check_exclusion(&job, jobs)?;
+        let has_recovered = |old: &&Job| {
+            let is_recovery = matches!(old.scope, Scope::Cluster { .. });
+            is_recovery && old.site.repository == job.site.repository && old.has_ended() && !old.is_incomplete()
+        };
+        if let (Scope::Cluster { .. }, Some(old)) = (&job.scope, jobs.iter().find(has_recovered))
+            && old.site.id != SiteId(0)
+            && self.view().await?.usage().inodes > 1
+        {
+            let name = JobName::restore(old.id);
+            let message = format!(
+                "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, and \
+                 add any other sites with `holdfast site adopt`"
+            );
+            return Err(ImportError::rejected(ErrorKind::Conflict, message));
+        }
         let view = self.view().await?;
         (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
         let checked = job.clone();

@@ -355,6 +355,7 @@ fn a_cluster_is_recovered_from_two_sites_that_each_lack_different_objects() {
     };
     f.cli.run_json("cluster recover --kit DIR/a.kit --kit DIR/b.kit").assert_code(0).assert_stderr("from other sites");
     has_everything("/data", "recovered");
+    f.cli.fails("cluster recover --kit DIR/a.kit --kit DIR/b.kit", "job restore-1 has already recovered it");
     f.cli.run_json("restore --kit DIR/b.kit --path /data --to-cluster /partial").assert_code(7);
     f.cli.rows("restore --kit DIR/b.kit --kit DIR/a.kit --path /data --to-cluster /again");
     has_everything("/again", "again");

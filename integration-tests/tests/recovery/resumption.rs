@@ -70,7 +70,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     second.fails("fs rm /tree/7", "read-only until");
     assert_eq!(second.ok("--json policy list"), "");
     second.finds("status", "job restore-1");
-    assert_eq!(second.json("cluster recover --kit DIR/kit --no-wait")["job"], "restore-1");
+    assert_eq!(second.json("cluster recover --kit DIR/kit --detach")["job"], "restore-1");
 
     let grant = |node: usize| PathBuf::from(format!("n{node}/data/keystore/grant-1"));
     (1..=3).for_each(|node| cluster.node(node).kill().unwrap());

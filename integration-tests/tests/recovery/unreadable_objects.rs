@@ -87,3 +87,34 @@ fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
     assert!(restore.wait_with_output().unwrap().status.success());
     assert_same(&old.download("fs get -r /d"), &old.download("fs get -r /copy"));
 }
+
+#[test]
+fn restore_waits_for_a_lost_object_that_another_site_has_archived() {
+    let Some(store) = ObjectStore::s3() else { return };
+    let proxy = FaultProxy::start(&store.endpoint);
+    let (_cluster, admin) = start_old(&["fs mkdir /d", "fs put DIR/block /d"]);
+    let admin = admin.with_variables(&store.variables);
+    let site = format!("{} --endpoint {} --allow-http", store.url("cold"), proxy.endpoint());
+    admin.all_ok(&[
+        &format!("site add cold --passphrase-file DIR/passphrase {site}"),
+        "repo kit cold --passphrase-file DIR/passphrase --output DIR/cold.kit",
+        "policy create p --site cloud --site cold /d",
+        "backup run p",
+    ]);
+    contents(&admin.dir().join("bucket/objects")).keys().for_each(|object| fs::remove_file(object).unwrap());
+    proxy.set(|request| {
+        let is_archived = request.method == "GET" && request.target.contains("/cold/objects/");
+        if is_archived { Action::Reply(Response::error(403, "InvalidObjectState")) } else { Action::Forward }
+    });
+
+    admin.ok("restore --kit DIR/kit --kit DIR/cold.kit --path /d --to-cluster /copy --detach");
+    let waiting = wait_for("the job to wait for the archived object", DEADLINE, || {
+        let shown = String::from_utf8_lossy(&admin.run("job show restore-1").stdout).into_owned();
+        assert!(!shown.contains("partial"), "{shown}");
+        if shown.contains("archive") { Ok(()) } else { Err(shown) }
+    });
+    waiting.unwrap();
+    proxy.set(|_| Action::Forward);
+    admin.ok("job wait restore-1");
+    assert_same(&admin.download("fs get -r /d"), &admin.download("fs get -r /copy"));
+}

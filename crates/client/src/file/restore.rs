@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use types::{
-    AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome,
+    AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome, Removal,
     SnapshotId,
 };
 use wire::InvalidMessage;
 
 use super::restore_paths::{create_parents, entry, split_destination};
+use super::temporary::TEMPORARY_PREFIX;
 use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent};
 
 const RESTORE: &str = "restore";
@@ -86,8 +88,7 @@ impl Session {
         let item = Item::new(inode, parent, name, destination.clone());
         let (pending, links, restored) = Default::default();
         let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored, resume };
-        let result = restore.create(&item).await;
-        let copy = restore.or_earlier(&item, result).await?;
+        let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
     }
@@ -132,6 +133,9 @@ impl SnapshotRestore {
             client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, snapshot).await?;
         let lins: Vec<_> = entries.iter().map(|entry| entry.lin).collect();
         let inodes = client.describe_all(&lins, Parts { xattrs: true, content: true }, snapshot).await?;
+        if self.resume && directory.after.is_none() {
+            Box::pin(self.remove_unfinished_files(&directory)).await?;
+        }
         let mut items = Vec::new();
         for (entry, inode) in entries.into_iter().zip(inodes) {
             let path = directory.path.join(&entry.name);
@@ -160,13 +164,9 @@ impl SnapshotRestore {
             let result = self.or_earlier(&item, created(result)).await;
             self.record(item, result)?;
         }
-        let mut clones = Vec::new();
-        for item in &cloned {
-            clones.push(self.create(item));
-        }
+        let clones: Vec<_> = cloned.iter().map(|item| self.create(item)).collect();
         let results: Vec<_> = stream::iter(clones).buffered(CLONES_MAX).collect().await;
         for (item, result) in cloned.into_iter().zip(results) {
-            let result = self.or_earlier(&item, result).await;
             self.record(item, result)?;
         }
         for item in linked {
@@ -175,40 +175,65 @@ impl SnapshotRestore {
         Ok(())
     }
 
-    fn create(&self, item: &Item) -> futures::future::BoxFuture<'static, Result<Lin, ClientError>> {
-        let session = self.session.clone();
-        let snapshot = self.snapshot;
-        let create = item.create.clone();
-        let source = item.source.lin;
-        let has_blocks = item.has_blocks;
-        Box::pin(async move {
-            if has_blocks {
-                return Ok(session.clone_file(source, Some(snapshot), create).await?.lin);
+    /// Removes the temporary files that an interrupted restore has left in a directory.
+    async fn remove_unfinished_files(&self, directory: &Directory) -> Result<(), ClientError> {
+        let client = self.session.client();
+        let prefix = Name::new(TEMPORARY_PREFIX).expect("the prefix is a valid name");
+        let (entries, _) = client.read_entries(directory.copy, Some(&prefix), PAGE, None).await?;
+        let names = entries.into_iter().map(|entry| entry.name);
+        for name in names.take_while(|name| name.as_bytes().starts_with(prefix.as_bytes())) {
+            if entry(client, directory.source.lin, &name, Some(self.snapshot)).await?.is_none() {
+                let remove = Change::Remove { parent: directory.copy, name, expect: Removal::NotDirectory };
+                self.session.execute(vec![remove]).await?;
             }
-            created(Ok(session.execute_one(RESTORE, Change::Create(create)).await?))
+        }
+        Ok(())
+    }
+
+    /// Creates an entry, unless an interrupted restore has done so.
+    fn create<'a>(&'a self, item: &'a Item) -> BoxFuture<'a, Result<Lin, ClientError>> {
+        Box::pin(async move {
+            if let Some(copy) = self.earlier_copy(item).await? {
+                return Ok(copy);
+            }
+            let create = item.create.clone();
+            if item.has_blocks {
+                return Ok(self.session.clone_file(item.source.lin, Some(self.snapshot), create).await?.lin);
+            }
+            created(Ok(self.session.execute_one(RESTORE, Change::Create(create)).await?))
         })
     }
 
     /// If the entry could not be created because an interrupted restore has done so, returns that one.
     async fn or_earlier(&self, item: &Item, result: Result<Lin, ClientError>) -> Result<Lin, ClientError> {
-        if !self.resume || !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
+        if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
             return result;
+        }
+        self.earlier_copy(item).await?.map_or(result, Ok)
+    }
+
+    /// Returns the entry that an interrupted restore has created. Anyone else may have used the name meanwhile.
+    async fn earlier_copy(&self, item: &Item) -> Result<Option<Lin>, ClientError> {
+        if !self.resume {
+            return Ok(None);
         }
         let source = &item.source;
         let is_copy = |found: &Attributes| {
             found.kind == source.kind
                 && found.uid == source.uid
-                && (found.kind != FileKind::File || found.size == source.size)
+                // A new directory may inherit the set-group-ID bit.
+                && found.mode & 0o777 == source.mode & 0o777
+                && (found.kind == FileKind::Directory || (found.size == source.size && found.mtime == source.mtime))
         };
         let found = entry(self.session.client(), item.create.parent, &item.create.name, None).await?;
-        found.filter(is_copy).map_or(result, |found| Ok(found.lin))
+        Ok(found.filter(is_copy).map(|found| found.lin))
     }
 
     /// Restores one of several names of a file.
     async fn link(&mut self, item: Item) -> Result<(), ClientError> {
         let source = item.source.lin;
         let Some((lin, left)) = self.links.remove(&source) else {
-            let result = self.or_earlier(&item, self.create(&item).await).await;
+            let result = self.create(&item).await;
             if let Ok(copy) = &result {
                 self.links.insert(source, (*copy, item.source.nlink - 1));
             }

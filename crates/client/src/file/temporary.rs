@@ -11,6 +11,8 @@ use wire::{Failure, InvalidMessage};
 
 use crate::{ChangeResult, ClientError, Session};
 
+pub const TEMPORARY_PREFIX: &str = ".holdfast-put-";
+
 const CREATE: &str = "create the file";
 const LINK: &str = "create the link";
 
@@ -105,7 +107,7 @@ impl Session {
 /// Returns a unique temporary name.
 fn temporary_name(session: &Session) -> Result<Name, ClientError> {
     let unique = session.block_ids().reserve().id();
-    Name::new(format!(".holdfast-put-{unique}"))
+    Name::new(format!("{TEMPORARY_PREFIX}{unique}"))
         .map_err(|source| bad_answer(InvalidMessage::Name { field: "name", source }))
 }
 

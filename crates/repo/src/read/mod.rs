@@ -141,7 +141,13 @@ impl BlockReader {
             indices.retain(|index| remaining.contains(index));
             !indices.is_empty()
         });
-        let fallback_error = fallback_error.filter(|_| !lost.is_empty());
+        // The source can still supply what it has archived, so only damage depends on a fallback.
+        let damaged: BTreeSet<usize> =
+            lost.iter().filter(|(error, _)| error.is_damage()).flat_map(|(_, indices)| indices).copied().collect();
+        let archived = std::mem::take(&mut read.outcome.lock().lost).into_iter().find(|(error, indices)| {
+            error.archived_object().is_some() && indices.iter().any(|index| damaged.contains(index))
+        });
+        let fallback_error = fallback_error.or(archived.map(|(error, _)| error)).filter(|_| !damaged.is_empty());
         let recovered = (lost_by_source - remaining.len()) as u64;
         let costs = std::mem::take(&mut *read.outcome.lock());
         Ok(ReadOutcome { lost, fallback_error, recovered, ..costs })

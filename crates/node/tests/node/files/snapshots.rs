@@ -2,7 +2,9 @@
 
 use std::pin::pin;
 
-use crate::harness::{Daemons, find, get_at, remove, small};
+use types::{Change, Create, Name};
+
+use crate::harness::{Daemons, content, find, get_at, new_file, put, remove, small};
 use crate::lifecycle::shutdown::{large_batch, wait_for_request};
 use crate::proxy::Proxy;
 
@@ -21,6 +23,36 @@ async fn snapshot_is_readable_without_quorum() {
     daemons.kill(0);
     daemons.kill(1);
     assert_eq!(get_at(&client, lin, Some(snapshot)).await.unwrap(), b"a few bytes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resumed_restore_accepts_only_its_own_files_and_removes_unfinished_ones() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let client = daemons.client(0).await;
+    let session = client.open_session("test").await.unwrap();
+    for name in ["kept", "replaced"] {
+        put(&session, name, &content(1, 100_000)).await;
+    }
+    let snapshot = client.create_snapshot("before").await.unwrap().id;
+    let restore = async |resume| {
+        let source = "/".parse().unwrap();
+        let destination = "/copy".parse().unwrap();
+        let mut restore = session.restore_from_snapshot(snapshot, &source, &destination, resume).await.unwrap();
+        while restore.step().await.unwrap() {}
+        restore.restored().clone()
+    };
+    assert_eq!(restore(false).await.counts.files, 2);
+    let copy = find(&client, "copy").await;
+    let (entries, _) = client.read_entries(copy, None, 10, None).await.unwrap();
+    session.write_at(entries[1].lin, 0, b"other".as_slice().into()).await.unwrap();
+    let unfinished = Create::new(copy, Name::new(".holdfast-put-1").unwrap(), new_file());
+    session.execute_one("create", Change::Create(unfinished)).await.unwrap();
+
+    let resumed = restore(true).await;
+    assert_eq!((resumed.counts.files, resumed.failed), (1, 1), "{resumed:?}");
+    assert!(resumed.failures[0].contains("replaced"), "{resumed:?}");
+    assert_eq!(client.read_entries(copy, None, 10, None).await.unwrap().0, entries);
 }
 
 /// Starts a cluster whose nodes reach each other through proxies.
