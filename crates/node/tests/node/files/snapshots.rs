@@ -36,8 +36,8 @@ async fn resumed_restore_accepts_only_its_own_files_and_removes_unfinished_ones(
     }
     let snapshot = client.create_snapshot("before").await.unwrap().id;
     let restore = async |resume| {
-        let source = "/".parse().unwrap();
-        let destination = "/copy".parse().unwrap();
+        let source = client::FilePath::new("/").unwrap();
+        let destination = client::FilePath::new("/copy").unwrap();
         let mut restore = session.restore_from_snapshot(snapshot, &source, &destination, resume).await.unwrap();
         while restore.step().await.unwrap() {}
         restore.restored().clone()
