@@ -120,14 +120,10 @@ impl ImportContext {
     /// Creates the record of a new job. `jobs` are the existing ones, newest first.
     async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, ImportError> {
         check_exclusion(&job, jobs)?;
-        let has_recovered = |old: &&Job| {
-            let is_recovery = matches!(old.scope, Scope::Cluster { .. });
-            is_recovery && old.site.repository == job.site.repository && old.has_ended() && !old.is_incomplete()
-        };
-        if let (Scope::Cluster { .. }, Some(old)) = (&job.scope, jobs.iter().find(has_recovered))
-            && old.site.id != SiteId(0)
-            && self.view().await?.usage().inodes > 1
-        {
+        let view = self.view().await?;
+        let is_recovery = |job: &Job| matches!(job.scope, Scope::Cluster { .. });
+        let recovered = jobs.iter().find(|old| is_recovery(old) && old.stage == Stage::Finished);
+        if let Some(old) = recovered.filter(|_| is_recovery(&job) && view.usage().inodes > 1) {
             let name = JobName::restore(old.id);
             let message = format!(
                 "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, and \
@@ -135,7 +131,6 @@ impl ImportContext {
             );
             return Err(ImportError::rejected(ErrorKind::Conflict, message));
         }
-        let view = self.view().await?;
         (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
         let checked = job.clone();
         let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
@@ -147,12 +142,11 @@ impl ImportContext {
             update = update.put(&old.id.to_string(), &Job { is_dismissed: true, ..old.clone() }, Condition::Any);
         }
         // An incomplete recovery stays listed, unless another one starts.
-        let is_recovery = matches!(job.scope, Scope::Cluster { .. });
         let expired = jobs
             .iter()
             .filter(|old| old.has_ended() && !old.is_incomplete() && !old.has_open_failure())
             .skip(ENDED_MAX);
-        for old in expired.chain(jobs.iter().filter(|old| is_recovery && old.is_incomplete())) {
+        for old in expired.chain(jobs.iter().filter(|old| is_recovery(&job) && old.is_incomplete())) {
             update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
         }
         self.state.submit(Some(principal), update.into()).await?;

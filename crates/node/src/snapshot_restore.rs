@@ -7,11 +7,11 @@ use futures::future::BoxFuture;
 use namespace::View;
 use runtime::{OnError, Tasks, blocking};
 use serde::{Deserialize, Serialize};
-use types::{Action, ErrorKind, FileKind, Lin, SnapshotId};
+use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, SnapshotId};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
 
-/// Directory entries that are read at once.
+/// Directory entries or sessions that are read at once.
 const PAGE: usize = 1024;
 
 /// Another attempt continues in what the earlier ones have created.
@@ -21,6 +21,8 @@ pub struct SnapshotRestore {
     pub snapshot_name: String,
     pub path: Vec<u8>,
     pub destination: Vec<u8>,
+    /// Unique to the job, so that an attempt finds the sessions of the earlier ones.
+    pub session_label: String,
 }
 
 /// The parts of the node that the job uses.
@@ -63,7 +65,10 @@ impl JobKind for SnapshotRestore {
     ) -> BoxFuture<'a, Result<RestoreJob, JobError>> {
         Box::pin(async move {
             let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
-            let session = client.open_session("snapshot restore").await.map_err(job_error)?;
+            if progress.is_repeated() {
+                self.close_earlier_sessions(&restorer.state).await.map_err(Failure::from)?;
+            }
+            let session = client.open_session(&self.session_label).await.map_err(job_error)?;
             let mut guard = CloseOnDrop(Some(session.clone()), &restorer.client.tasks);
             let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
             if session.close().await.is_ok() {
@@ -90,6 +95,22 @@ impl JobKind for SnapshotRestore {
 }
 
 impl SnapshotRestore {
+    /// The session of a lost node would keep the snapshot until it expires. Closing it also fences a node that is only cut off.
+    async fn close_earlier_sessions(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+        let mut after = None;
+        loop {
+            let sessions = state.read(move |view| view.sessions(after, PAGE)).await?;
+            let Some(last) = sessions.last() else { return Ok(()) };
+            after = Some(last.id);
+            for earlier in sessions.iter().filter(|session| session.label == self.session_label) {
+                match state.propose(Operation::CloseSession { session: earlier.id }).await {
+                    Ok(_) | Err(ClusterError::Operation(OperationError::NoSession { .. })) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+    }
+
     async fn restore(
         &self,
         session: &Session,

@@ -315,9 +315,10 @@ fn recovery_brings_back_all_sites_of_a_policy() {
     assert_eq!(old.back_up(0, &[]), "a b c");
     let old_cli = old.cli.clone();
     let f = Fixture { cli: new.cli(1).in_dir(old.cluster.dir()), ..old };
-    f.cli.rows("cluster recover --kit DIR/b.kit --kit DIR/a.kit");
+    f.cli.run("cluster recover --kit DIR/b.kit --kit DIR/a.kit").assert_code(0).assert_stderr("site adopt SITE");
     assert_eq!(f.cli.rows("policy show p")[0]["site"], json!(["a", "b", "c"]));
     assert_eq!(f.back_up(1, &["only 2 of 3 copies", "site adopt c"]), "a b");
+    f.cli.run_json("job wait").assert_code(1).assert_stderr("only 2 of 3 copies");
     f.cli.run_json("site adopt c --kit DIR/a.kit").assert_code(2).assert_stderr("not the kit");
     f.cli.rows("site adopt c --kit DIR/c.kit");
     assert_eq!(f.back_up(0, &[]), "a b c");

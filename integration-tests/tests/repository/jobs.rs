@@ -43,6 +43,7 @@ fn prune_outlives_its_command_and_its_node() {
     assert_eq!(fixture.column("backup list", "backup"), [2, 1]);
     fixture.start_endless_backup();
 
+    fixture.cli.fails("policy delete p", "job backup-3 is running");
     let mut command = fixture.cluster.cli(3).command("repo prune cloud").stderr(Stdio::null()).spawn().unwrap();
     let lost = fixture.wait_for_phase("prune-1", "waiting for backups", |_| true);
     command.kill().unwrap();
@@ -116,6 +117,9 @@ fn tiering_recalls_and_restores_from_snapshots_are_audited_jobs() {
     let fixture = Fixture::with_backups(2);
     assert_eq!(fixture.column("fs tier --kit kit /tree --detach", "job"), ["tier-1"]);
     assert_eq!(fixture.column("job wait tier-1", "tiered_bytes"), [100_000]);
+    // A recall would use a replica that has not been deleted yet.
+    let is_empty = || if fixture.column("disk list", "block_bytes") == [0] { Ok(()) } else { Err("blocks remain") };
+    wait_for("the local replicas to be deleted", Duration::from_mins(2), is_empty).unwrap();
     assert_eq!(fixture.column("fs recall /tree/file-1 --detach", "subject"), ["/tree/file-1"]);
     assert_eq!(fixture.column("job wait recall-1", "recalled_bytes"), [50_000]);
 
@@ -130,6 +134,20 @@ fn tiering_recalls_and_restores_from_snapshots_are_audited_jobs() {
     fixture.shell("mv repository/objects objects");
     fixture.cli.fails("fs recall /tree/file-2", "job recall-2 failed");
     fixture.cli.finds("status", "recall of /tree/file-2 failed");
+}
+
+#[test]
+fn snapshot_restore_that_loses_its_node_leaves_neither_temporary_files_nor_a_pin() {
+    let mut fixture = Fixture::new();
+    fixture.shell("head -c 2000000 /dev/urandom | split -b 5000 - tree/file-");
+    fixture.cli.all_ok(&["fs put -r tree /", "snapshot create monday", "snapshot restore monday /tree --to /copy --detach"]);
+    let has_begun = || fixture.cluster.cli(1).try_json(&["fs", "stat", "/copy/file-aa"]).map_err(|_| "no file yet");
+    wait_for("the first file", Duration::from_mins(2), has_begun).unwrap();
+    fixture.cluster.node(1).kill().unwrap();
+    fixture.cluster.node(1).start().unwrap();
+
+    fixture.cli.all_ok(&["job wait snapshot-restore-1", "snapshot delete monday"]);
+    assert_eq!(fixture.cli.ok("fs ls /copy"), fixture.cli.ok("fs ls /tree"));
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn prune_jobs(tx: &mut Transaction<'_>, target: TargetId, kept: usize) -> Result
 /// Returns the error for a policy with an open job.
 pub fn in_use(policy: &Policy, job: JobId) -> OperationError {
     let name = policy.spec.name.clone();
-    OperationError::InUse { what: RecordKind::Policy, name, by: UseKind::RunningJob, user: job.to_string() }
+    OperationError::InUse { what: RecordKind::Policy, name, by: UseKind::RunningJob, user: format!("backup-{job}") }
 }
 
 /// Loads a policy, or fails if it does not exist.

@@ -44,7 +44,7 @@ pub enum Command {
     /// Wait for a job to end, then print its result and exit as the command that started it would
     #[command(after_help = examples(&["holdfast job wait", "holdfast job wait prune-3"]))]
     Wait {
-        /// Job ID [default: the newest job]
+        /// Job ID [default: the newest job, with the other copies of the same backup]
         id: Option<JobName>,
     },
     /// Stop a job; what it has already restored, healed or deleted remains so
@@ -77,7 +77,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             output.table(&describe::HEADINGS, &rows)
         }
         Command::Show { id } => show(&client.job(&or_newest(id, &client).await?).await?, &client, output).await,
-        Command::Wait { id } => wait(&or_newest(id, &client).await?, &client, output).await,
+        Command::Wait { id: Some(id) } => wait(&id, &client, output).await,
+        Command::Wait { id: None } => Box::pin(wait_for_newest(&client, invocation)).await,
         Command::Cancel { id } => {
             let job = client.cancel_job(&id).await?;
             if let Some(note) = job.unpack().as_ref().and_then(import::fence_note) {
@@ -100,6 +101,18 @@ pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result
 /// Waits for a job that has just been started, or only prints it if `detach`.
 pub async fn follow(job: &v1::Job, detach: bool, client: &Client, output: &mut Output) -> Result<(), CliError> {
     if detach { show(job, client, output).await } else { wait(&name(job)?, client, output).await }
+}
+
+/// Waits for the newest job. A backup to several sites is one job for each, and succeeds only if enough of them do.
+async fn wait_for_newest(client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let name = or_newest(None, client).await?;
+    if let Some(job) = backup::details(&client.job(&name).await?)
+        && let Some(policy) = client.policies().await?.into_iter().find(|policy| policy.id == job.policy)
+        && policy.targets.len() > 1
+    {
+        return backup::copies::follow(&policy, &job, true, client, invocation).await;
+    }
+    wait(&name, client, &mut invocation.output).await
 }
 
 /// Waits for a job and prints its result. Fails unless it has succeeded.

@@ -1,6 +1,6 @@
 //! `holdfast backup`: runs, lists, holds and deletes backups.
 
-mod copies;
+pub mod copies;
 mod list;
 
 use clap::Subcommand;

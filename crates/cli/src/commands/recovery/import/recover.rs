@@ -65,6 +65,11 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         warn(invocation.output.format(), &advice);
     }
     let started = client.start_restore(request).await?;
+    if adopt && !others.is_empty() {
+        let when = if arguments.detach { "the job adopts only one site" } else { "if this command is interrupted" };
+        let advice = format!("{when}: afterwards, run `holdfast site adopt SITE --kit FILE` for the other sites");
+        notify(invocation.output.format(), &advice);
+    }
     if arguments.detach {
         return job::show(&started, &client, &mut invocation.output).await;
     }

@@ -42,6 +42,7 @@ impl Restores for RestoresService {
             snapshot_name: snapshot.name,
             path: path.into(),
             destination: destination.into(),
+            session_label: format!("snapshot restore {:016x}", member.platform.seed.u64()),
         };
         Ok(Response::new(member.jobs().start(principal, &restore).await?))
     }
