@@ -140,7 +140,11 @@ fn tiering_recalls_and_restores_from_snapshots_are_audited_jobs() {
 fn snapshot_restore_that_loses_its_node_leaves_neither_temporary_files_nor_a_pin() {
     let mut fixture = Fixture::new();
     fixture.shell("head -c 2000000 /dev/urandom | split -b 5000 - tree/file-");
-    fixture.cli.all_ok(&["fs put -r tree /", "snapshot create monday", "snapshot restore monday /tree --to /copy --detach"]);
+    fixture.cli.all_ok(&[
+        "fs put -r tree /",
+        "snapshot create monday",
+        "snapshot restore monday /tree --to /copy --detach",
+    ]);
     let has_begun = || fixture.cluster.cli(1).try_json(&["fs", "stat", "/copy/file-aa"]).map_err(|_| "no file yet");
     wait_for("the first file", Duration::from_mins(2), has_begun).unwrap();
     fixture.cluster.node(1).kill().unwrap();
