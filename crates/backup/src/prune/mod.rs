@@ -1,6 +1,6 @@
 //! Expires backups and reclaims their space (docs/protocols.md#mark-and-sweep). Healing is the same repacking.
 //!
-//! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the [supervisor]
+//! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the supervisor
 //! completes a commit that was already prepared, and releases the lock. A prune's job then runs it again from the start.
 
 mod job;

@@ -2,7 +2,7 @@
 //!
 //! - `observe` builds the [`placement::Topology`] from the replicated state and from what the nodes report;
 //! - [`Balancer`] proposes the changes that [`placement::Topology::plan`] computes from it;
-//! - [`Backfiller`] queues the blocks of new replicas, which [`crate::recovery`] then copies;
+//! - [`Backfiller`] queues the blocks of new replicas, which [`crate::repair`] then copies;
 //! - `pools` serves the administrator's view of the pools.
 
 mod backfiller;

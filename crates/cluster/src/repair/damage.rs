@@ -1,4 +1,4 @@
-//! Reports corrupt and unreadable replicas for [repair](super::repair). One task runs per volume.
+//! Reports corrupt and unreadable replicas for [repair](super::repairer). One task runs per volume.
 //!
 //! Scrubs, reads and startup checks find bad blocks, and the volume lists them until a good replica replaces them. This
 //! task pages through that list and reports the blocks that the replicated state still counts as replicas. It keeps no

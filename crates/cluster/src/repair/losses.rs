@@ -1,4 +1,4 @@
-//! Reports lost replicas to the replicated state, which queues them for [repair](super::repair).
+//! Reports lost replicas to the replicated state, which queues them for [repair](super::repairer).
 //!
 //! Each reported replica occupies rows in the state until it is repaired, and a disk can lose millions at once, so
 //! reports are throttled to the pace of repair. The first reports always pass, however long the node's repair queue is,

@@ -2,7 +2,7 @@
 //!
 //! A volume that lost its index or part of a segment, or was not closed cleanly, cannot name the blocks it lost. It
 //! durably marks itself as unreconciled instead. This task then checks every replica that the replicated state expects
-//! on the volume and reports the absent ones for [repair](super::repair). Until it finishes, `cluster status` shows the
+//! on the volume and reports the absent ones for [repair](super::repairer). Until it finishes, `cluster status` shows the
 //! volume and garbage collection on other nodes does not rely on its replicas.
 //!
 //! Reconciliation also runs daily, because a disk can lose files silently and a block can be lost between its write and
