@@ -19,9 +19,6 @@ use crate::rpc::{PeerError, Work};
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {
     /// Returns a client for the coordinator on another node, normally a [`WorkClient`](crate::WorkClient).
-    ///
-    /// # Errors
-    /// The node's address is unknown or invalid.
     fn work(&self, node: NodeId) -> Result<Box<dyn Work>, PeerError>;
 
     /// Returns whether a node has repository keys that match the site's fingerprint.
@@ -66,9 +63,6 @@ pub trait Keys: Send + Sync + 'static {
 /// Opens sites with this node's credentials.
 pub trait Sites: Send + Sync + 'static {
     /// Opens a site from its record.
-    ///
-    /// # Errors
-    /// The URL is invalid, or the directory does not exist.
     fn open(&self, site: &types::Site) -> Result<Site, SiteError>;
 }
 

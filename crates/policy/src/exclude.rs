@@ -26,9 +26,6 @@ pub enum ExcludeError {
 }
 
 /// Checks exclude patterns. Each is one line of a gitignore file; blank lines and comments are allowed.
-///
-/// # Errors
-/// Names the first malformed pattern.
 pub fn validate(patterns: &[String]) -> Result<(), ExcludeError> {
     compile(patterns).map(drop)
 }

@@ -21,9 +21,6 @@ pub struct Matcher {
 
 impl Filter {
     /// Compiles the patterns. One that gitignore would anchor applies at `/` and at each of the `anchors`.
-    ///
-    /// # Errors
-    /// A pattern is malformed.
     pub fn compile(&self, anchors: &[RelativePath]) -> Result<Matcher, ExcludeError> {
         let compile = |patterns: &[String]| {
             exclude::validate(patterns)?;

@@ -35,17 +35,11 @@ pub struct DefaultLock {
 
 impl Site {
     /// Returns the bucket's default retention; `None` if it has none or the credentials may not read it.
-    ///
-    /// # Errors
-    /// The store is unavailable.
     pub async fn default_lock(&self) -> Result<Option<DefaultLock>, SiteError> {
         self.backend().default_lock().await
     }
 
     /// Returns an object's retention; `None` if it has none, does not exist, or the credentials may not read it.
-    ///
-    /// # Errors
-    /// The store is unavailable.
     pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>, SiteError> {
         self.backend().lock_of(name).await
     }

@@ -107,9 +107,6 @@ pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
 }
 
 /// The inverse of [`to_kit_url`].
-///
-/// # Errors
-/// The URL is malformed or has an unknown parameter.
 pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings), SiteError> {
     let (url, query) = url.split_once('?').filter(|_| !url.starts_with("file:")).unwrap_or((url, ""));
     let mut settings = SiteSettings::default();

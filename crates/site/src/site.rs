@@ -52,9 +52,6 @@ pub struct Site {
 
 impl Site {
     /// Opens a site with default settings and this process's own credentials.
-    ///
-    /// # Errors
-    /// The URL is malformed, or as [`Self::connect`].
     pub fn open(url: &str) -> Result<Self, SiteError> {
         Self::connect(&url.parse()?, || Ok(Config::default()))
     }
@@ -63,9 +60,6 @@ impl Site {
     ///
     /// An object store calls `load` now and again, on a blocking thread, after each failed request. That is how long
     /// operations pick up rotated credentials and changed settings.
-    ///
-    /// # Errors
-    /// The directory does not exist, or the configuration is invalid or has no credentials.
     pub fn connect(
         location: &Location,
         load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,

@@ -14,9 +14,6 @@ use crate::{Tiering, Totals};
 
 impl Tiering {
     /// Tiers the blocks of a file or tree that are not pinned, each to the first site that has it.
-    ///
-    /// # Errors
-    /// No site has a read key, or one that is needed is unusable.
     pub(crate) async fn tier(
         &self,
         root: Lin,

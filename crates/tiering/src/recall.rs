@@ -68,9 +68,6 @@ impl Tiering {
 
     /// Recalls regular files, which does not count as reading them. Returns those that the sites have lost data of, each
     /// with a reason.
-    ///
-    /// # Errors
-    /// The cluster is full, or a site is unusable.
     pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
         let mut scan = Scan::new(files, None);
         let progress = Totals::new(wire::v1::MoveReport::default());
@@ -90,9 +87,6 @@ impl Tiering {
     }
 
     /// Recalls every tiered block into the pool of the root directory. Sets `damage` if the sites have lost some.
-    ///
-    /// # Errors
-    /// The cluster is full, or a site is unusable.
     pub async fn recall_remaining(
         &self,
         progress: &Totals,

@@ -64,9 +64,6 @@ impl Scope {
 
 impl Membership {
     /// Returns the job's set in its snapshot, and in its base snapshot under the definition used then.
-    ///
-    /// # Errors
-    /// A snapshot no longer exists, or a pattern is invalid.
     pub fn of_job(view: &View, job: &Job, policy: &PolicyTarget) -> Result<(Self, Option<Self>), PlanError> {
         let base_definition = policy.target.base_definition.as_ref().unwrap_or(&job.definition);
         let base = job.base_snapshot.map(|base| Self::new(view.at(base)?, base_definition));
@@ -223,9 +220,6 @@ pub(crate) fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failu
 }
 
 /// Returns those of `files` that a backup set includes. Blocks.
-///
-/// # Errors
-/// A pattern is invalid, or the store failed.
 pub fn members(view: &View, definition: &SetDefinition, files: Vec<Lin>) -> Result<Vec<Lin>, PlanError> {
     let mut set = Membership::new(view.clone(), definition)?;
     let mut members = Vec::new();

@@ -45,9 +45,6 @@ pub struct Pieces {
 
 impl Pieces {
     /// Starts at the item's first piece.
-    ///
-    /// # Errors
-    /// The inode does not exist, or the store failed.
     pub fn new(view: &View, item: Item) -> Result<Self, Failure> {
         let mut page = VecDeque::new();
         let mut next = None;

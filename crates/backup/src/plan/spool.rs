@@ -26,18 +26,12 @@ pub struct UnitSpool {
 
 impl UnitSpool {
     /// Creates an empty spool, replacing any leftover file at `path`.
-    ///
-    /// # Errors
-    /// The file cannot be created.
     pub fn create(files: &Files, path: &Path) -> Result<Self, FileError> {
         files.remove_if_exists(path)?;
         Ok(Self { files: files.clone(), file: files.create(path)?, end: 0 })
     }
 
     /// Appends a unit.
-    ///
-    /// # Errors
-    /// The write failed.
     pub fn push(&mut self, unit: &Unit) -> Result<SpoolPosition, PlanError> {
         let bytes = encode(unit);
         self.file.write_all_at(self.end, &bytes)?;
@@ -67,9 +61,6 @@ pub struct SpoolReader {
 
 impl SpoolReader {
     /// Reads a unit.
-    ///
-    /// # Errors
-    /// The read failed, or the data is corrupt.
     pub fn read(&self, position: SpoolPosition) -> Result<Unit, PlanError> {
         let bytes = self.file.read_exact_at(position.offset, position.length)?;
         postcard::from_bytes(&bytes).map_err(|_| PlanError::Corrupt { offset: position.offset })

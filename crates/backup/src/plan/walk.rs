@@ -29,9 +29,6 @@ pub enum Descent {
 }
 
 /// Calls `visit` for `root` and its descendants, once per hard link.
-///
-/// # Errors
-/// `visit` or the store failed.
 pub fn walk(
     view: &View,
     root: Lin,

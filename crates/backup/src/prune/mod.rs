@@ -60,9 +60,6 @@ impl Maintainer {
     /// Applies retention, repacks, and deletes what has been unused for `grace`. Waits for running backups first.
     ///
     /// Dropping the future is safe at any point.
-    ///
-    /// # Errors
-    /// The site is busy or unusable, a needed run is damaged, or the cluster is unavailable.
     pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
         self.prune_for(Purpose::ManualPrune, site, grace, &Progress::default()).await
     }
@@ -100,9 +97,6 @@ impl Maintainer {
 
     /// Returns what retention would decide for the backups of `spec.name` at the site `id`, oldest first, if the policy
     /// had these settings. Someone is waiting for it, so it neither retries nor waits for a prune.
-    ///
-    /// # Errors
-    /// The site is unusable, or the cluster is unavailable.
     pub async fn preview_retention(&self, spec: PolicySpec, id: SiteId) -> Result<Vec<Decision>, MaintenanceError> {
         let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies_at(id)?))).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
@@ -118,9 +112,6 @@ impl Maintainer {
 
     /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Waits for
     /// running backups first. Expires and deletes nothing.
-    ///
-    /// # Errors
-    /// Same as [`Maintainer::prune`].
     pub async fn evacuate(
         &self,
         site: SiteId,

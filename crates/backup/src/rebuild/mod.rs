@@ -68,9 +68,6 @@ struct Copying<'a> {
 impl Maintainer {
     /// Copies to a site the backups of its policies that the repositories of `kits` have and it lacks. `key` replaces
     /// its key objects if they are lost. Dropping the future is safe at any point.
-    ///
-    /// # Errors
-    /// No source is readable, the site is busy or unusable, or the cluster is unavailable.
     pub(crate) async fn rebuild(
         &self,
         site: SiteId,

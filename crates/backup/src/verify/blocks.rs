@@ -15,9 +15,6 @@ const READS_MAX: usize = 4;
 
 /// Reads the blocks of the tree at `root`, and sends those that are lost. If `quick` is set, reads only the blocks that
 /// are known to lack a replica.
-///
-/// # Errors
-/// The store failed, or the receiver was dropped.
 pub async fn find_lost_blocks(
     context: &BackupContext,
     view: View,

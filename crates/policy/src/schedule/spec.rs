@@ -35,9 +35,6 @@ pub enum SpecError {
 }
 
 /// Checks all settings of a schedule.
-///
-/// # Errors
-/// The first invalid setting.
 pub fn validate(spec: &ScheduleSpec) -> Result<(), SpecError> {
     Calendar::of(spec)?;
     spec.webhook.as_deref().map(webhook_url).transpose().map(drop)

@@ -103,9 +103,6 @@ impl Repository<Listed> {
 
 /// Verifies the checksums of every upload object at a site, committed or not, without any key
 /// (docs/protocols.md#keyless-checks).
-///
-/// # Errors
-/// A site request failed, or the site holds no repository.
 pub async fn check_without_key(site: &site::Site) -> Result<CheckReport, RepoError> {
     let mut report = CheckReport::default();
     let log = DamageLog::default();

@@ -20,9 +20,6 @@ use crate::rows::{ObjectRow, Table};
 
 impl Check<'_> {
     /// Checks all objects, then joins the rows of every backup whose runs are intact.
-    ///
-    /// # Errors
-    /// A run turned out to be damaged, or a site request failed.
     pub(super) async fn tables(&mut self, runs: &Runs<'_>, space: &Workspace) -> Result<(), RepoError> {
         let repository = self.repository;
         let objects = self.objects(runs).await?;

@@ -134,10 +134,6 @@ struct Sources {
 /// Merges the footers of an epoch's objects and uploads the resulting runs, numbered from `writer.sequence`.
 ///
 /// A retry must start at an unused sequence number: salts are random, so the same name would get different bytes.
-///
-/// # Errors
-/// An object is missing or damaged, a row references an object that is not in `objects`, a site request fails, or the
-/// scratch directory is unusable.
 pub async fn coalesce(
     context: CoalesceContext<'_>,
     writer: Writer,

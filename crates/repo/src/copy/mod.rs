@@ -64,9 +64,6 @@ struct Upload<'a> {
 impl BackupCopier<'_> {
     /// Uploads `source` as the backup `writer.epoch` of `set`, with names from `writer.sequence` on. `previous` is the
     /// source of the set's last backup; without it the set must be new.
-    ///
-    /// # Errors
-    /// A table of the source is damaged, no repository has one of its blocks, or a site request failed.
     pub async fn copy(
         self,
         source: &Backup,

@@ -54,9 +54,6 @@ struct PathWalk {
 
 impl Inventory {
     /// Finds the files of one set, or of all, that have data in the `lost` objects, and names the first `limit`.
-    ///
-    /// # Errors
-    /// A run has no intact copy, or a site request failed.
     pub async fn damaged_files(
         &self,
         lost: &BTreeSet<ObjectNumber>,

@@ -43,9 +43,6 @@ pub struct TableScan<R: Row>(RowMerge<R>);
 
 impl<R: Row> TableScan<R> {
     /// Returns the next row.
-    ///
-    /// # Errors
-    /// A run has no intact copy, or a site request failed.
     pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
         self.0.next().await
     }
@@ -53,9 +50,6 @@ impl<R: Row> TableScan<R> {
 
 impl Inventory {
     /// Reads the commit `head` with a node's keys.
-    ///
-    /// # Errors
-    /// The commit or its manifest has no intact copy, or a site request failed.
     pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self, RepoError> {
         let head = match head {
             Some(name) => Some(Arc::new(Head::read(site, name, id, keys).await?)),
@@ -90,18 +84,12 @@ impl Inventory {
     }
 
     /// Scans a table. A run without an intact copy is recorded as damage and skipped, so that it hides no other rows.
-    ///
-    /// # Errors
-    /// A run is damaged beyond its footer, or a site request failed.
     pub async fn scan<R: Row>(&self) -> Result<TableScan<R>, RepoError> {
         let runs = self.runs().iter().filter(|run| run.table == R::TABLE).copied().collect();
         self.scan_runs(runs).await
     }
 
     /// Scans some runs of a table.
-    ///
-    /// # Errors
-    /// Same as [`Inventory::scan`].
     pub async fn scan_runs<R: Row>(&self, runs: Vec<RunReference>) -> Result<TableScan<R>, RepoError> {
         let open = |run: RunReference| async move {
             unless_damaged(self.runs.reader(&self.shared, &run).await).map(|reader| reader.map(|_| run))
@@ -112,9 +100,6 @@ impl Inventory {
     }
 
     /// Returns all copies of some blocks, oldest first. Reads only the row groups of the `blocks` table that may list one.
-    ///
-    /// # Errors
-    /// Same as [`Inventory::scan`].
     pub async fn find_blocks(
         &self,
         digests: &BTreeSet<KeyedDigest>,
@@ -144,9 +129,6 @@ impl Inventory {
     }
 
     /// Returns the address of a block, or `None` if its object is not in the table.
-    ///
-    /// # Errors
-    /// A run has no intact copy, or a site request failed.
     pub async fn address(&self, location: Location) -> Result<Option<BlockAddress>, RepoError> {
         let object = Box::pin(self.runs.object(&self.shared, location.object)).await?;
         Ok(object.map(|object| BlockAddress { location, object }))

@@ -26,9 +26,6 @@ pub struct ObjectListing {
 
 impl Inventory {
     /// Compares the oldest `limit` objects with a listing, at one request per thousand.
-    ///
-    /// # Errors
-    /// A run has no intact copy, or a site request failed.
     pub async fn list_objects(&self, limit: u64) -> Result<ObjectListing, RepoError> {
         let site = &self.shared.site;
         let mut names = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
@@ -58,9 +55,6 @@ impl Inventory {
     }
 
     /// Returns whether an object is in the table and exists with its recorded size.
-    ///
-    /// # Errors
-    /// Same as [`Inventory::list_objects`].
     pub async fn has_object(&self, number: ObjectNumber) -> Result<bool, RepoError> {
         let Some(Some(row)) = unless_damaged(self.runs.object(&self.shared, number).await)? else { return Ok(false) };
         Ok(self.lost_among(vec![row]).await?.is_empty())

@@ -74,9 +74,6 @@ impl KeyObject {
     }
 
     /// Encrypts an existing private key under a passphrase.
-    ///
-    /// # Errors
-    /// Same as [`KeyObject::create`].
     pub fn wrap(
         private: &PrivateKey,
         repository: RepositoryId,
@@ -130,17 +127,11 @@ impl KeyObject {
     }
 
     /// Decodes the output of [`KeyObject::encode`]. `name` is only for errors.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] or [`RepoError::Version`].
     pub fn parse(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
         json::decode(name, bytes, VERSION, "invalid key object")
     }
 
     /// Decodes the output of [`KeyObject::encode`] and verifies the checksum in `name`.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] or [`RepoError::Version`].
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
         let object = Self::parse(name, bytes)?;
         match name.parse() {

@@ -33,9 +33,6 @@ impl Bootstrap {
     }
 
     /// Decodes the output of [`Bootstrap::encode`].
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] or [`RepoError::Version`].
     pub fn decode(bytes: &[u8]) -> Result<Self, RepoError> {
         json::decode(BOOTSTRAP_NAME, bytes, VERSION, "invalid bootstrap object")
     }

@@ -80,9 +80,6 @@ impl Commit {
     }
 
     /// Reads whichever copy of a commit is intact. Also returns the reference for its child.
-    ///
-    /// # Errors
-    /// Both copies are missing or fail [`Commit::open`], or a site request failed.
     pub async fn read(
         site: &Site,
         name: &str,

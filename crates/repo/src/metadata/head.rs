@@ -41,9 +41,6 @@ pub struct NewCommit<'a> {
 
 impl Head {
     /// Reads the commit `name` and its manifest.
-    ///
-    /// # Errors
-    /// One of them has no intact copy, or a site request failed.
     pub async fn read(site: &Site, name: &str, repository: RepositoryId, keys: &WriterKeys) -> Result<Self, RepoError> {
         let (commit, reference) = Commit::read(site, name, repository, keys).await?;
         Self::of_commit(site, commit, reference, keys, &DamageLog::default()).await

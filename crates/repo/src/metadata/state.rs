@@ -26,9 +26,6 @@ pub struct SealedState {
 
 impl SealedState {
     /// Reads and decrypts whichever copy of a configuration is intact.
-    ///
-    /// # Errors
-    /// Both copies are missing or fail [`SealedState::open`], or a site request failed.
     pub async fn read(
         site: &site::Site,
         writer: Writer,
@@ -58,9 +55,6 @@ impl SealedState {
     }
 
     /// Decrypts a configuration read from the site.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`], [`RepoError::Version`] or [`RepoError::Foreign`].
     pub fn open(
         writer: Writer,
         repository: RepositoryId,

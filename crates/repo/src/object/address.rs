@@ -33,9 +33,6 @@ impl BlockAddress {
     }
 
     /// Downloads and decrypts the slot that holds the block.
-    ///
-    /// # Errors
-    /// The object is missing or damaged, or the request failed.
     pub async fn read_slot(&self, site: &Site, id: RepositoryId, key: &PrivateKey) -> Result<OpenedSlot, RepoError> {
         let location = self.location;
         let object = self.object.clone();
@@ -49,9 +46,6 @@ impl BlockAddress {
     }
 
     /// Verifies the block in its slot, and returns it in the block store's encoding. Blocks.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] if it is not the block with this digest.
     pub fn extract(&self, slot: &OpenedSlot, digest: &Digest, keys: &WriterKeys) -> Result<Bytes, RepoError> {
         let damaged = |reason: &'static str| RepoError::damaged(self.name(), reason);
         let plain = slot.member(&self.location, &keys.keyed(digest), keys).map_err(damaged)?;

@@ -21,9 +21,6 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     /// Unwraps an object's key.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] if the row was modified or belongs to another object or repository.
     pub fn unwrap(row: &ObjectRow, repository: RepositoryId, private: &PrivateKey) -> Result<Self, RepoError> {
         Self::from_parts(&row.writer, repository, row.salt, &row.wrapped_key, private)
     }
@@ -44,9 +41,6 @@ impl ObjectKey {
     }
 
     /// Decrypts a sealed slot.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] if the slot is corrupt.
     pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
         let opened = match CopiedSlot::decode(sealed) {
             Some(copied) => copied.open(self.context.repository, &self.private),
@@ -56,9 +50,6 @@ impl ObjectKey {
     }
 
     /// Extracts a block from an opened slot and verifies its digest.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] if the block is corrupt.
     pub fn member(
         &self,
         slot: &OpenedSlot,

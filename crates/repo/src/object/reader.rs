@@ -32,9 +32,6 @@ pub struct ObjectReader {
 
 impl ObjectReader {
     /// Reads an object's trailer. Needs no key.
-    ///
-    /// # Errors
-    /// The object is missing or damaged, has an unsupported version, or belongs to another repository.
     pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
         let size = site.size(&Name::Object(writer).to_string()).await;
         Self::open_sized(site, writer, repository, size.map_err(|error| RepoError::missing(error, "a commit"))?, 0)
@@ -85,9 +82,6 @@ impl ObjectReader {
     }
 
     /// Verifies the CRC of every stripe and returns the object's BLAKE3. Needs no key.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`], or a site request failed.
     pub async fn check(&self) -> Result<[u8; 32], RepoError> {
         let mut hasher = blake3::Hasher::new();
         let body = self.trailer.body_length();
@@ -121,9 +115,6 @@ impl ObjectReader {
     }
 
     /// Unwraps the object's key.
-    ///
-    /// # Errors
-    /// [`RepoError::Damaged`] if the wrapped key was modified or the private key is wrong.
     pub fn key(&self, private: &PrivateKey) -> Result<ObjectKey, RepoError> {
         ObjectKey::from_parts(
             &self.writer,

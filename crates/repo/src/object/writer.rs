@@ -181,9 +181,6 @@ impl ObjectWriter {
     }
 
     /// Adds a block of a small file to the open bundle.
-    ///
-    /// # Errors
-    /// Same as [`ObjectWriter::add_block`].
     pub fn add_small_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
         let member = self.member_key(block.identity, MemberCodec::Frames);
         if let Some(location) = self.members.get(&member) {
@@ -195,9 +192,6 @@ impl ObjectWriter {
     }
 
     /// Adds inline file data or a tail. Such data is bundled and compressed together.
-    ///
-    /// # Errors
-    /// Same as [`ObjectWriter::add_block`].
     pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
         let length = self.slot_length(plain.len())?;
         let block = StoredBlock::new(block::digest(plain), length, plain);

@@ -117,9 +117,6 @@ struct Input<'a> {
 
 impl<'a> Prune<'a> {
     /// Marks `roots` and everything that the backups of `manifest` use, and selects the objects to repack.
-    ///
-    /// # Errors
-    /// A run that a backup needs has no intact copy, a site request failed, or the scratch directory is unusable.
     pub async fn plan(
         context: CoalesceContext<'a>,
         manifest: &'a Manifest,
@@ -150,9 +147,6 @@ impl<'a> Prune<'a> {
     ///
     /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
     /// `on_upload` receives the bytes uploaded so far, after each repacked object.
-    ///
-    /// # Errors
-    /// Same as [`Prune::plan`].
     pub async fn apply(
         self,
         writer: Writer,

@@ -29,18 +29,12 @@ pub struct Roots(Sorter<Root>);
 
 impl Roots {
     /// Creates an empty set, which spills next to the directory of `context`.
-    ///
-    /// # Errors
-    /// That directory is unusable.
     pub async fn new(context: CoalesceContext<'_>) -> Result<Self, RepoError> {
         let dir = SpillDir::cleared(context.files, &context.dir.with_extension("roots")).await?;
         Ok(Self(Sorter::new(&dir, MEMORY)))
     }
 
     /// Keeps the copies of a block, if the repository has any. `known` is where the cluster last saw it in this one.
-    ///
-    /// # Errors
-    /// The spill directory is unusable.
     pub async fn add(&mut self, digest: KeyedDigest, known: Option<Location>) -> Result<(), RepoError> {
         Ok(self.0.push(Root { digest, known }).await?)
     }

@@ -78,9 +78,6 @@ impl Garbage {
 
 impl Repository<Listed> {
     /// Returns the objects that the head references, and the head itself. Readers also need the bootstrap and the keys.
-    ///
-    /// # Errors
-    /// The table `objects` is damaged, or a site request failed.
     pub async fn referenced(&self) -> Result<BTreeSet<Name>, RepoError> {
         match self.head_state() {
             Some(head) => referenced(&self.shared, head).await,

@@ -110,9 +110,6 @@ impl BlockReader {
     }
 
     /// Calls `consume` once for each of `blocks` that is readable, with its index, in any order and on blocking threads.
-    ///
-    /// # Errors
-    /// `consume` failed, a request to the source's site failed, or its private key is missing.
     pub async fn read<E: From<RepoError> + Send + 'static>(
         &self,
         blocks: Vec<BlockRow>,

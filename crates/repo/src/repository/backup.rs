@@ -184,57 +184,36 @@ impl Backup {
     }
 
     /// Scans all inodes in LIN order.
-    ///
-    /// # Errors
-    /// A run is missing or damaged, or a site request failed.
     pub async fn inodes(&self) -> Result<RowStream<InodeRow>, RepoError> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Scans all directory entries, ordered by directory and name.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn entries(&self) -> Result<RowStream<EntryRow>, RepoError> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Scans all extents, ordered by LIN and offset. Callers must ignore extents whose inode is not in this backup.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn extents(&self) -> Result<RowStream<ExtentRow>, RepoError> {
         self.rows(&[], Access::Scan).await
     }
 
     /// Looks up an inode.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn inode(&self, lin: Lin) -> Result<Option<InodeRow>, RepoError> {
         self.rows(&[lin.0], Access::Lookup).await?.next().await
     }
 
     /// Returns the [versions](RowStream::next_versions) of an inode up to this backup.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn inode_versions(&self, lin: Lin) -> Result<Vec<InodeRow>, RepoError> {
         Ok(self.rows(&[lin.0], Access::Lookup).await?.next_versions().await?.unwrap_or_default())
     }
 
     /// Lists a directory in name order.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn directory(&self, directory: Lin) -> Result<RowStream<EntryRow>, RepoError> {
         self.rows(&[directory.0], Access::Lookup).await
     }
 
     /// Lists a directory in name order, from the first name that is not below `from`. The earlier entries are not read.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>, RepoError> {
         let key = [self.visibility.set.0, directory.0];
         let cursors = self.runs.cursors::<EntryRow>(&self.shared, &key, Access::Lookup, |_| true).await?;
@@ -243,18 +222,12 @@ impl Backup {
     }
 
     /// Looks up a directory entry.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>, RepoError> {
         let mut entries = self.directory_from(directory, name.as_bytes()).await?;
         Ok(entries.next().await?.filter(|entry| entry.name == *name))
     }
 
     /// Resolves the components of an absolute path, without following symbolic links.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn lookup(&self, components: Vec<&[u8]>) -> Result<Option<EntryRecord>, RepoError> {
         let mut found = Some(EntryRecord { lin: Lin::ROOT, kind: FileKind::Directory });
         for component in components {
@@ -265,9 +238,6 @@ impl Backup {
     }
 
     /// Lists a file's extents in offset order.
-    ///
-    /// # Errors
-    /// Same as [`Backup::inodes`].
     pub async fn extents_of(&self, lin: Lin) -> Result<RowStream<ExtentRow>, RepoError> {
         self.rows(&[lin.0], Access::Lookup).await
     }
@@ -303,9 +273,6 @@ impl Backup {
     }
 
     /// Reads a byte range of an upload object, covering one or more sealed slots.
-    ///
-    /// # Errors
-    /// The object is missing or truncated, or a site request failed.
     pub async fn fetch(&self, object: ObjectNumber, range: Range<u64>) -> Result<Bytes, RepoError> {
         let row = self.object(object).await?;
         let bytes = self.shared.site.get_range(&crate::names::Name::Object(row.writer).to_string(), range).await;

@@ -196,9 +196,6 @@ impl Repository<Listed> {
 
     /// Lists the repository again, and returns it if it has been pruned since. A reader that outlasts the grace period
     /// finds objects missing that the newer tables no longer need.
-    ///
-    /// # Errors
-    /// Same as [`Repository::list`].
     pub async fn after_prune(&self) -> Result<Option<Self>, RepoError> {
         let newer = Box::pin(Repository { shared: Arc::clone(&self.shared), state: Opened }.list()).await?;
         Ok((newer.manifest().pruned > self.manifest().pruned).then_some(newer))

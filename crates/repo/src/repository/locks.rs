@@ -17,9 +17,6 @@ use crate::{RepoError, WriterKeys, mirror};
 /// Extends the locks if that is due. Does nothing, in one request, if the bucket has no default retention.
 ///
 /// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
-///
-/// # Errors
-/// The repository cannot be read, or a site request failed.
 pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now: Timestamp) -> Result<(), RepoError> {
     let Some(default) = site.default_lock().await? else { return Ok(()) };
     let is_recent = |lock: Lock| lock.until >= now.plus(default.period / 10 * 9);

@@ -93,9 +93,6 @@ impl Repository<Opened> {
     }
 
     /// Opens a repository and reads its head, concurrently if `unlock` is a kit.
-    ///
-    /// # Errors
-    /// Same as [`Repository::open`] and [`Repository::list`].
     pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
         let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list().await };
         let repository = Self::with_kit(site, kit);

@@ -41,9 +41,6 @@ pub struct Preflight {
 
 impl Preflight {
     /// Verifies the objects that a new backup of `set` would depend on. `head` names the newest confirmed commit.
-    ///
-    /// # Errors
-    /// Both copies of the head are damaged, or a site request failed.
     pub async fn run(
         site: &Site,
         id: RepositoryId,

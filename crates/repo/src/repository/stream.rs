@@ -34,9 +34,6 @@ impl<R: Version> RowStream<R> {
     }
 
     /// Returns the newest visible version of the next key, skipping deleted keys.
-    ///
-    /// # Errors
-    /// A run is missing or damaged, or a site request failed.
     pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
         while let Some(mut newest) = self.merge.next().await? {
             let mut is_visible = self.visibility.includes(&newest);
@@ -55,9 +52,6 @@ impl<R: Version> RowStream<R> {
 
     /// Returns the versions of the next key in this backup and the earlier ones of its set, oldest first and including
     /// tombstones. There may be none.
-    ///
-    /// # Errors
-    /// Same as [`Self::next`].
     pub async fn next_versions(&mut self) -> Result<Option<Vec<R>>, RepoError> {
         let Some(key) = self.merge.peek().map(Row::key) else { return Ok(None) };
         let mut versions = Vec::new();

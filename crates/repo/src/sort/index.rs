@@ -21,9 +21,6 @@ pub struct Index<T> {
 
 impl<T: Sortable> Index<T> {
     /// Indexes `records`, keeping about `memory_max` bytes of them in memory. `key` must ascend in their order.
-    ///
-    /// # Errors
-    /// A spill file cannot be written or read.
     pub async fn build(
         records: &Sorted<T>,
         key: fn(&T) -> u64,
@@ -56,9 +53,6 @@ impl<T: Sortable> Index<T> {
     }
 
     /// Returns the records with a key, in order.
-    ///
-    /// # Errors
-    /// The spill file is unreadable or corrupt.
     pub async fn get(&self, key: u64) -> Result<Vec<T>, FileError> {
         let Some(page) = self.first_keys.partition_point(|first| *first <= key).checked_sub(1) else {
             return Ok(Vec::new());

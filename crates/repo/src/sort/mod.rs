@@ -53,9 +53,6 @@ impl<T: Sortable> Sorter<T> {
     }
 
     /// Adds a record.
-    ///
-    /// # Errors
-    /// The spill file cannot be written.
     pub async fn push(&mut self, record: T) -> Result<(), FileError> {
         self.memory_used += record.memory_size();
         self.buffer.push(record);
@@ -96,9 +93,6 @@ pub struct Sorted<T> {
 
 impl<T: Sortable> Sorted<T> {
     /// Returns a reader positioned at the smallest record.
-    ///
-    /// # Errors
-    /// The spill file is unreadable or corrupt.
     pub async fn read(&self) -> Result<SortedReader<T>, FileError> {
         let spilled = self.spill.readers(0..self.spill.run_count(), self.read_ahead).map(SortedRun::Spilled);
         let runs = spilled.chain([SortedRun::Memory { records: Arc::clone(&self.buffer), next: 0 }]).collect();
@@ -116,17 +110,11 @@ impl<T: Sortable> SortedReader<T> {
     }
 
     /// Returns the next record.
-    ///
-    /// # Errors
-    /// The spill file is unreadable or corrupt.
     pub async fn next(&mut self) -> Result<Option<T>, FileError> {
         self.0.next().await
     }
 
     /// Returns the next record if it satisfies `predicate`.
-    ///
-    /// # Errors
-    /// Same as [`Self::next`].
     pub async fn next_if(&mut self, predicate: impl FnOnce(&T) -> bool) -> Result<Option<T>, FileError> {
         if self.peek().is_some_and(predicate) { self.next().await } else { Ok(None) }
     }

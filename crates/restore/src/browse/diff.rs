@@ -56,9 +56,6 @@ pub struct Diff {
 
 impl Diff {
     /// Compares what two plans select. `None` stands for a backup that lacks the selected path.
-    ///
-    /// # Errors
-    /// The repository cannot be read, or its tables are inconsistent.
     pub async fn new(old: Option<&Plan>, new: Option<&Plan>) -> Result<Option<Self>, RestoreError> {
         let Some(either) = old.or(new) else { return Ok(None) };
         let sorter = || Sorter::new(&either.spill, either.options.names_in_memory);
@@ -68,9 +65,6 @@ impl Diff {
     }
 
     /// Returns the next difference.
-    ///
-    /// # Errors
-    /// A spill file cannot be read.
     pub async fn next(&mut self) -> Result<Option<Difference>, RestoreError> {
         while let Some(path) = self.old.peek().into_iter().chain(self.new.peek()).min().map(|entry| entry.key.clone()) {
             let old = self.old.next_if(|entry| entry.key == path).await?.map(|entry| entry.value);

@@ -28,9 +28,6 @@ pub struct Pattern {
 
 impl Pattern {
     /// Compiles a pattern.
-    ///
-    /// # Errors
-    /// It is malformed.
     pub fn new(text: &str, ignores_case: bool) -> Result<Self, ExcludeError> {
         let text = if ignores_case { text.to_lowercase() } else { text.to_owned() };
         let compile = |glob: &str| {
@@ -107,9 +104,6 @@ impl Matches {
     }
 
     /// Returns the next version.
-    ///
-    /// # Errors
-    /// A spill file cannot be read.
     pub async fn next(&mut self) -> Result<Option<FileVersion<'_>>, RestoreError> {
         let Some(Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. }) =
             self.reader.next().await?

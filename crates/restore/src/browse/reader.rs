@@ -74,9 +74,6 @@ impl BlockCache {
     }
 
     /// Returns a verified block. Concurrent calls for one block share a request.
-    ///
-    /// # Errors
-    /// Same as [`Backup::block`].
     pub async fn block(&self, backup: &Backup, location: Location, digest: KeyedDigest) -> Result<Bytes, RepoError> {
         let load = async {
             let is_bundled = location.offset > 0 || location.stored_length < location.slot_length / 2;
@@ -159,9 +156,6 @@ impl FileReader {
     }
 
     /// Reads up to `length` bytes. The result is shorter only at the end of the file.
-    ///
-    /// # Errors
-    /// A block in the range is damaged or missing, or a site request failed.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Vec<u8>, RepoError> {
         let range = offset.min(self.size)..offset.saturating_add(length.into()).min(self.size);
         let mut bytes = vec![0; (range.end - range.start) as usize];

@@ -54,9 +54,6 @@ pub struct Plan {
 impl Plan {
     /// Resolves a selection. A full restore scans the `entries` table; a partial one reads only the row groups it
     /// needs.
-    ///
-    /// # Errors
-    /// The backup or path does not exist, a pattern is malformed, or the repository cannot be read.
     pub async fn build(
         source: &Source,
         selection: &Selection,

@@ -87,9 +87,6 @@ impl LocalFile {
     }
 
     /// Writes bytes at an offset.
-    ///
-    /// # Errors
-    /// Fails on an I/O error or a full disk.
     pub fn write_at(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), TargetError> {
         while !bytes.is_empty() {
             let written = match io::pwrite(&self.handle, bytes, offset) {
@@ -121,9 +118,6 @@ impl LocalFile {
     }
 
     /// Truncates the file or extends it with a hole.
-    ///
-    /// # Errors
-    /// Fails if the file system does not support that size.
     pub fn set_length(&self, length: u64) -> Result<(), TargetError> {
         fs::ftruncate(&self.handle, length).map_err(|source| self.error("set length of", source))
     }
@@ -134,9 +128,6 @@ impl LocalFile {
     }
 
     /// Copies the first `end` bytes to `other`, preserving holes.
-    ///
-    /// # Errors
-    /// Fails on an I/O error or a full disk.
     pub fn copy_to(&self, other: &Self, end: u64) -> Result<(), TargetError> {
         self.for_each_chunk(0..end, |offset, bytes| other.write_at(&bytes, offset).map(|()| true)).map(drop)
     }
@@ -186,9 +177,6 @@ impl LocalFile {
     }
 
     /// Sets owner, extended attributes, mode and times. Call after the last write.
-    ///
-    /// # Errors
-    /// Fails if the mode or times cannot be set.
     pub fn finish(&self, metadata: &Metadata) -> Result<Warnings, TargetError> {
         set_metadata(Inode::Open(self.handle.as_fd()), &self.path, metadata)
     }

@@ -180,9 +180,6 @@ impl LocalTarget {
     }
 
     /// Opens the existing file at `path` for reading. `names` lists all hard links of the file being restored.
-    ///
-    /// # Errors
-    /// Fails if the parent directory cannot be opened.
     pub fn find_file(&self, path: &RelativePath, names: &[RelativePath]) -> Result<Found, TargetError> {
         let (parent, name) = self.parent_and_name(path)?;
         let existing = stat_at(parent.as_fd(), name).ok().flatten();
@@ -202,9 +199,6 @@ impl LocalTarget {
     }
 
     /// Creates an empty file that [`Self::finish_file`] will move to `path`.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be created.
     pub fn new_file(&self, path: &RelativePath) -> Result<NewFile, TargetError> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let (parent, _) = self.parent_and_name(path)?;
@@ -321,9 +315,6 @@ impl LocalTarget {
     }
 
     /// Sets a directory's metadata. Call after its entries are complete, because adding one updates its times.
-    ///
-    /// # Errors
-    /// Fails if the directory is missing, or its mode or times cannot be set.
     pub fn finish_directory(&self, path: &RelativePath, metadata: &Metadata) -> Result<Warnings, TargetError> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "open", source };
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY;

@@ -50,9 +50,6 @@ impl Retry {
     }
 
     /// Runs `attempt` until it succeeds, fails permanently, or the retries are used up.
-    ///
-    /// # Errors
-    /// The last error.
     pub async fn run<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(
         &self,
         step: &str,

@@ -89,9 +89,6 @@ impl<'a> Planner<'a> {
     }
 
     /// Like [`Self::new`], for any two snapshots. `unreadable` are the extents that the base lacks.
-    ///
-    /// # Errors
-    /// Same as [`Self::new`].
     pub fn between(
         view: &View,
         Comparison { now, snapshot, base }: Comparison,

@@ -40,9 +40,6 @@ impl CoordinatorClient {
 
     /// Requests a unit and returns it with the coordinator's fencing token, or `None` once the job has stopped packing.
     /// `number` identifies the request across retries.
-    ///
-    /// # Errors
-    /// The state cannot be read, or the coordinator returned a permanent error.
     pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
         let job = self.job;
         let worker = self.worker;
@@ -53,9 +50,6 @@ impl CoordinatorClient {
     }
 
     /// Sends a report, retrying until it is recorded or the job has stopped packing.
-    ///
-    /// # Errors
-    /// The state cannot be read, or the coordinator returned a permanent error.
     pub async fn report(&self, report: Report) -> Result<(), WorkerError> {
         let report = &report;
         self.call(|work, fence| async move { work.report(Report { fence, ..report.clone() }).await }).await.map(drop)
@@ -119,9 +113,6 @@ impl CoordinatorClient {
     }
 
     /// Sends heartbeats until dropped.
-    ///
-    /// # Errors
-    /// The state cannot be read, or the coordinator returned a permanent error.
     pub async fn send_heartbeats(&self) -> Result<Infallible, WorkerError> {
         loop {
             self.context.clock.sleep(self.options.heartbeat_interval).await;

@@ -75,9 +75,6 @@ pub struct Assignment {
 
 impl Worker {
     /// Creates a worker.
-    ///
-    /// # Errors
-    /// The job's snapshots cannot be read.
     pub fn new(
         id: WorkerId,
         context: BackupContext,

@@ -103,9 +103,6 @@ impl Packer {
     }
 
     /// Packs a difference. `writer` names the new object if none is open.
-    ///
-    /// # Errors
-    /// The block is too large for an object.
     pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
         let set = self.options.set;
         let from = self.options.epoch;
@@ -152,9 +149,6 @@ impl Packer {
     }
 
     /// Returns the pending output if the object or its report is full.
-    ///
-    /// # Errors
-    /// The object cannot be sealed.
     pub fn take_full(&mut self) -> Result<Option<Packed>, RepoError> {
         let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= self.length_max)
             || self.units.len() + self.unreadable.len() >= REPORTED_MAX;
@@ -162,9 +156,6 @@ impl Packer {
     }
 
     /// Returns the pending output, however small.
-    ///
-    /// # Errors
-    /// The object cannot be sealed.
     pub fn take(&mut self) -> Result<Option<Packed>, RepoError> {
         let object = match self.open.take() {
             Some(open) => Some(open.finish()?),

@@ -25,9 +25,6 @@ pub struct Uploader {
 
 impl Uploader {
     /// Uploads and reports until the channel closes.
-    ///
-    /// # Errors
-    /// An upload or report failed after all retries.
     pub async fn run(self, packed: mpsc::Receiver<Packed>, uploads: Option<u32>) -> Result<(), WorkerError> {
         let uploads = uploads.unwrap_or(UPLOADS_DEFAULT) as usize;
         let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);

@@ -77,9 +77,6 @@ impl Dispatcher {
     }
 
     /// Spools and queues a planned unit.
-    ///
-    /// # Errors
-    /// The spool cannot be written.
     pub fn add(&self, spool: &mut UnitSpool, unit: &Unit) -> Result<(), PlanError> {
         let position = spool.push(unit)?;
         let ticket = QueuedUnit { name: unit.name.clone(), bytes: unit.bytes, preferred: unit.preferred, position };
@@ -106,9 +103,6 @@ impl Dispatcher {
     }
 
     /// Assigns a worker its next unit, waiting briefly if the planner has none yet.
-    ///
-    /// # Errors
-    /// The fencing token does not match, or the spool cannot be read. The latter counts as a failure of the unit.
     pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
         self.check_fence(pull.fence)?;
         self.touch(pull.worker);

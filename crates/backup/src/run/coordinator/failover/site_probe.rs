@@ -39,9 +39,6 @@ enum Probe {
 ///
 /// Returns the error to fail the job with, or `None` if the job was transferred or the probe was inconclusive. In the
 /// latter case the runner restarts the coordinator after a pause.
-///
-/// # Errors
-/// The cluster state is unavailable.
 pub async fn fail_over_site(
     context: &BackupContext,
     job: &Job,
