@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
-use runtime::blocking;
 use site::Retry;
 use tonic::{Request, Response, Status};
 use types::{Epoch, ErrorKind, FileKind, Lin, RepositoryId, SiteId};
@@ -47,7 +46,7 @@ impl CatalogService {
     }
 
     async fn open(&self, context: &BackupContext, site: SiteId, epoch: Epoch) -> Result<Backup, MaintenanceError> {
-        let site = read_site(context, site).await?;
+        let site = context.state.read(move |view| view.site(site)).await?;
         let key = (site.repository, site.state.head.as_ref().map(|head| head.number), epoch);
         let latest = self.latest.lock().clone();
         if let Some((_, backup)) = latest.filter(|(known, _)| *known == key) {
@@ -70,7 +69,7 @@ impl v1::catalog_server::Catalog for CatalogService {
     ) -> Result<Response<v1::ListRetainedResponse>, Status> {
         let context = self.context()?;
         let site = SiteId(request.into_inner().site);
-        let site = read_site(&context, site).await.map_err(failure)?;
+        let site = context.state.read(move |view| view.site(site)).await.map_err(failure)?;
         let repository = Box::pin(open_repository(&context, &site)).await.map_err(failure)?;
         let backups = repository.backups().iter().map(describe).collect();
         let lost = repository.lost().iter().map(|lost| lost.error().to_string()).collect();
@@ -97,11 +96,6 @@ fn failure(error: impl Into<MaintenanceError>) -> Failure {
     let is_site = matches!(error, MaintenanceError::Open(_) | MaintenanceError::Repository(_))
         && !matches!(error, MaintenanceError::Open(OpenError::NoKeys { .. }));
     Failure::new(error.kind(), if is_site { "site" } else { "catalog" }, error.to_string())
-}
-
-async fn read_site(context: &BackupContext, id: SiteId) -> Result<types::Site, MaintenanceError> {
-    let view = context.state.latest().await?;
-    Ok(blocking(move || view.site(id)).await?)
 }
 
 async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>, MaintenanceError> {

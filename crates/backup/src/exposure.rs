@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use control::{StateError, Task};
+use control::{StateError, Task, optional};
 use namespace::{Failure, View};
 use runtime::Clock;
 use types::{FileKind, Lin, PolicyTarget, Timestamp};
 use wire::v1;
 
 use crate::continuous::{Journal, Point, active_policies};
-use crate::plan::{Item, Membership, Piece, is_within, optional};
+use crate::plan::{Item, Membership, Piece, is_within};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::sites::Verification;
 use crate::{BackupContext, PlanError};
@@ -160,7 +160,6 @@ impl Changes {
 /// Exports the exposures as metrics.
 pub(crate) struct Exporter {
     pub context: BackupContext,
-    pub exported: Vec<v1::Exposure>,
 }
 
 impl Task for Exporter {
@@ -171,8 +170,8 @@ impl Task for Exporter {
         let now = control::wall_time(clock);
         let view = self.context.state.view()?;
         if let Ok(current) = runtime::blocking(move || exposures(&view, now)).await {
-            self.context.metrics.set_exposures(&self.exported, &current);
-            self.exported = current;
+            let labels = |of: &v1::Exposure| vec![("policy", of.policy.clone()), ("site", of.site.clone())];
+            self.context.metrics.exposure.set(&current.iter().map(|of| (labels(of), of)).collect());
         }
         Ok(EXPORT_INTERVAL.max((clock.now() - started) * EXPORT_PAUSE_FACTOR))
     }

@@ -48,6 +48,6 @@ pub use prune::{Edit, Pruned};
 pub use retention::{Decision, Reason};
 pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
 pub use run::coordinator::{Dispatcher, Dispatchers};
-pub use run::dedup::{IndexCache, IndexError, IndexFile};
+pub use run::dedup::{IndexCache, IndexFile};
 pub use runner::Runner;
 pub use sites::maintenance::{Maintainer, MaintenanceError};

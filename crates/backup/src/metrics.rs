@@ -1,17 +1,63 @@
 //! Backup metrics.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use runtime::Metrics;
 use runtime::metrics::{Counter, Family, Gauge, Labels};
 use types::JobPhase;
 use wire::v1::Exposure;
 
 /// Exported as `backup_NAME{policy,site}`.
-const EXPOSURE_GAUGES: [(&str, &str); 4] = [
-    ("unprotected_seconds", "Upper bound on the age of the oldest change that has not reached the site"),
-    ("unprotected_files", "Files whose changes have not reached the site"),
-    ("unprotected_bytes", "Uncompressed bytes of new data that have not reached the site"),
-    ("journal_failing", "1 if continuous protection is on but does not work"),
+const EXPOSURE_GAUGES: [Definition<Exposure>; 4] = [
+    ("unprotected_seconds", "Upper bound on the age of the oldest change that has not reached the site", |of| {
+        of.age.map_or(0, wire::whole_seconds).try_into().ok()
+    }),
+    ("unprotected_files", "Files whose changes have not reached the site", |of| of.files.try_into().ok()),
+    ("unprotected_bytes", "Uncompressed bytes of new data that have not reached the site", |of| {
+        Some(of.bytes.try_into().unwrap_or(i64::MAX))
+    }),
+    ("journal_failing", "1 if continuous protection is on but does not work", |of| {
+        Some((of.continuous && of.problem.is_some()).into())
+    }),
 ];
+
+/// Computes a gauge from a `T`; `None` removes the series.
+type Value<T> = fn(&T) -> Option<i64>;
+
+/// The name, help text and value of a gauge.
+pub(crate) type Definition<T> = (&'static str, &'static str, Value<T>);
+
+/// Gauges that have a series for each of a changing set of `T`s.
+#[derive(Debug)]
+pub(crate) struct Gauges<T> {
+    gauges: Vec<(Family<Labels, Gauge>, Value<T>)>,
+    /// The series of the last update, so that those of a deleted `T` do not keep an alert firing.
+    exported: Mutex<Vec<Labels>>,
+}
+
+impl<T> Gauges<T> {
+    /// Registers the gauges as `PREFIX_NAME`.
+    pub fn new(metrics: &Metrics, prefix: &str, definitions: &[Definition<T>]) -> Self {
+        let register =
+            |(name, help, value): &Definition<T>| (metrics.gauges(&format!("{prefix}_{name}"), help), *value);
+        Self { gauges: definitions.iter().map(register).collect(), exported: Mutex::default() }
+    }
+
+    /// Replaces all series.
+    pub fn set(&self, current: &BTreeMap<Labels, &T>) {
+        let before = std::mem::replace(&mut *self.exported.lock(), current.keys().cloned().collect());
+        for labels in before.iter().filter(|labels| !current.contains_key(*labels)).chain(current.keys()) {
+            for (family, value) in &self.gauges {
+                match current.get(labels).and_then(|of| value(of)) {
+                    Some(value) => _ = family.get_or_create(labels).set(value),
+                    None => _ = family.remove(labels),
+                }
+            }
+        }
+    }
+}
 
 /// The backup metrics of one process. Counters are per node; sum them for cluster totals.
 #[derive(Clone, Debug)]
@@ -26,7 +72,7 @@ pub struct BackupMetrics {
     pub(crate) objects: Counter,
     pub(crate) journal_intervals: Counter,
     pub(crate) journal_bytes: Counter,
-    exposure: [Family<Labels, Gauge>; 4],
+    pub(crate) exposure: Arc<Gauges<Exposure>>,
 }
 
 impl BackupMetrics {
@@ -45,7 +91,7 @@ impl BackupMetrics {
             objects: metrics.counter("backup_objects", "Objects uploaded by this node"),
             journal_intervals: metrics.counter("backup_journal_intervals", "Journal intervals written by this node"),
             journal_bytes: metrics.counter("backup_journal_bytes", "Object bytes uploaded by this node for journals"),
-            exposure: EXPOSURE_GAUGES.map(|(name, help)| metrics.gauges(&format!("backup_{name}"), help)),
+            exposure: Arc::new(Gauges::new(metrics, "backup", &EXPOSURE_GAUGES)),
         }
     }
 
@@ -58,22 +104,6 @@ impl BackupMetrics {
             JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => return,
         };
         self.jobs.get_or_create(&vec![("outcome", outcome.to_owned())]).inc();
-    }
-
-    /// Replaces the series of the exposures `before` with those of `now`.
-    pub(crate) fn set_exposures(&self, before: &[Exposure], now: &[Exposure]) {
-        let labels = |of: &Exposure| -> Labels { vec![("policy", of.policy.clone()), ("site", of.site.clone())] };
-        for gone in before.iter().filter(|old| now.iter().all(|new| labels(new) != labels(old))) {
-            self.exposure.iter().for_each(|family| _ = family.remove(&labels(gone)));
-        }
-        for exposure in now {
-            let is_failing = exposure.continuous && exposure.problem.is_some();
-            let values =
-                [exposure.age.map_or(0, wire::whole_seconds), exposure.files, exposure.bytes, u64::from(is_failing)];
-            for (family, value) in self.exposure.iter().zip(values) {
-                family.get_or_create(&labels(exposure)).set(i64::try_from(value).unwrap_or(i64::MAX));
-            }
-        }
     }
 
     /// Returns the queue gauges of a policy's job.

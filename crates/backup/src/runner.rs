@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use control::job::{self, RunnerOptions};
@@ -23,18 +22,17 @@ use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
 use crate::run::dedup::IndexCache;
-use crate::run::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
+use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
 use crate::sites::OpenError;
 use crate::sites::maintenance::{Maintainer, runnable_jobs};
-use crate::verify::Verifier;
 use crate::{BackupContext, Options, continuous, exposure};
 
 /// Runs one node's share of all backup jobs.
+#[derive(Clone)]
 pub struct Runner {
     context: BackupContext,
     options: Options,
     dispatchers: Dispatchers,
-    sequence: Arc<AtomicU64>,
     index: IndexCache,
     maintainer: Maintainer,
 }
@@ -55,15 +53,8 @@ impl Runner {
     /// Creates a node's runner.
     pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node, context.clock.clone());
-        let sequence = Arc::<AtomicU64>::default();
-        Self {
-            index: IndexCache::new(context.files.clone(), context.dir.join("index")),
-            maintainer: Maintainer::new(context.clone(), options, Arc::clone(&sequence)),
-            context,
-            options,
-            dispatchers,
-            sequence,
-        }
+        let index = IndexCache::new(context.files.clone(), context.dir.join("index"));
+        Self { maintainer: Maintainer::new(context.clone(), options), context, options, dispatchers, index }
     }
 
     /// Returns the handler for requests from workers to the jobs that this node coordinates.
@@ -71,19 +62,14 @@ impl Runner {
         Arc::new(self.dispatchers.clone())
     }
 
-    /// Returns the node's verifier of repositories.
-    pub fn verifier(&self) -> Verifier {
-        Verifier::new(self.context.clone(), self.options, self.maintainer())
-    }
-
-    /// Returns the node's handle for pruning and other maintenance of repositories.
+    /// Returns the node's handle for pruning, verification and other maintenance of repositories.
     pub fn maintainer(&self) -> Maintainer {
         self.maintainer.clone()
     }
 
     /// Creates the context of the node's rebuilds.
     pub fn rebuilder(&self) -> Rebuilder {
-        Rebuilder::new(self.context.clone(), self.maintainer(), self.verifier())
+        Rebuilder::new(self.maintainer())
     }
 
     /// Returns the runner for the node's other jobs, with the kinds that this crate schedules registered.
@@ -97,7 +83,7 @@ impl Runner {
         let peers = Arc::clone(&self.context.peers);
         job::Runner::new(self.context.jobs(), options, move |node| peers.is_alive(node))
             .register::<Prune>(self.maintainer())
-            .register::<Verify>(self.verifier())
+            .register::<Verify>(self.maintainer())
     }
 
     /// Runs in `tasks` until they are shut down. Open jobs resume after a restart or on another node.
@@ -105,14 +91,9 @@ impl Runner {
         let tasks = TaskRunner { tasks, clock: self.context.clock.clone() };
         let pause = self.options.restart_pause;
         self.maintainer().spawn(&tasks);
-        let journals = continuous::WriterTask {
-            context: self.context.clone(),
-            options: self.options,
-            sequence: Arc::clone(&self.sequence),
-            writers: tasks.supervisor(pause),
-        };
+        let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
-        tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), exported: Vec::new() });
+        tasks.spawn("exposure", exposure::Exporter { context: self.context.clone() });
         let backups = BackupTask {
             runner: self,
             seen: 0,
@@ -124,45 +105,33 @@ impl Runner {
         tasks.spawn("backups", backups);
     }
 
-    fn coordinate(&self, job: Job) -> impl Future<Output = Result<(), CoordinatorError>> + use<> {
-        let context = self.context.clone();
-        let options = self.options;
-        let dispatchers = self.dispatchers.clone();
-        let sequence = Arc::clone(&self.sequence);
+    async fn coordinate(self, job: Job) -> Result<(), CoordinatorError> {
+        let Self { context, options, dispatchers, maintainer, .. } = self;
         info!(job = %job.id, fence = %job.fence, phase = job.phase_name(), "coordinating backup job");
-        async move {
-            match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
-                Ok(coordinator) => coordinator.run(job.clone()).await,
-                Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
-                Err(error) => handle_start_failure(&context, &job, error).await,
-            }
+        match Coordinator::new(context.clone(), options, dispatchers, &job, maintainer.sequence).await {
+            Ok(coordinator) => coordinator.run(job).await,
+            Err(CoordinatorError::Open(OpenError::NoKeys { .. })) => transfer_without_keys(&context, &job).await,
+            Err(error) => handle_start_failure(&context, &job, error).await,
         }
     }
 
-    fn pack(&self, job: Job, start: u64) -> impl Future<Output = Result<(), WorkerError>> + use<> {
-        let id = WorkerId { node: self.context.node, incarnation: self.context.incarnation, start };
-        let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
-        let failed = client.clone();
-        let context = self.context.clone();
-        let options = self.options;
-        let sequence = Arc::clone(&self.sequence);
-        let index = self.index.clone();
-        async move {
-            let job_id = job.id;
-            let result = match create_worker(id, context, options, client, job, sequence, index).await {
-                Ok(worker) => worker.run().await,
-                Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
-                    debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
-                    failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
-                    Ok(())
-                }
-                Err(error) => Err(error),
-            };
-            if let Err(error) = &result {
-                failed.report_failure(error.to_string(), error.is_rejection()).await;
+    async fn pack(self, job: Job, start: u64) -> Result<(), WorkerError> {
+        let Self { context, options, dispatchers, index, maintainer } = self;
+        let worker = WorkerId { node: context.node, incarnation: context.incarnation, start };
+        let client = CoordinatorClient { context, options, dispatchers, job: job.id, worker };
+        let result = match Worker::open(client.clone(), job, maintainer.sequence, index).await {
+            Ok(worker) => worker.run().await,
+            Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
+                debug!(job = %client.job, "no keys for the job's repository; not starting a worker");
+                client.report_failure("the node has no keys for the repository".to_owned(), false).await;
+                Ok(())
             }
-            result
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &result {
+            client.report_failure(error.to_string(), error.is_rejection()).await;
         }
+        result
     }
 }
 
@@ -179,12 +148,13 @@ impl Task for BackupTask {
         self.count_finished(&jobs).await;
 
         let own = jobs.iter().filter(|job| job.coordinator == context.node).map(|job| ((job.id, job.fence), job));
-        self.coordinators
-            .reconcile(own.collect(), |(id, _), job| (format!("coordinator-{id}"), runner.coordinate(job.clone())));
+        self.coordinators.reconcile(own.collect(), |(id, _), job| {
+            (format!("coordinator-{id}"), runner.clone().coordinate(job.clone()))
+        });
         let packing = jobs.iter().filter(|job| job.phase == JobPhase::Packing).map(|job| (job.id, job));
         self.workers.reconcile(packing.collect(), |id, job| {
             self.worker_starts += 1;
-            (format!("worker-{id}"), runner.pack(job.clone(), self.worker_starts))
+            (format!("worker-{id}"), runner.clone().pack(job.clone(), self.worker_starts))
         });
         if context.state.is_leader() {
             self.replace_offline_coordinators(&jobs).await;
@@ -244,21 +214,6 @@ async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<(), C
         }
     }
     Ok(())
-}
-
-async fn create_worker(
-    id: WorkerId,
-    context: BackupContext,
-    options: Options,
-    client: CoordinatorClient,
-    job: Job,
-    sequence: Arc<AtomicU64>,
-    index: IndexCache,
-) -> Result<Worker, WorkerError> {
-    let (policy, site) = crate::run::policy_and_site(&context, &job).await?;
-    let repository = context.repositories(&options).open(&site).await?;
-    let assignment = Assignment { job, policy, repository, sequence, index };
-    runtime::blocking(move || Worker::new(id, context, options, client, assignment)).await
 }
 
 /// Transfers a job for which this node has no keys. If no node can take it yet, the runner retries after a pause.

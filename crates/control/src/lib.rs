@@ -12,8 +12,8 @@ mod task;
 
 #[cfg(any(test, feature = "test-fixtures"))]
 pub use local::LocalCluster;
-pub use state::{By, State, StateError};
-pub use task::{Supervisor, Task, TaskRunner};
+pub use state::{By, State, StateError, optional};
+pub use task::{CancelOnDrop, Supervisor, Task, TaskRunner};
 
 /// Returns the wall clock time.
 pub fn wall_time(clock: &runtime::Clock) -> types::Timestamp {

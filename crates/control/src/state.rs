@@ -169,6 +169,14 @@ impl dyn State {
     }
 }
 
+/// Turns the error for something that does not exist, or no longer does, into `None`.
+pub fn optional<T>(result: Result<T, namespace::Failure>) -> Result<Option<T>, namespace::Failure> {
+    match result {
+        Err(failure) if failure.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// An error from proposing to or reading the replicated state.
 #[derive(Debug, Error)]
 pub enum StateError {

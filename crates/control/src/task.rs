@@ -62,15 +62,19 @@ pub struct Supervisor<K> {
 
 /// Dropping it stops the child.
 struct Child {
-    stop: Shutdown,
+    stop: CancelOnDrop,
     started: Instant,
     /// Shared with the child for as long as it runs.
     running: Arc<()>,
 }
 
-impl Drop for Child {
+/// Cancels a signal when it is dropped, which stops a thread or task together with the future that waits for it.
+#[derive(Default)]
+pub struct CancelOnDrop(pub Shutdown);
+
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.0.cancel();
     }
 }
 
@@ -93,8 +97,8 @@ impl<K: Ord> Supervisor<K> {
             }
             let (name, future) = start(&key, value);
             let future = Box::pin(future);
-            let child = Child { stop: tasks.shutdown().child(), started: now, running: Arc::default() };
-            let stop = child.stop.clone();
+            let child = Child { stop: CancelOnDrop(tasks.shutdown().child()), started: now, running: Arc::default() };
+            let stop = child.stop.0.clone();
             let running = Arc::clone(&child.running);
             tasks.spawn(&name, OnError::Log, async move {
                 let _running = running;

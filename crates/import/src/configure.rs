@@ -5,8 +5,8 @@
 use backup::sites::ReadKey;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
-use control::StateError;
 use control::secrets::SharedSecret;
+use control::{StateError, optional};
 use repo::{Listed, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
@@ -16,7 +16,7 @@ use types::{
     SiteSettings, SiteState, Target,
 };
 
-use crate::context::{import, optional};
+use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Source};
 use crate::prepare::{has_last_backup, read_configuration};

@@ -8,7 +8,7 @@ use cluster::data::Put;
 use control::secrets::SharedSecret;
 use control::{By, State, StateError};
 use futures::future::BoxFuture;
-use namespace::{Failure, View};
+use namespace::View;
 use runtime::{Clock, Files, Seed};
 use types::{
     ClusterId, Condition, ErrorKind, Import, ImportLock, ImportStep, NodeId, Operation, OperationError, Outcome,
@@ -131,12 +131,4 @@ fn missing(id: u64) -> ImportError {
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
     Operation::Import(Box::new(Import { lock: job.lock(), step, tiered: Vec::new() }))
-}
-
-/// Maps "not found" to `None`.
-pub fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(failure) if failure.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }

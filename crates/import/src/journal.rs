@@ -9,8 +9,7 @@ use std::path::Path;
 
 use backup::Configuration;
 use repo::{
-    BackupInfo, Chain, CoalesceContext, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError,
-    Repository, RunReference,
+    BackupInfo, Chain, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError, Repository, RunReference,
 };
 use types::{Epoch, Policy, SiteId};
 
@@ -109,10 +108,7 @@ impl Extension<'_> {
         let saved = self.configuration.policies.iter().position(is_base);
         let (source, Chain { last, .. }) = match saved.filter(|_| self.may_promote()) {
             Some(index) => {
-                let site = repository.site();
-                let keys = repository.keys();
-                let RebuildOptions { files, seed, dir } = &options;
-                let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
+                let context = options.context(repository, &options.dir);
                 self.job.site.state.epoch = self.job.site.state.epoch.next();
                 let writer = writer(self.context, &self.job.site);
                 let (backup, runs, chain) = Box::pin(self.journals.promote(context, writer, interval)).await?;

@@ -1,9 +1,9 @@
 //! Finds or creates the directory into which a path is restored.
 
+use control::optional;
 use repo::{Backup, InodeRecord, RepoError};
 use types::{Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Operation, Outcome, XattrMode};
 
-use crate::context::optional;
 use crate::copy::XATTRS_PER_STEP;
 use crate::plan::components;
 use crate::{ImportContext, ImportError};

@@ -9,6 +9,7 @@ use std::path::Path;
 use backup::Configuration;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
+use restore::sites::is_before;
 use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
@@ -204,11 +205,6 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
         return Err(ImportError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)
-}
-
-/// A time in whole seconds includes that second, as it does for `holdfast restore`.
-fn is_before(time: Timestamp, until: Timestamp) -> bool {
-    time <= until || (until.nanoseconds, until.seconds) == (0, time.seconds)
 }
 
 /// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in any set,

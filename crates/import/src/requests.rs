@@ -2,8 +2,8 @@
 
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
-use control::By;
 use control::secrets::SharedSecret;
+use control::{By, optional};
 use futures::future::BoxFuture;
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
@@ -12,7 +12,6 @@ use types::{Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Name, P
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
-use crate::context::optional;
 use crate::grant::{Access, Grant};
 use crate::job::{Job, Scope, Source, Stage};
 use crate::plan::components;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use backup::jobs::{Rebuild, Rebuilder};
 use backup::sites::Secrets;
-use backup::verify::Verifier;
 use backup::{
     BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work, WorkClient,
     WorkService,
@@ -56,8 +55,6 @@ pub struct BackupLauncher {
     pub service: WorkService,
     /// Receives the context, which site tests use.
     pub context: Arc<OnceLock<BackupContext>>,
-    /// Receives the verifier, which its RPC service uses.
-    pub verifier: Arc<OnceLock<Verifier>>,
     /// Receives the rebuilder, likewise.
     pub rebuilder: Arc<OnceLock<Rebuilder>>,
     pub tiering: tiering::Tiering,
@@ -110,9 +107,10 @@ impl BackupLauncher {
         let runner = Runner::new(context, Options { objects, ..Options::default() });
         self.maintainer.get_or_init(|| runner.maintainer());
         self.service.start(runner.work());
-        let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
-        verifier
-            .spawn(&TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() }, &platform.metrics);
+        runner.maintainer().schedule_verifications(
+            &TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() },
+            &platform.metrics,
+        );
         runner
             .job_runner()
             .register::<Rebuild>(self.rebuilder.get_or_init(|| runner.rebuilder()).clone())

@@ -3,7 +3,6 @@
 use client::{Client, ClientError, FilePath, Restored, Session};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
-use futures::future::BoxFuture;
 use namespace::View;
 use runtime::{OnError, Tasks, blocking};
 use serde::{Deserialize, Serialize};
@@ -58,38 +57,32 @@ impl JobKind for SnapshotRestore {
         report.failed > 0
     }
 
-    fn run<'a>(
-        &'a self,
-        restorer: &'a SnapshotRestorer,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<RestoreJob, JobError>> {
-        Box::pin(async move {
-            let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
-            if progress.is_repeated() {
-                self.close_earlier_sessions(&restorer.state).await.map_err(Failure::from)?;
-            }
-            let session = client.open_session(&self.session_label).await.map_err(job_error)?;
-            let mut guard = CloseOnDrop(Some(session.clone()), &restorer.client.tasks);
-            let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
-            if session.close().await.is_ok() {
-                guard.0 = None;
-            }
-            let Restored { counts, failed, failures } = result?;
-            let path = v1::RestorePath {
-                path: self.path.clone().into(),
-                destination: self.destination.clone().into(),
-                ..v1::RestorePath::default()
-            };
-            Ok(RestoreJob {
-                url: format!("snapshot {}", self.snapshot_name),
-                scope: Some(restore_job::Scope::Path(path)),
-                phase: RestorePhase::Finished.into(),
-                restored: Some(counts),
-                total: Some(counts),
-                failed,
-                failures,
-                ..RestoreJob::default()
-            })
+    async fn run(&self, restorer: &SnapshotRestorer, progress: &Progress) -> Result<RestoreJob, JobError> {
+        let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
+        if progress.is_repeated() {
+            self.close_earlier_sessions(&restorer.state).await.map_err(Failure::from)?;
+        }
+        let session = client.open_session(&self.session_label).await.map_err(job_error)?;
+        let mut guard = CloseOnDrop(Some(session.clone()), &restorer.client.tasks);
+        let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
+        if session.close().await.is_ok() {
+            guard.0 = None;
+        }
+        let Restored { counts, failed, failures } = result?;
+        let path = v1::RestorePath {
+            path: self.path.clone().into(),
+            destination: self.destination.clone().into(),
+            ..v1::RestorePath::default()
+        };
+        Ok(RestoreJob {
+            url: format!("snapshot {}", self.snapshot_name),
+            scope: Some(restore_job::Scope::Path(path)),
+            phase: RestorePhase::Finished.into(),
+            restored: Some(counts),
+            total: Some(counts),
+            failed,
+            failures,
+            ..RestoreJob::default()
         })
     }
 }

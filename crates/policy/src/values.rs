@@ -76,56 +76,42 @@ validated! {
     Percent(u8) = percent;
 }
 
-macro_rules! typed_text {
-    ($($name:ident),+) => {$(
+macro_rules! typed {
+    ($($name:ident($stored:ty) = $text:expr $(, $json:expr)?;)+) => {$(
         impl Typed for $name {
-            type Stored = String;
+            type Stored = $stored;
 
-            fn stored(self) -> Option<String> {
+            fn stored(self) -> Option<$stored> {
                 Some(self.0)
             }
 
-            fn text(stored: &String) -> String {
-                stored.clone()
+            fn text(stored: &$stored) -> String {
+                $text(stored)
             }
+
+            $(fn json(stored: &$stored) -> Value {
+                $json(stored)
+            })?
         }
     )+};
 }
 
-typed_text!(Expression, TimeZone, Pattern, RootPath);
-
-impl Typed for Webhook {
-    type Stored = String;
-
-    fn stored(self) -> Option<String> {
-        Some(self.0)
-    }
-
-    fn text(url: &String) -> String {
-        url.clone()
-    }
-
-    /// Hides all but the origin, because the path is often a token. A short hash keeps changes visible.
-    fn json(url: &String) -> Value {
-        let origin = schedule::webhook_url(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-        json!(format!("{origin}/<redacted:{}>", fingerprint(url)))
-    }
+// How each value is written as text and, where that differs, as JSON.
+typed! {
+    Expression(String) = String::clone;
+    TimeZone(String) = String::clone;
+    Pattern(String) = String::clone;
+    RootPath(String) = String::clone;
+    Webhook(String) = String::clone, redacted;
+    Size(u64) = |&bytes| exact_bytes(bytes), |bytes| json!(bytes);
+    Period(Duration) = |&duration| exact_duration(duration);
+    Percent(u8) = |percent| format!("{percent}%");
 }
 
-impl Typed for Size {
-    type Stored = u64;
-
-    fn stored(self) -> Option<u64> {
-        Some(self.0)
-    }
-
-    fn text(bytes: &u64) -> String {
-        exact_bytes(*bytes)
-    }
-
-    fn json(bytes: &u64) -> Value {
-        json!(bytes)
-    }
+/// Hides all but the origin, because the path is often a token. A short hash keeps changes visible.
+fn redacted(url: &str) -> Value {
+    let origin = schedule::webhook_url(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+    json!(format!("{origin}/<redacted:{}>", fingerprint(url)))
 }
 
 impl Typed for Rate {
@@ -141,30 +127,6 @@ impl Typed for Rate {
 
     fn json(bytes: &u64) -> Value {
         json!(bytes)
-    }
-}
-
-impl Typed for Period {
-    type Stored = Duration;
-
-    fn stored(self) -> Option<Duration> {
-        Some(self.0)
-    }
-
-    fn text(duration: &Duration) -> String {
-        exact_duration(*duration)
-    }
-}
-
-impl Typed for Percent {
-    type Stored = u8;
-
-    fn stored(self) -> Option<u8> {
-        Some(self.0)
-    }
-
-    fn text(percent: &u8) -> String {
-        format!("{percent}%")
     }
 }
 

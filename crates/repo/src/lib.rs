@@ -43,9 +43,7 @@ mod rows;
 mod run;
 pub mod sort;
 
-pub use check::{
-    CheckDepth, CheckOptions, CheckReport, Finding, Inconsistency, RowFinding, Uncommitted, check_without_key,
-};
+pub use check::{CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key};
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
 pub use copy::BackupCopier;
@@ -69,16 +67,12 @@ pub use object::{
     BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
     STRIPE_LENGTH, SealedObject, StoredBlock, Trailer,
 };
-pub use prune::{
-    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport, Unrecovered,
-};
+pub use prune::{Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport};
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
-    Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,
-    Unlock, newest_commit,
+    Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt,
+    Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
 };
-pub use repository::{NewPassphrase, StoredKey, extend_locks};
-pub use repository::{adopt, check_owner};
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,

@@ -53,10 +53,14 @@ impl<R: Row> Source for RowSource<R> {
 impl<R: Row> NumberedFooter<R> {
     async fn next(&mut self) -> Result<Option<R>, RepoError> {
         let Some(mut row) = self.cursor.next().await? else { return Ok(None) };
-        let unknown = |number| RepoError::UnknownObject { name: self.name.clone(), number };
-        row.assign_numbers(self.number, &|number| self.global(number)).map_err(unknown)?;
-        if let Some(from) = self.from {
-            row.set_from(from);
+        if let Some((from, seq)) = row.version_mut() {
+            *from = self.from.unwrap_or(*from);
+            *seq = self.number;
+        }
+        if let Some(location) = row.location_mut() {
+            let number = location.object;
+            location.object =
+                self.global(number).ok_or_else(|| RepoError::UnknownObject { name: self.name.clone(), number })?;
         }
         Ok(Some(row))
     }

@@ -41,9 +41,4 @@ impl Warnings {
         self.xattrs += other.xattrs;
         self.set_id_bits += other.set_id_bits;
     }
-
-    /// Returns the sum of all counts.
-    pub const fn total(&self) -> u64 {
-        self.owners + self.xattrs + self.set_id_bits
-    }
 }

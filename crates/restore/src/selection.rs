@@ -45,7 +45,8 @@ impl Selection {
             let directory = backup.info().roots.iter().map(|root| root.lin).find(|lin| *lin == Lin::ROOT);
             return Ok(ResolvedSelection { base: RelativePath::root(), directory, file: None, is_full: true });
         };
-        let entry = backup.lookup(path.components().collect()).await?.ok_or_else(|| no_path(&path))?;
+        let entry = backup.lookup(path.components().collect()).await?;
+        let entry = entry.ok_or_else(|| RestoreError::NoPath { path: path.to_string() })?;
         let (base, directory, file) = match entry.kind {
             FileKind::Directory => (path.clone(), Some(entry.lin), None),
             _ => (parent, None, Some((entry.lin, parse(name)?))),
@@ -57,8 +58,4 @@ impl Selection {
 fn parse(path: &[u8]) -> Result<RelativePath, RestoreError> {
     let text = || String::from_utf8_lossy(path).into_owned();
     RelativePath::parse(path).map_err(|source| RestoreError::InvalidPath { path: text(), source })
-}
-
-fn no_path(path: &RelativePath) -> RestoreError {
-    RestoreError::NoPath { path: path.to_string() }
 }

@@ -79,14 +79,12 @@ impl JobKind for Tier {
         report.skipped_bytes > 0
     }
 
-    fn run<'a>(&'a self, tiering: &'a Tiering, progress: &'a Progress) -> BoxFuture<'a, Result<MoveReport, JobError>> {
-        Box::pin(async move {
-            let Self(tree) = self;
-            progress.begin("scanning");
-            progress.begin_transfer("tiering", tree.measure(tiering, false).await.map_err(Failure::from)?);
-            let totals = Totals::default();
-            follow(Box::pin(tiering.tier(tree.root, tree.snapshot, &totals)), &totals, progress).await
-        })
+    async fn run(&self, tiering: &Tiering, progress: &Progress) -> Result<MoveReport, JobError> {
+        let Self(tree) = self;
+        progress.begin("scanning");
+        progress.begin_transfer("tiering", tree.measure(tiering, false).await.map_err(Failure::from)?);
+        let totals = Totals::default();
+        follow(Box::pin(tiering.tier(tree.root, tree.snapshot, &totals)), &totals, progress).await
     }
 }
 
@@ -101,19 +99,17 @@ impl JobKind for Recall {
         self.0.path.clone()
     }
 
-    fn run<'a>(&'a self, tiering: &'a Tiering, progress: &'a Progress) -> BoxFuture<'a, Result<MoveReport, JobError>> {
-        Box::pin(async move {
-            let Self(tree) = self;
-            progress.begin("scanning");
-            let usage = tiering.state.read(|view| view.tiered_usage()).await.map_err(Failure::from)?;
-            let mut bytes = usage.values().map(|usage| usage.bytes).sum();
-            if bytes > 0 && (tree.root != Lin::ROOT || tree.snapshot.is_some()) {
-                bytes = tree.measure(tiering, true).await.map_err(Failure::from)?;
-            }
-            progress.begin_transfer("recalling", bytes);
-            let totals = Totals::default();
-            follow(Box::pin(tiering.recall(tree.root, tree.snapshot, &totals)), &totals, progress).await
-        })
+    async fn run(&self, tiering: &Tiering, progress: &Progress) -> Result<MoveReport, JobError> {
+        let Self(tree) = self;
+        progress.begin("scanning");
+        let usage = tiering.state.read(|view| view.tiered_usage()).await.map_err(Failure::from)?;
+        let mut bytes = usage.values().map(|usage| usage.bytes).sum();
+        if bytes > 0 && (tree.root != Lin::ROOT || tree.snapshot.is_some()) {
+            bytes = tree.measure(tiering, true).await.map_err(Failure::from)?;
+        }
+        progress.begin_transfer("recalling", bytes);
+        let totals = Totals::default();
+        follow(Box::pin(tiering.recall(tree.root, tree.snapshot, &totals)), &totals, progress).await
     }
 }
 

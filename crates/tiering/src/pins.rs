@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use cluster::ClusterError;
+use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Action, BlockId, Condition, ErrorKind, Lin, Record, RecordUpdate};
 use wire::Failure;
-
-use crate::scan::unless_deleted;
 
 /// Each batch of blocks is checked against all pins.
 const PINS_MAX: usize = 10_000;
@@ -38,7 +37,7 @@ impl Pins {
             if self.0.contains(&lin) {
                 return Ok(true);
             }
-            pending.extend(unless_deleted(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
+            pending.extend(optional(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
         }
         Ok(false)
     }
@@ -61,7 +60,7 @@ impl Pins {
         let mut existing = Vec::new();
         let mut update = RecordUpdate::default();
         for lin in self.0 {
-            match unless_deleted(view.attributes(lin))? {
+            match optional(view.attributes(lin))? {
                 Some(_) => existing.push(lin),
                 None => update = update.delete::<Pin>(&lin.0.to_string(), Condition::Any),
             }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use backup::sites::ReadKey;
 use cluster::ClusterError;
+use control::optional;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, PolicySpec, SiteId, Target, Timestamp};
 use wire::{Failure, v1};
 
-use crate::scan::{Filter, LocatedExtent, Scan, unless_deleted};
+use crate::scan::{Filter, LocatedExtent, Scan};
 use crate::{Tiering, Totals};
 
 /// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
@@ -157,7 +158,7 @@ fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Times
     let files: BTreeSet<_> = batch.iter().filter(|found| !found.is_tiered()).map(|found| found.lin).collect();
     let mut uses = BTreeMap::new();
     for lin in files {
-        if let Some(attributes) = unless_deleted(view.attributes(lin))? {
+        if let Some(attributes) = optional(view.attributes(lin))? {
             uses.insert(lin, view.last_access(lin)?.map_or(attributes.ctime, |read| read.max(attributes.ctime)));
         }
     }

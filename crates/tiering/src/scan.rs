@@ -5,9 +5,9 @@
 use std::collections::VecDeque;
 
 use cluster::ClusterError;
-use control::State;
-use namespace::{Failure, View};
-use types::{BlockLocation, ErrorKind, Extent, FileExtent, FileKind, Lin, Name, SetDefinition, SnapshotId, Timestamp};
+use control::{State, optional};
+use namespace::View;
+use types::{BlockLocation, Extent, FileExtent, FileKind, Lin, Name, SetDefinition, SnapshotId, Timestamp};
 
 /// Directory entries or extents read per page. A batch has fewer than twice as many blocks.
 const PAGE: usize = 256;
@@ -95,7 +95,7 @@ impl Scan {
             } else if let Some((directory, after)) = self.directories.pop() {
                 self.list_directory(&view, directory, after.as_ref())?;
             } else if let Some(lin) = self.roots.pop() {
-                let root = unless_deleted(view.attributes(lin))?.map(|attributes| (lin, attributes.kind));
+                let root = optional(view.attributes(lin))?.map(|attributes| (lin, attributes.kind));
                 self.visit(&view, Vec::from_iter(root))?;
             } else {
                 break;
@@ -111,7 +111,7 @@ impl Scan {
         from: u64,
         batch: &mut Vec<LocatedExtent>,
     ) -> Result<(), ClusterError> {
-        let Some(page) = unless_deleted(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
+        let Some(page) = optional(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
         let mut next = page.next;
         let mut bytes = 0;
         for extent in page.extents {
@@ -130,7 +130,7 @@ impl Scan {
     }
 
     fn list_directory(&mut self, view: &View, directory: Lin, after: Option<&Name>) -> Result<(), ClusterError> {
-        let entries = unless_deleted(view.read_directory(directory, after, PAGE))?.unwrap_or_default();
+        let entries = optional(view.read_directory(directory, after, PAGE))?.unwrap_or_default();
         if let Some(last) = entries.last().filter(|_| entries.len() == PAGE) {
             self.directories.push((directory, Some(last.name.clone())));
         }
@@ -162,13 +162,5 @@ impl Filter {
         }
         let failed = |error: backup::PlanError| wire::Failure::new(error.kind(), "tiering", error.to_string());
         Ok(backup::members(view, &self.definition, unchanged).map_err(failed)?)
-    }
-}
-
-/// Turns the error for an inode that has been deleted meanwhile into `None`.
-pub fn unless_deleted<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }

@@ -21,7 +21,6 @@ pub(crate) use record::{Journal, Point};
 use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use control::{StateError, Supervisor, Task};
@@ -31,13 +30,11 @@ use runtime::Clock;
 use types::{Change, Condition, Operation, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
 
 use self::writer::Writer;
-use crate::{BackupContext, Options};
+use crate::{BackupContext, Maintainer};
 
 /// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
 pub(crate) struct WriterTask {
-    pub context: BackupContext,
-    pub options: Options,
-    pub sequence: Arc<AtomicU64>,
+    pub maintainer: Maintainer,
     pub writers: Supervisor<TargetId>,
 }
 
@@ -45,12 +42,13 @@ impl Task for WriterTask {
     type Error = StateError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
-        let wanted = wanted_writers(&self.context).await?.into_iter().map(|id| (id, ())).collect();
+        let Maintainer { context, options, sequence, .. } = &self.maintainer;
+        let wanted = wanted_writers(context).await?.into_iter().map(|id| (id, ())).collect();
         self.writers.reconcile(wanted, |&id, ()| {
-            let writer = Writer::new(self.context.clone(), self.options, Arc::clone(&self.sequence), id);
+            let writer = Writer::new(context.clone(), *options, Arc::clone(sequence), id);
             (format!("journal-{id}"), writer.run().map(Ok::<_, Infallible>))
         });
-        Ok(self.options.poll)
+        Ok(options.poll)
     }
 }
 
@@ -59,14 +57,13 @@ async fn wanted_writers(context: &BackupContext) -> Result<Vec<TargetId>, StateE
     if !context.state.is_leader() {
         return Ok(Vec::new());
     }
-    let view = context.state.view()?;
-    let (wanted, records) = runtime::blocking(move || {
+    let read = |view: View| {
         let mut policies = active_policies(&view)?;
         policies.retain(|policy| policy.spec.continuous.is_some());
         let wanted: Vec<TargetId> = policies.iter().map(PolicyTarget::target_id).collect();
         Ok::<_, StoreError>((wanted, view.records::<Journal>()?))
-    })
-    .await?;
+    };
+    let (wanted, records) = context.state.read_local(read).await?;
     for record in records {
         let Some(id) = record.name.parse::<TargetId>().ok().filter(|id| !wanted.contains(id)) else { continue };
         // The record goes last: it exists for as long as any snapshot of the journal does.
@@ -99,9 +96,8 @@ async fn delete_snapshots(
     target: TargetId,
     kept: Option<SnapshotId>,
 ) -> Result<(), StateError> {
-    let view = context.state.latest().await?;
     let prefix = snapshot_prefix(target);
-    for snapshot in runtime::blocking(move || view.snapshots()).await? {
+    for snapshot in context.state.read(|view| view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
             match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
                 // It is gone already, or an administrator is reading it.

@@ -4,7 +4,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use control::StateError;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
@@ -19,7 +18,7 @@ use super::writer::JournalError;
 use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
 use crate::run::bandwidth::{Pacer, object_length};
 use crate::run::worker::diff::{Differ, Difference};
-use crate::run::worker::packer::{Loaded, Packed, Packer, PackerOptions};
+use crate::run::worker::packer::{Loaded, Packed, Packer};
 use crate::run::worker::shared_blocks::SharedBlocks;
 use crate::run::worker::{WorkerError, pipeline};
 use crate::sites::OpenRepository;
@@ -56,14 +55,16 @@ pub(super) struct Uploaded {
 
 impl Packing<'_> {
     pub fn new_packer(&self, sequence: Arc<AtomicU64>) -> SharedPacker {
-        let options = PackerOptions {
-            repository: self.connection.record.repository,
-            keys: self.connection.keys.clone(),
-            set: self.policy.target.set,
-            epoch: self.journal.anchor,
-            objects: self.options.objects,
-        };
-        Arc::new(Mutex::new(Packer::new(options, self.context.seed.clone(), sequence)))
+        let seed = self.context.seed.clone();
+        let packer = Packer::new(
+            self.connection,
+            self.policy.target.set,
+            self.journal.anchor,
+            self.options.objects,
+            seed,
+            sequence,
+        );
+        Arc::new(Mutex::new(packer))
     }
 
     /// Uploads what has changed between `from` and the snapshot `to`. After an error, the packer must be discarded.
@@ -83,8 +84,7 @@ impl Packing<'_> {
         let (point, roots) = found?;
         if !unreadable.is_empty() {
             // The blocks are lost only if this node is still in touch, and the snapshot still holds them.
-            let view = self.context.state.latest().await?;
-            runtime::blocking(move || view.at(to).map(drop)).await.map_err(StateError::from)?;
+            self.context.state.read(move |view| view.at(to).map(drop)).await?;
         }
         Ok(Uploaded { point: Point { unreadable, ..point }, roots, objects })
     }

@@ -138,9 +138,8 @@ impl Writer {
 
     /// Deletes the snapshots that the record does not need.
     async fn clean_up(&self) -> Result<(), StateError> {
-        let view = self.context.state.latest().await?;
         let id = self.target;
-        let record = runtime::blocking(move || Journal::of(&view, id)).await?;
+        let record = self.context.state.read(move |view| Journal::of(&view, id)).await?;
         if record.prepared.is_some() {
             return Ok(());
         }
@@ -149,9 +148,8 @@ impl Writer {
 
     /// Writes an interval, if there is one. Returns how long after its start the next may begin, or `None` if idle.
     async fn step(&mut self) -> Result<Option<Duration>, JournalError> {
-        let view = self.context.state.view()?;
         let id = self.target;
-        let seen = runtime::blocking(move || observe(&view, id)).await.map_err(StateError::from)?;
+        let seen = self.context.state.read_local(move |view| observe(&view, id)).await?;
         if let Some(prepared) = &seen.record.prepared
             && Some(prepared.position.anchor) == seen.policy.target.base_snapshot
         {

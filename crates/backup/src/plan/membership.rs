@@ -7,9 +7,10 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use control::optional;
 use namespace::{Failure, View};
 use policy::exclude::Excludes;
-use types::{ErrorKind, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
+use types::{FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
 
 use super::{Item, Piece, Pieces, PlanError};
 
@@ -208,15 +209,6 @@ fn is_cache(view: &View, directory: Lin) -> Result<bool, Failure> {
         header.extend_from_slice(&bytes);
     }
     Ok(header.starts_with(TAG_SIGNATURE))
-}
-
-/// Maps "not found" to `None`.
-pub(crate) fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(failure) if failure.kind() == ErrorKind::NotFound => Ok(None),
-        Err(failure) => Err(failure),
-    }
 }
 
 /// Returns those of `files` that a backup set includes. Blocks.

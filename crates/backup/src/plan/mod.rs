@@ -16,7 +16,6 @@ mod unit_builder;
 mod walk;
 
 pub use error::PlanError;
-pub(crate) use membership::optional;
 pub use membership::{Membership, members};
 pub use pieces::{Piece, Pieces};
 pub use planner::{Comparison, PlanTotals, Planner};

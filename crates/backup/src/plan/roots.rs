@@ -1,9 +1,10 @@
 //! Translation between paths and inodes in a snapshot.
 
+use control::optional;
 use namespace::{Failure, View};
 use types::{FileKind, Lin, Name};
 
-use super::{PlanError, optional};
+use super::PlanError;
 
 /// A policy's root path, resolved in one snapshot.
 pub(crate) struct Root {

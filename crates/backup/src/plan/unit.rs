@@ -58,11 +58,6 @@ impl UnitName {
     pub fn from_report(text: &str) -> Self {
         Self(text.to_owned())
     }
-
-    /// Returns the name as a string.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
 }
 
 impl fmt::Display for UnitName {

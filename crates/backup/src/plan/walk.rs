@@ -1,9 +1,10 @@
 //! Walks subtrees in directory order: a directory's entries first, then its subdirectories.
 
-use namespace::{DirectoryEntry, View};
+use control::optional;
+use namespace::View;
 use types::{FileKind, Lin, Name};
 
-use super::{PlanError, optional};
+use super::PlanError;
 
 /// Entries read per page.
 const PAGE: usize = 1024;
@@ -42,31 +43,21 @@ pub fn walk(
     }
     while let Some(directory) = directories.pop() {
         let mut below = Vec::new();
-        each_entry(view, directory, |entry| {
-            let found = Visit { lin: entry.lin, kind: entry.kind, link: Some((directory, entry.name)) };
-            if visit(&found)? == Descent::Into && found.kind == FileKind::Directory {
-                below.push(found.lin);
+        let mut after: Option<Name> = None;
+        loop {
+            let page = view.read_directory(directory, after.as_ref(), PAGE)?;
+            after = page.get(PAGE - 1).map(|last| last.name.clone());
+            for entry in page {
+                let found = Visit { lin: entry.lin, kind: entry.kind, link: Some((directory, entry.name)) };
+                if visit(&found)? == Descent::Into && found.kind == FileKind::Directory {
+                    below.push(found.lin);
+                }
             }
-            Ok(())
-        })?;
+            if after.is_none() {
+                break;
+            }
+        }
         directories.extend(below.into_iter().rev());
     }
     Ok(())
-}
-
-fn each_entry(
-    view: &View,
-    directory: Lin,
-    mut visit: impl FnMut(DirectoryEntry) -> Result<(), PlanError>,
-) -> Result<(), PlanError> {
-    let mut after: Option<Name> = None;
-    loop {
-        let page = view.read_directory(directory, after.as_ref(), PAGE)?;
-        let last = page.len() < PAGE;
-        after = page.last().map(|entry| entry.name.clone());
-        page.into_iter().try_for_each(&mut visit)?;
-        if last {
-            return Ok(());
-        }
-    }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use control::job::{JobError, JobKind, Progress};
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
 use wire::v1;
@@ -69,23 +68,17 @@ impl JobKind for Prune {
         if self.mode == Mode::DryRun { format!("{} (dry run)", self.site_name) } else { self.site_name.clone() }
     }
 
-    fn run<'a>(
-        &'a self,
-        maintainer: &'a Maintainer,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<v1::PruneReport, JobError>> {
-        Box::pin(async move {
-            let pruned = if self.mode == Mode::DryRun {
-                progress.begin("marking");
-                maintainer.prune_dry_run(self.site, self.grace).await?
-            } else {
-                let purpose = if self.mode == Mode::Manual { Purpose::ManualPrune } else { Purpose::AutomaticPrune };
-                maintainer.prune_for(purpose, self.site, self.grace, progress).await?
-            };
-            if let Some(reason) = &pruned.sweep.deferral {
-                tracing::warn!(site = %self.site_name, %reason, "the site does not allow deleting unused objects");
-            }
-            Ok(self.report(pruned))
-        })
+    async fn run(&self, maintainer: &Maintainer, progress: &Progress) -> Result<v1::PruneReport, JobError> {
+        let pruned = if self.mode == Mode::DryRun {
+            progress.begin("marking");
+            maintainer.prune_dry_run(self.site, self.grace).await?
+        } else {
+            let purpose = if self.mode == Mode::Manual { Purpose::ManualPrune } else { Purpose::AutomaticPrune };
+            maintainer.prune_for(purpose, self.site, self.grace, progress).await?
+        };
+        if let Some(reason) = &pruned.sweep.deferral {
+            tracing::warn!(site = %self.site_name, %reason, "the site does not allow deleting unused objects");
+        }
+        Ok(self.report(pruned))
     }
 }

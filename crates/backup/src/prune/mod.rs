@@ -76,7 +76,7 @@ impl Maintainer {
         let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
-        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
+        Box::pin(tiered::update_addresses(&session)).await;
         progress.begin("deleting");
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
     }
@@ -112,18 +112,14 @@ impl Maintainer {
 
     /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Waits for
     /// running backups first. Expires and deletes nothing.
-    pub async fn evacuate(
-        &self,
-        site: SiteId,
-        damaged: BTreeSet<ObjectNumber>,
-    ) -> Result<PruneReport, MaintenanceError> {
+    pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
         let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing, &Progress::default())).await;
         lock.release(false).await?;
-        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
-        Ok(result?.1)
+        Box::pin(tiered::update_addresses(&session)).await;
+        result.map(drop)
     }
 
     /// Holds, releases or deletes a backup. Does not wait for running backups.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use control::{Task, TaskRunner};
-use namespace::View;
+use namespace::{StoreError, View};
 use runtime::{Clock, OnError, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -43,9 +43,8 @@ impl Maintainer {
     }
 
     async fn pass(&self, offline: &mut Offline, tasks: &Tasks) -> Result<(), MaintenanceError> {
-        let state = self.context.state.clone();
         let interval = self.options.prune_interval;
-        let (sites, due) = runtime::blocking(move || sites(&state.view()?, interval)).await?;
+        let (sites, due) = self.context.state.read_local(move |view| sites(&view, interval)).await?;
         let node = self.context.node;
         let now = self.context.clock.now();
         let is_leader = self.context.state.is_leader();
@@ -92,16 +91,15 @@ impl Maintainer {
 
     /// Returns the next live node in ring order, or this one.
     async fn next_node(&self) -> Result<NodeId, MaintenanceError> {
-        let state = self.context.state.clone();
         let here = self.context.node;
-        let nodes = runtime::blocking(move || Ok::<_, MaintenanceError>(state.view()?.nodes()?)).await?;
+        let nodes = self.context.state.read_local(|view| view.nodes()).await?;
         let live = nodes.into_iter().map(|node| node.id).filter(|node| self.context.peers.is_alive(*node));
         Ok(live.min_by_key(|node| (*node <= here, *node)).unwrap_or(here))
     }
 }
 
 /// Returns all sites, and those that are due for a prune: idle, with something that expires, and not pruned for `interval`.
-fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), MaintenanceError> {
+fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), StoreError> {
     let sites = view.sites()?;
     let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
     let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use control::job::{JobError, JobKind, Progress};
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use repo::{KeyObject, RecoveryKit};
 use runtime::{OnError, Tasks};
@@ -13,9 +12,8 @@ use serde::{Deserialize, Serialize};
 use types::{Action, ErrorKind, Principal, Site, SiteId};
 use wire::{Failure, JobName, v1};
 
-use crate::BackupContext;
 use crate::sites::maintenance::Maintainer;
-use crate::verify::{ReadData, Verifier};
+use crate::verify::{ReadData, job_error};
 
 /// Copies to a site the backups that it lacks, and then verifies it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,15 +36,13 @@ pub struct RebuildKeys {
 /// Starts and runs the rebuilds of one node.
 #[derive(Clone)]
 pub struct Rebuilder {
-    context: BackupContext,
     maintainer: Maintainer,
-    verifier: Verifier,
     keys: Arc<Mutex<BTreeMap<u64, Weak<RebuildKeys>>>>,
 }
 
 impl Rebuilder {
-    pub(crate) fn new(context: BackupContext, maintainer: Maintainer, verifier: Verifier) -> Self {
-        Self { context, maintainer, verifier, keys: Arc::default() }
+    pub(crate) fn new(maintainer: Maintainer) -> Self {
+        Self { maintainer, keys: Arc::default() }
     }
 
     /// Starts a job, and a task in `tasks` that holds its keys until it has ended.
@@ -58,10 +54,10 @@ impl Rebuilder {
         tasks: &Tasks,
     ) -> Result<v1::Job, Failure> {
         let keys = Arc::new(keys);
-        let rebuild = Rebuild { site: site.id, site_name: site.name, keys: self.context.seed.u64() };
+        let rebuild = Rebuild { site: site.id, site_name: site.name, keys: self.maintainer.context.seed.u64() };
         self.keys.lock().retain(|_, keys| keys.strong_count() > 0);
         self.keys.lock().insert(rebuild.keys, Arc::downgrade(&keys));
-        let jobs = self.context.jobs();
+        let jobs = self.maintainer.context.jobs();
         let job = jobs.start(principal, &rebuild).await?;
         let name: JobName = job.name.parse().expect("a job that was just started has a valid name");
         let shutdown = tasks.shutdown();
@@ -88,23 +84,18 @@ impl JobKind for Rebuild {
         report.skipped > 0 || report.damaged_objects > 0
     }
 
-    fn run<'a>(
-        &'a self,
-        rebuilder: &'a Rebuilder,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<v1::RebuildReport, JobError>> {
-        Box::pin(async move {
-            let keys = rebuilder.keys.lock().get(&self.keys).and_then(Weak::upgrade);
-            let Some(RebuildKeys { sources, key_object }) = keys.as_deref().cloned() else {
-                let message = "the keys of the other sites were lost with the node that had them: run `holdfast site \
+    async fn run(&self, rebuilder: &Rebuilder, progress: &Progress) -> Result<v1::RebuildReport, JobError> {
+        let keys = rebuilder.keys.lock().get(&self.keys).and_then(Weak::upgrade);
+        let Some(RebuildKeys { sources, key_object }) = keys.as_deref().cloned() else {
+            let message = "the keys of the other sites were lost with the node that had them: run `holdfast site \
                                rebuild` again, which keeps the backups that have been copied";
-                return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, "no_grant", message)));
-            };
-            let report = Box::pin(rebuilder.maintainer.rebuild(self.site, sources, key_object, progress)).await?;
-            // This also replaces what the cluster knows about the site's old contents.
-            let verified = Box::pin(rebuilder.verifier.verify(self.site, ReadData::Bytes(0), progress)).await?;
-            let damaged_objects = verified.findings.iter().filter(|found| !found.healed).count() as u64;
-            Ok(v1::RebuildReport { damaged_objects, ..report })
-        })
+            return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, "no_grant", message)));
+        };
+        let report = Box::pin(rebuilder.maintainer.rebuild(self.site, sources, key_object, progress)).await?;
+        // This also replaces what the cluster knows about the site's old contents.
+        let verified =
+            Box::pin(rebuilder.maintainer.verify(self.site, ReadData::Bytes(0), progress)).await.map_err(job_error)?;
+        let damaged_objects = verified.findings.iter().filter(|found| !found.healed).count() as u64;
+        Ok(v1::RebuildReport { damaged_objects, ..report })
     }
 }

@@ -104,7 +104,7 @@ impl Maintainer {
         problems.into_iter().for_each(|problem| rebuild.skip(problem));
         let result = Box::pin(rebuild.run()).await;
         rebuild.lock.release(false).await?;
-        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
+        Box::pin(tiered::update_addresses(&session)).await;
         result.map(|()| rebuild.report).map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
                 let reason =

@@ -37,11 +37,11 @@ pub struct PullRequest {
     pub number: u64,
 }
 
-/// The response to a pull.
+/// The response to a pull. Within the coordinator, `U` is a unit whose items are still in the spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PullResponse {
+pub enum PullResponse<U = Unit> {
     /// A unit to pack.
-    Unit(Unit),
+    Unit(U),
     /// No unit is available yet, but planning continues.
     Later,
     /// The plan is complete and no unit is waiting. The worker should flush and pull again, since units of a lost

@@ -22,8 +22,7 @@ use crate::BackupContext;
 
 /// Reads the records that a job refers to.
 pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Result<(PolicyTarget, Site), StateError> {
-    let view = context.state.view()?;
     let target = job.target();
     let site = job.site;
-    runtime::blocking(move || Ok((view.policy_target(target)?, view.site(site)?))).await
+    context.state.read_local(move |view| Ok::<_, StateError>((view.policy_target(target)?, view.site(site)?))).await
 }

@@ -1,19 +1,13 @@
 //! Prometheus gauges of policies and snapshot schedules. Every node exports them.
 
-use std::collections::BTreeSet;
-
-use parking_lot::Mutex;
 use runtime::Metrics;
-use runtime::metrics::{Family, Gauge, Labels};
 use types::Health;
 
 use super::ScheduleStatus;
-
-/// Computes a gauge; `None` removes the series.
-type Value = fn(&ScheduleStatus) -> Option<i64>;
+use crate::metrics::{Definition, Gauges};
 
 /// Exported as `backup_NAME{policy}` and `snapshot_NAME{schedule}`.
-const COMMON: [(&str, &str, Value); 6] = [
+const COMMON: [Definition<ScheduleStatus>; 6] = [
     ("healthy", "1 unless failed, partial, overdue, degraded or blocked", |of| Some((of.health == Health::Ok).into())),
     ("overdue", "1 if a scheduled run is overdue", |of| Some(of.timing.overdue_since.is_some().into())),
     ("paused", "1 if the schedule is paused", |of| Some(of.schedule.spec.paused.into())),
@@ -24,7 +18,7 @@ const COMMON: [(&str, &str, Value); 6] = [
     }),
 ];
 /// Exported as `backup_NAME{policy}` only.
-const BACKUP: [(&str, &str, Value); 3] = [
+const BACKUP: [Definition<ScheduleStatus>; 3] = [
     ("open_jobs", "Running jobs", |of| Some(of.running_job().is_some().into())),
     ("newest_timestamp_seconds", "Unix time of the newest backup's snapshot", |of| {
         Some(of.last_backup.as_ref()?.started.seconds)
@@ -36,56 +30,24 @@ const BACKUP: [(&str, &str, Value); 3] = [
 
 /// The gauges of all schedules.
 pub struct ScheduleMetrics {
-    policies: Group,
-    snapshots: Group,
+    policies: Gauges<ScheduleStatus>,
+    snapshots: Gauges<ScheduleStatus>,
 }
 
 impl ScheduleMetrics {
     /// Registers the gauges.
     pub fn new(metrics: &Metrics) -> Self {
-        let group = |prefix: &str, label, gauges: &[(&str, &str, Value)]| Group {
-            label,
-            gauges: gauges
-                .iter()
-                .map(|(name, help, value)| (metrics.gauges(&format!("{prefix}_{name}"), help), *value))
-                .collect(),
-            names: Mutex::default(),
-        };
         Self {
-            policies: group("backup", "policy", &[&COMMON[..], &BACKUP].concat()),
-            snapshots: group("snapshot", "schedule", &COMMON),
+            policies: Gauges::new(metrics, "backup", &[&COMMON[..], &BACKUP].concat()),
+            snapshots: Gauges::new(metrics, "snapshot", &COMMON),
         }
     }
 
     /// Updates all series.
     pub fn set(&self, all: &[ScheduleStatus]) {
-        let (policies, snapshots): (Vec<_>, Vec<_>) = all.iter().partition(|status| status.is_policy());
-        self.policies.set(&policies);
-        self.snapshots.set(&snapshots);
-    }
-}
-
-struct Group {
-    label: &'static str,
-    gauges: Vec<(Family<Labels, Gauge>, Value)>,
-    /// The schedules at the last update, so that the series of a deleted one do not keep an alert firing.
-    names: Mutex<BTreeSet<String>>,
-}
-
-impl Group {
-    fn set(&self, current: &[&ScheduleStatus]) {
-        let mut names = self.names.lock();
-        names.extend(current.iter().map(|status| status.schedule.name.clone()));
-        names.retain(|name| {
-            let status = current.iter().copied().find(|status| status.schedule.name == *name);
-            let labels = vec![(self.label, name.clone())];
-            for (family, value) in &self.gauges {
-                match status.and_then(value) {
-                    Some(value) => _ = family.get_or_create(&labels).set(value),
-                    None => _ = family.remove(&labels),
-                }
-            }
-            status.is_some()
-        });
+        for (gauges, label, is_policy) in [(&self.policies, "policy", true), (&self.snapshots, "schedule", false)] {
+            let statuses = all.iter().filter(|status| status.is_policy() == is_policy);
+            gauges.set(&statuses.map(|status| (vec![(label, status.schedule.name.clone())], status)).collect());
+        }
     }
 }

@@ -10,7 +10,6 @@ use auth::Keystore;
 use bytes::Bytes;
 use control::StateError;
 use control::secrets::{Distributor, SharedSecret};
-use namespace::View;
 use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
 use repo::{Bootstrap, RepoError, Secret, WriterKeys};
 use runtime::blocking;
@@ -84,7 +83,7 @@ impl SiteAdmin {
         objects: Vec<(String, Bytes)>,
     ) -> Result<types::Site, Failure> {
         // Fails before anything is written. The state machine makes the final check and recognizes retries.
-        let sites = self.read(|view| Ok(view.sites()?)).await?;
+        let sites = self.context().state.read(|view| view.sites()).await?;
         if sites.iter().any(|site| site.name == record.name && site.repository != record.repository) {
             return Err(OperationError::RecordExists { what: RecordKind::Site, name: record.name }.into());
         }
@@ -170,16 +169,8 @@ impl SiteAdmin {
         &self.maintainer.context
     }
 
-    pub(super) async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, StateError> {
-        let view = self.context().state.latest().await?;
-        blocking(move || read(&view)).await
-    }
-
     pub(super) async fn record(&self, id: SiteId) -> Result<types::Site, StateError> {
-        self.read(move |view| Ok(view.site(id)?)).await
+        self.context().state.read(move |view| view.site(id)).await
     }
 
     async fn register(&self, registration: Registration) -> Result<types::Site, Failure> {

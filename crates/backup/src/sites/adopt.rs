@@ -67,7 +67,7 @@ impl SiteAdmin {
         let repository = Repository::with_keys(&site, record.repository, keys);
         let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
         let repository = repository.list().await.map_err(failed)?;
-        let policies = self.read(|view| Ok(view.policies()?)).await?;
+        let policies = self.context().state.read(|view| view.policies()).await?;
         let manifest = repository.manifest();
         let known = record.state.head.as_ref().map(|head| head.number);
         let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);

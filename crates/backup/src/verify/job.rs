@@ -1,12 +1,12 @@
 //! The job that verifies a repository. Concurrent attempts merge their findings.
 
 use control::job::{JobError, JobKind, Progress};
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
 use wire::{Failure, v1};
 
-use super::{ReadData, Verifier, VerifyError};
+use super::ReadData;
+use crate::{Maintainer, MaintenanceError};
 
 /// Verifies a repository, and heals it from the cluster's data. The job succeeds even if it finds damage, which the
 /// status of the site reports.
@@ -28,28 +28,23 @@ impl JobKind for Verify {
     const NAME: &'static str = "verify";
     const ACTION: Action = Action::VerifyRepository;
 
-    type Context = Verifier;
+    type Context = Maintainer;
     type Report = v1::VerifyReport;
 
     fn subject(&self) -> String {
         self.site_name.clone()
     }
 
-    fn run<'a>(
-        &'a self,
-        verifier: &'a Verifier,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<v1::VerifyReport, JobError>> {
-        Box::pin(async move { Ok(verifier.verify(self.site, self.read_data, progress).await?) })
+    async fn run(&self, maintainer: &Maintainer, progress: &Progress) -> Result<v1::VerifyReport, JobError> {
+        maintainer.verify(self.site, self.read_data, progress).await.map_err(job_error)
     }
 }
 
-impl From<VerifyError> for JobError {
-    fn from(error: VerifyError) -> Self {
-        match error {
-            VerifyError::State(cause) => Failure::from(cause).into(),
-            VerifyError::Heal(cause) if cause.is_interruption() => cause.into(),
-            _ => Self::Failed(Failure::new(error.kind(), "verification", error.to_string())),
-        }
+/// Converts the error of a verification.
+pub(crate) fn job_error(error: MaintenanceError) -> JobError {
+    match error {
+        MaintenanceError::State(cause) => Failure::from(cause).into(),
+        MaintenanceError::Heal(cause) if cause.is_interruption() => (*cause).into(),
+        _ => JobError::Failed(Failure::new(error.kind(), "verification", error.to_string())),
     }
 }

@@ -22,62 +22,25 @@ use std::collections::BTreeSet;
 use control::StateError;
 use control::job::Progress;
 use repo::mirror::Damage;
-use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
-use thiserror::Error;
-use types::{ErrorKind, SiteId, TargetId};
+use repo::{DamagedFiles, Interval, Inventory, ObjectNumber};
+use types::{SiteId, TargetId};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
 pub use self::job::Verify;
+pub(crate) use self::job::job_error;
 pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
+use crate::sites::OpenRepository;
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
-use crate::sites::{OpenError, OpenRepository};
-use crate::{BackupContext, Maintainer, Options};
+use crate::{Maintainer, MaintenanceError};
 
 /// Damaged files and metadata objects that the record names.
 const NAMED_MAX: usize = 100;
 /// Lost objects that the record lists, in about 2 MiB. Workers notice any other missing object by themselves.
 const LOST_MAX: usize = 100_000;
-
-/// An error that ends a verification early.
-#[derive(Debug, Error)]
-pub enum VerifyError {
-    /// The cluster state is unavailable.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The site is unreachable, or holds another repository.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The repository cannot be read.
-    #[error(transparent)]
-    Repository(#[from] RepoError),
-    /// The blocks of lost objects could not be uploaded or committed.
-    #[error("cannot heal the lost data objects: {0}")]
-    Heal(#[from] crate::MaintenanceError),
-}
-
-impl VerifyError {
-    /// Returns the error's category.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::State(error) => error.kind(),
-            Self::Open(error) => error.kind(),
-            Self::Repository(error) => error.kind(),
-            Self::Heal(error) => error.kind(),
-        }
-    }
-}
-
-/// Verifies repositories on this node.
-#[derive(Clone)]
-pub struct Verifier {
-    context: BackupContext,
-    options: Options,
-    maintainer: Maintainer,
-}
 
 /// A site's state at one moment.
 struct Target {
@@ -88,16 +51,7 @@ struct Target {
     tails: Vec<(TargetId, Interval)>,
 }
 
-impl Verifier {
-    pub(crate) const fn new(context: BackupContext, options: Options, maintainer: Maintainer) -> Self {
-        Self { context, options, maintainer }
-    }
-
-    /// Returns the node's services.
-    pub const fn context(&self) -> &BackupContext {
-        &self.context
-    }
-
+impl Maintainer {
     /// Verifies and heals a site's repository, and records the result.
     ///
     /// # Errors
@@ -107,7 +61,7 @@ impl Verifier {
         id: SiteId,
         read: ReadData,
         progress: &Progress,
-    ) -> Result<v1::VerifyReport, VerifyError> {
+    ) -> Result<v1::VerifyReport, MaintenanceError> {
         let target = self.target(id).await?;
         let site = target.site.clone();
         let result = Box::pin(self.verify_and_heal(target, read, progress)).await;
@@ -123,7 +77,7 @@ impl Verifier {
         target: Target,
         read: ReadData,
         progress: &Progress,
-    ) -> Result<v1::VerifyReport, VerifyError> {
+    ) -> Result<v1::VerifyReport, MaintenanceError> {
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
         progress.begin("healing");
         self.restart_journals(&target, &mut found).await?;
@@ -161,7 +115,7 @@ impl Verifier {
         target: Target,
         read: ReadData,
         progress: &Progress,
-    ) -> Result<(Target, Findings), VerifyError> {
+    ) -> Result<(Target, Findings), MaintenanceError> {
         let found = self.scan(&target, read, progress).await;
         if !found.as_ref().is_ok_and(|found| found.is_known(&target.record)) {
             let newest = self.target(target.site.id).await?;
@@ -173,7 +127,7 @@ impl Verifier {
         Ok((target, found?))
     }
 
-    async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings, VerifyError> {
+    async fn scan(&self, target: &Target, read: ReadData, progress: &Progress) -> Result<Findings, MaintenanceError> {
         let inventory = Box::pin(self.inventory(&target.site)).await?;
         Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
     }
@@ -201,7 +155,7 @@ impl Verifier {
     }
 
     /// Uploads the blocks of lost objects again. Returns what remains damaged.
-    async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles, VerifyError> {
+    async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles, MaintenanceError> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
         if lost.is_empty() {
             return Ok(DamagedFiles::default());
@@ -222,19 +176,18 @@ impl Verifier {
             record.suspected = Some(now);
         };
         Verification::update(&self.context, site, suspect).await?;
-        Box::pin(self.maintainer.evacuate(site.id, lost.clone())).await?;
+        Box::pin(self.evacuate(site.id, lost.clone())).await.map_err(|cause| MaintenanceError::Heal(cause.into()))?;
         Box::pin(self.damaged_files(site.id, &lost)).await
     }
 
-    async fn damaged_files(&self, id: SiteId, lost: &BTreeSet<ObjectNumber>) -> Result<DamagedFiles, VerifyError> {
+    async fn damaged_files(&self, id: SiteId, lost: &BTreeSet<ObjectNumber>) -> Result<DamagedFiles, MaintenanceError> {
         let inventory = Box::pin(self.inventory(&self.target(id).await?.site)).await?;
         Ok(Box::pin(inventory.damaged_files(lost, None, NAMED_MAX)).await?)
     }
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {
         let time = self.context.now();
-        let view = self.context.state.latest().await?;
-        runtime::blocking(move || {
+        let read = move |view: namespace::View| {
             let site = view.site(id)?;
             let policies = view.policies_at(id)?;
             let mut tails = Vec::new();
@@ -245,17 +198,17 @@ impl Verifier {
             }
             let backups =
                 policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.target.base?))).collect();
-            Ok(Target {
+            Ok::<_, StateError>(Target {
                 record: Verification::of(&view, &site)?,
                 site,
                 checkpoint: Checkpoint { time, backups },
                 tails,
             })
-        })
-        .await
+        };
+        self.context.state.read(read).await
     }
 
-    async fn inventory(&self, record: &types::Site) -> Result<Inventory, VerifyError> {
+    async fn inventory(&self, record: &types::Site) -> Result<Inventory, MaintenanceError> {
         let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
         repo::check_owner(&site, record.repository, record.generation).await?;
         let head = record.state.head.as_ref().map(|head| head.name.as_str());

@@ -3,6 +3,7 @@
 //! A policy's base snapshot is exactly what its newest backup holds, so comparing the path there with the path now shows
 //! whether it is backed up and whether it has changed.
 
+use control::optional;
 use namespace::{Failure, View};
 use repo::DamagedFiles;
 use types::{FileKind, Lin, Name, PolicyTarget, Timestamp};
@@ -12,7 +13,7 @@ use wire::v1::path_protection::State;
 use crate::PlanError;
 use crate::continuous::Journal;
 use crate::exposure::exposure;
-use crate::plan::{Membership, is_within, optional};
+use crate::plan::{Membership, is_within};
 use crate::sites::verification::{Checkpoint, Verification};
 
 /// Change index rows read per page.

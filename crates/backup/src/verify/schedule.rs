@@ -1,27 +1,24 @@
 //! Starts the verifications that are due, on the leader, and exports their results as metrics, on every node.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use control::{StateError, Task, TaskRunner};
 use namespace::View;
-use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
 use types::Site;
 use wire::Failure;
 
-use super::{Verifier, Verify};
+use super::Verify;
+use crate::Maintainer;
+use crate::metrics::{Definition, Gauges};
 use crate::sites::Verification;
 use crate::sites::verification::RETRY_DELAY;
 
 /// How often the records are read.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Computes a gauge; `None` removes the series.
-type Value = fn(&Verification) -> Option<i64>;
-
 /// Exported as `repository_NAME{site}`.
-const GAUGES: [(&str, &str, Value); 9] = [
+const GAUGES: [Definition<Verification>; 9] = [
     ("healthy", "1 unless a verification or drill failed or left damage", |of| Some(of.problems().is_empty().into())),
     ("lost_objects", "Missing or corrupt data objects that backups reference", |of| of.lost.len().try_into().ok()),
     ("damaged_files", "Files that some backup cannot restore", |of| of.damaged_files_total.try_into().ok()),
@@ -36,10 +33,8 @@ const GAUGES: [(&str, &str, Value); 9] = [
 ];
 
 struct VerificationTask {
-    verifier: Verifier,
-    gauges: [(Family<Labels, Gauge>, Value); 9],
-    /// The sites that have been exported, so that the series of a removed one go too.
-    names: BTreeSet<String>,
+    maintainer: Maintainer,
+    gauges: Gauges<Verification>,
 }
 
 impl Task for VerificationTask {
@@ -50,34 +45,18 @@ impl Task for VerificationTask {
         let read = move |view: View| -> Result<Vec<_>, StateError> {
             view.sites()?.into_iter().map(|site| Ok(with_record(&view, site)?)).collect()
         };
-        let records = self.verifier.context.state.read_local(read).await?;
-        self.export(&records);
-        self.verifier.start_due(records).await?;
+        let records = self.maintainer.context.state.read_local(read).await?;
+        self.gauges.set(&records.iter().map(|(site, record)| (vec![("site", site.name.clone())], record)).collect());
+        self.maintainer.start_due(records).await?;
         Ok(INTERVAL)
     }
 }
 
-impl VerificationTask {
-    fn export(&mut self, records: &[(Site, Verification)]) {
-        self.names.extend(records.iter().map(|(site, _)| site.name.clone()));
-        for name in &self.names {
-            let record = records.iter().find(|(site, _)| site.name == *name).map(|(_, record)| record);
-            let labels = vec![("site", name.clone())];
-            for (family, value) in &self.gauges {
-                match record.and_then(value) {
-                    Some(value) => _ = family.get_or_create(&labels).set(value),
-                    None => _ = family.remove(&labels),
-                }
-            }
-        }
-    }
-}
-
-impl Verifier {
-    /// Starts the background task.
-    pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
-        let gauges = GAUGES.map(|(name, help, value)| (metrics.gauges(&format!("repository_{name}"), help), value));
-        runner.spawn("verification", VerificationTask { verifier: self, gauges, names: BTreeSet::new() });
+impl Maintainer {
+    /// Starts the background task of verification.
+    pub fn schedule_verifications(self, runner: &TaskRunner, metrics: &Metrics) {
+        let gauges = Gauges::new(metrics, "repository", &GAUGES);
+        runner.spawn("verification", VerificationTask { maintainer: self, gauges });
     }
 
     async fn start_due(&self, records: Vec<(Site, Verification)>) -> Result<(), Failure> {

@@ -69,7 +69,7 @@ async fn repository_shrinks_to_the_retained_data_after_churn() {
 #[tokio::test(flavor = "multi_thread")]
 async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has() {
     let (mut cluster, data, policy) = with_policy().await;
-    let gone = cluster.file(data, "gone", &bytes(&cluster, 5000)).await;
+    cluster.file(data, "gone", &bytes(&cluster, 5000)).await;
     cluster.start_all(small());
     let first = cluster.back_up(&policy).await;
     cluster.change(Change::Remove { parent: data, name: crate::name("gone"), expect: types::Removal::NotDirectory });
@@ -80,14 +80,15 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
 
     let ordinals = 0..usize::try_from(first.totals.objects).unwrap();
     let lost = ordinals.filter_map(|ordinal| repo::ObjectNumber::new(first.epoch, ordinal)).collect();
-    let report = cluster.maintainer(cluster.nodes[2]).evacuate(first.site, lost).await.unwrap();
-    assert_eq!(report.unrecovered.iter().map(|extent| extent.lin).collect::<Vec<_>>(), [gone]);
+    cluster.maintainer(cluster.nodes[2]).evacuate(first.site, BTreeSet::clone(&lost)).await.unwrap();
+    let inventory = repo::Inventory::of(&cluster.repository().await);
+    let damaged = inventory.damaged_files(&lost, None, 10).await.unwrap();
+    assert!(matches!(&damaged.files[..], [file] if file.path.ends_with(b"/gone")), "{damaged:?}");
     assert_restores(&cluster, &second, &tree).await;
 
     let head = || cluster.view().site(first.site).unwrap().state.head;
     let before = head();
-    let lost = [report.unrecovered[0].object].into();
-    assert_eq!(cluster.maintainer(cluster.nodes[0]).evacuate(first.site, lost).await.unwrap().unrecovered_total, 1);
+    cluster.maintainer(cluster.nodes[0]).evacuate(first.site, damaged.objects).await.unwrap();
     assert_eq!(head(), before, "an attempt that heals nothing commits nothing");
     assert_eq!(restore_into(&cluster, &first).await.1.failures.len(), 1);
     cluster.stop().await;

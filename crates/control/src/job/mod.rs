@@ -64,11 +64,11 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// Does the work. The future may be dropped at any point, and the job may then run again from the start. An
     /// earlier attempt may even still be running on a node that is cut off from the cluster.
-    fn run<'a>(
-        &'a self,
-        context: &'a Self::Context,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<Self::Report, JobError>>;
+    fn run(
+        &self,
+        context: &Self::Context,
+        progress: &Progress,
+    ) -> impl Future<Output = Result<Self::Report, JobError>> + Send;
 }
 
 /// Why an attempt of a job did not succeed.

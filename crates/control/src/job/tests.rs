@@ -35,17 +35,11 @@ impl JobKind for Manual {
         self.0.clone()
     }
 
-    fn run<'a>(
-        &'a self,
-        (node, attempts): &'a Self::Context,
-        progress: &'a Progress,
-    ) -> BoxFuture<'a, Result<Self::Report, JobError>> {
-        Box::pin(async move {
-            let (outcome, ended) = oneshot::channel();
-            let attempt = Attempt { node: *node, subject: self.subject(), progress: progress.clone(), outcome };
-            let _test_has_ended = attempts.send(attempt).await;
-            ended.await.unwrap_or_else(|_| Err(JobError::Interrupted("dropped".to_owned())))
-        })
+    async fn run(&self, (node, attempts): &Self::Context, progress: &Progress) -> Result<Self::Report, JobError> {
+        let (outcome, ended) = oneshot::channel();
+        let attempt = Attempt { node: *node, subject: self.subject(), progress: progress.clone(), outcome };
+        let _test_has_ended = attempts.send(attempt).await;
+        ended.await.unwrap_or_else(|_| Err(JobError::Interrupted("dropped".to_owned())))
     }
 }
 

@@ -7,6 +7,7 @@ mod fetch;
 mod postponed;
 mod session;
 
+use control::optional;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 use namespace::View;
@@ -20,7 +21,6 @@ use types::{
 
 use self::fetch::{Payload, Wanted, fetch, read_options};
 use self::session::{NewBlock, Publisher};
-use crate::context::optional;
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
 use crate::{ImportContext, ImportError};

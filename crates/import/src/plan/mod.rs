@@ -7,16 +7,16 @@
 mod coverage;
 mod item;
 mod newer;
-mod scan;
 mod walk;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use control::CancelOnDrop;
 use repo::sort::{Sortable as _, SpillDir};
 use repo::{Listed, Repository};
-use runtime::{File, FileError, Shutdown, blocking};
+use runtime::{File, FileError, blocking};
 use types::ErrorKind;
 
 use self::coverage::Coverage;
@@ -41,15 +41,6 @@ pub struct Plan {
     units: Vec<Range<u64>>,
 }
 
-/// Stops the planning thread when its caller is dropped.
-struct StopOnDrop(Shutdown);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
-}
-
 impl Plan {
     /// Plans the job's source number `index`, with temporary files in `dir`.
     pub async fn build(
@@ -71,7 +62,7 @@ impl Plan {
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
         let spare_lins = job.spare_lins(index);
-        let stop = StopOnDrop(Shutdown::new());
+        let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
         let planned = blocking(move || {

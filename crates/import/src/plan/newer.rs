@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name};
 
 use super::coverage::{Candidate, Coverage};
 use crate::ImportError;
-use crate::context::optional;
 
 /// The backups that were restored first, and the snapshot taken after the last of them.
 pub struct Newer {

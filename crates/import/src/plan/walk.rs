@@ -6,13 +6,12 @@
 use std::sync::Arc;
 
 use repo::sort::{Sortable, Sorter, SpillDir};
-use repo::{Backup, EntryRecord, ExtentRow, InodeRecord, RepoError};
+use repo::{Backup, EntryRecord, FileRows, InodeRecord, RepoError};
 use serde::{Deserialize, Serialize};
 use types::{ErrorKind, FileKind, Lin, Name};
 
 use super::coverage::Candidate;
 use super::newer::{Newer, Origin};
-use super::scan::Scan;
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::ImportError;
 use crate::job::Scope;
@@ -223,11 +222,10 @@ impl Walk {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
         let mut reader = links.read().await?;
         let mut items = Sorter::new(&self.spill, SORT_BYTES);
-        let mut tables = None;
-        if matches!(self.scope, Scope::Cluster { .. }) {
-            tables =
-                Some((Scan::new(self.backup.inodes().await?).await?, Scan::new(self.backup.extents().await?).await?));
-        }
+        let mut rows = match self.scope {
+            Scope::Cluster { .. } => FileRows::scan(&self.backup).await?,
+            Scope::Path { .. } => FileRows::lookup(&self.backup),
+        };
         while let Some(Link { source, entry, .. }) = reader.next().await? {
             let mut names = Vec::from_iter(entry);
             while let Some(link) = reader.next_if(|next| next.source == source).await? {
@@ -237,17 +235,9 @@ impl Walk {
             if let Some(newer) = &self.newer {
                 self.is_exact &= !newer.has_inode(source)?;
             }
-            let (row, mut own) = match &mut tables {
-                Some((inodes, _)) => (inodes.next_of(source).await?, None),
-                None => {
-                    (self.backup.inode(source).await?, Some(Scan::new(self.backup.extents_of(source).await?).await?))
-                }
-            };
-            let inode = row.and_then(|row| row.inode).ok_or_else(|| self.damaged("an entry has no inode"))?;
+            let inode = rows.inode(source).await?.ok_or_else(|| self.damaged("an entry has no inode"))?;
             let mut item = self.item(source, names, inode, false)?;
-            if let Some(extents) = own.as_mut().or(tables.as_mut().map(|(_, extents)| extents)) {
-                self.add_data(&mut item, source, extents).await?;
-            }
+            self.add_data(&mut item, source, &mut rows).await?;
             if self.scope.is_instant() { self.units.push(item)? } else { items.push(item).await? }
         }
         let items = items.finish();
@@ -272,16 +262,15 @@ impl Walk {
         Ok(Item::new(if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) }, links, inode))
     }
 
-    async fn add_data(&self, item: &mut Item, source: Lin, rows: &mut Scan<ExtentRow>) -> Result<(), RepoError> {
+    async fn add_data(&self, item: &mut Item, source: Lin, rows: &mut FileRows) -> Result<(), RepoError> {
         if self.backup.info().unreadable.contains(&source) {
             item.data = Data::Unreadable;
             return Ok(());
         }
         let mut downloaded = 0;
         while item.inode.kind == FileKind::File
-            && let Some(row) = rows.next_of(source).await?
+            && let Some((offset, extent)) = rows.extent(source).await?
         {
-            let Some(extent) = row.extent else { continue };
             if item.bytes == 0 {
                 item.position = (extent.location.object, extent.location.slot_offset);
             }
@@ -289,7 +278,7 @@ impl Walk {
             downloaded = self.scope.download_length(&extent).saturating_add(downloaded);
             match &mut item.data {
                 Data::Listed(extents) if extents.len() < UNIT_ROWS && downloaded <= UNIT_BYTES => {
-                    extents.push((row.offset, extent));
+                    extents.push((offset, extent));
                 }
                 data => *data = Data::Large(source),
             }

@@ -81,8 +81,6 @@ pub struct Member {
     /// Set once this process has an incarnation and runs backups.
     pub backups: Arc<OnceLock<backup::BackupContext>>,
     /// Set at the same time.
-    pub verifier: Arc<OnceLock<backup::verify::Verifier>>,
-    /// Set at the same time.
     pub rebuilder: Arc<OnceLock<backup::jobs::Rebuilder>>,
 }
 

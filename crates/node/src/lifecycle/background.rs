@@ -152,7 +152,6 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
         maintainer: Arc::clone(&member.maintainer),
         service: work,
         context: Arc::clone(&member.backups),
-        verifier: Arc::clone(&member.verifier),
         rebuilder: Arc::clone(&member.rebuilder),
         tiering: member.tiering(),
         snapshot_restorer: SnapshotRestorer { state: state.clone(), client: member.gateway.client_options().clone() },

@@ -118,7 +118,6 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         maintainer: Arc::default(),
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
-        verifier: Arc::default(),
         rebuilder: Arc::default(),
     }))
 }

@@ -6,35 +6,22 @@ use types::{Epoch, FileKind, Lin, Name};
 
 use crate::rows::{ObjectNumber, Table};
 
-/// An inconsistency between the rows of a backup. Messages are printed after the affected path.
+/// An inconsistency between the rows of a backup. Messages are printed after the affected path. An `offset` is
+/// that of an extent in its file, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Inconsistency {
+pub(super) enum Inconsistency {
     /// A directory entry references a missing inode.
     #[error("entry references missing inode {lin}")]
-    NoInode {
-        /// The LIN.
-        lin: Lin,
-    },
+    NoInode { lin: Lin },
     /// An entry and its inode have different file types.
     #[error("entry type is {}, but inode type is {}", kind_name(.recorded), kind_name(.actual))]
-    KindMismatch {
-        /// The entry's type.
-        recorded: FileKind,
-        /// The inode's type.
-        actual: FileKind,
-    },
+    KindMismatch { recorded: FileKind, actual: FileKind },
     /// Entries have a parent whose inode is missing.
     #[error("directory inode is missing (entries: {entries})")]
-    NoDirectory {
-        /// Number of entries.
-        entries: i64,
-    },
+    NoDirectory { entries: i64 },
     /// Entries have a parent that is not a directory.
     #[error("parent is not a directory (entries: {entries})")]
-    NotDirectory {
-        /// Number of entries.
-        entries: i64,
-    },
+    NotDirectory { entries: i64 },
     /// The root directory is missing.
     #[error("root inode is missing")]
     NoRoot,
@@ -46,109 +33,50 @@ pub enum Inconsistency {
     Cycle,
     /// A directory has more than one parent entry.
     #[error("directory has {links} hard links")]
-    DirectoryHardLinks {
-        /// Number of entries that reference it.
-        links: i64,
-    },
+    DirectoryHardLinks { links: i64 },
     /// The link count does not match the entries in the backup.
     #[error("link count is {recorded}, should be {actual}")]
-    LinkCount {
-        /// The inode's link count.
-        recorded: u32,
-        /// The count derived from the entries.
-        actual: i64,
-    },
+    LinkCount { recorded: u32, actual: i64 },
     /// A directory's size does not match its number of entries.
     #[error("entry count is {recorded}, should be {actual}")]
-    EntryCount {
-        /// The inode's size.
-        recorded: u64,
-        /// Number of entries.
-        actual: i64,
-    },
+    EntryCount { recorded: u64, actual: i64 },
     /// A symbolic link's size is not the length of its target.
     #[error("symbolic link size is {recorded}, should be {actual}")]
-    TargetLength {
-        /// The inode's size.
-        recorded: u64,
-        /// Length of the target, in bytes.
-        actual: u64,
-    },
+    TargetLength { recorded: u64, actual: u64 },
     /// An extent belongs to an inode that never existed in the set.
     #[error("extent at {offset} has no inode")]
-    NoFile {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    NoFile { offset: u64 },
     /// An extent belongs to an inode that is not a regular file.
     #[error("extent at {offset} does not belong to a regular file")]
-    NotFile {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    NotFile { offset: u64 },
     /// Two extents of a file overlap.
     #[error("extent at {offset} overlaps the previous extent")]
-    Overlap {
-        /// File offset of the second extent, in bytes.
-        offset: u64,
-    },
+    Overlap { offset: u64 },
     /// An extent ends past the end of its file.
     #[error("extent at {offset} ends past the end of the file")]
-    BeyondFile {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    BeyondFile { offset: u64 },
     /// An extent ends past the end of its block.
     #[error("extent at {offset} ends past the end of its block")]
-    BeyondBlock {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    BeyondBlock { offset: u64 },
     /// A block or its slot exceeds the format's size limit.
     #[error("extent at {offset} references a block larger than the format allows")]
-    OversizedBlock {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    OversizedBlock { offset: u64 },
     /// An extent references an unknown object.
     #[error("extent at {offset} references unknown object {object}")]
-    NoObject {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-        /// The object.
-        object: ObjectNumber,
-    },
+    NoObject { offset: u64, object: ObjectNumber },
     /// An extent references a range outside an object's slots.
     #[error("extent at {offset} is outside the slots of object {object}")]
-    BeyondObject {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-        /// The object.
-        object: ObjectNumber,
-    },
+    BeyondObject { offset: u64, object: ObjectNumber },
     /// An extent's block has no row in `blocks`.
     #[error("extent at {offset} references a block that is not in the blocks table")]
-    NoBlock {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    NoBlock { offset: u64 },
     /// `blocks` records another location for an extent's block. Blocks are never moved, and restores use the extent's
     /// location.
     #[error("extent at {offset} has a stale location: the blocks table has slot {slot} of object {object}")]
-    StaleLocation {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-        /// The object according to `blocks`.
-        object: ObjectNumber,
-        /// The slot according to `blocks`.
-        slot: u32,
-    },
+    StaleLocation { offset: u64, object: ObjectNumber, slot: u32 },
     /// An extent and `blocks` disagree about the slot range or lengths of a block.
     #[error("extent at {offset} disagrees with the blocks table about the block's slot or lengths")]
-    LocationMismatch {
-        /// File offset of the extent, in bytes.
-        offset: u64,
-    },
+    LocationMismatch { offset: u64 },
 }
 
 const fn kind_name(kind: &FileKind) -> &'static str {
@@ -180,6 +108,5 @@ pub struct RowFinding {
     pub name: Option<Name>,
     /// The path in the first affected backup, if it is reachable from a root.
     pub path: Option<Bytes>,
-    /// The inconsistency.
-    pub inconsistency: Inconsistency,
+    pub(super) inconsistency: Inconsistency,
 }

@@ -27,7 +27,7 @@ mod tables;
 mod tree;
 mod uncommitted;
 
-pub use inconsistency::{Inconsistency, RowFinding};
+pub use inconsistency::RowFinding;
 pub use report::{CheckDepth, CheckReport, Finding};
 pub use uncommitted::Uncommitted;
 

@@ -92,9 +92,7 @@ impl Check<'_> {
     pub(super) async fn contents(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<(), RepoError> {
         if self.depth >= CheckDepth::Bytes {
             self.report.bytes += row.size;
-            if reader.check().await? != row.hash {
-                return Err(RepoError::damaged(reader.name(), "hash mismatch"));
-            }
+            reader.check_hash(row.hash).await?;
         }
         if self.depth == CheckDepth::Blocks {
             self.blocks(reader, row).await?;

@@ -76,7 +76,7 @@ impl History {
     }
 }
 
-impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
+impl<'a, R: Iterator<Item = (InodeKey, Span)>> TreeJoin<'a, R> {
     /// Runs the join. Returns the extents' block references and the number of rows read.
     pub(super) async fn join(mut self) -> Result<(Sorter<BlockReference>, u64), RepoError> {
         while let Some(inode_key) = self.next_inode() {
@@ -111,8 +111,8 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
         while let Some(change) = self.changes.next_if(|change| change.directory == inode_key).await? {
             children.add(change.from, change.counts);
         }
-        let roots = self.roots.next_if(|(root, _)| *root == inode_key).map_or(&[][..], |(_, spans)| spans);
-        self.check_counts(inode_key, &history, (&links_to, &children), roots);
+        let root = self.roots.next_if(|(root, _)| *root == inode_key).map(|(_, span)| span);
+        self.check_counts(inode_key, &history, (&links_to, &children), root);
         Ok(())
     }
 
@@ -130,14 +130,13 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
             }
             let Some((alive, _)) = history.overlapping(span).next() else { continue };
             for (part, version) in history.overlapping(span) {
-                ends.add(part, version, offset, &extent)
-                    .into_iter()
-                    .for_each(|inconsistency| report(part, inconsistency));
+                for inconsistency in ends.add(part, version, offset, &extent) {
+                    report(part, inconsistency);
+                }
             }
-            self.objects
-                .check_extent(offset, &extent)
-                .into_iter()
-                .for_each(|inconsistency| report(alive, inconsistency));
+            if let Some(inconsistency) = self.objects.check_extent(offset, &extent) {
+                report(alive, inconsistency);
+            }
             self.references.push(BlockReference::new((set, lin), offset, &extent, alive)).await?;
         }
         Ok(())
@@ -151,12 +150,8 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
         }
         for (part, version) in history.overlapping(link.span) {
             if version.kind != link.kind {
-                self.findings.entry(
-                    set,
-                    part,
-                    link,
-                    Inconsistency::KindMismatch { recorded: link.kind, actual: version.kind },
-                );
+                let mismatch = Inconsistency::KindMismatch { recorded: link.kind, actual: version.kind };
+                self.findings.entry(set, part, link, mismatch);
             }
         }
     }
@@ -167,9 +162,9 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
         (set, lin): InodeKey,
         history: &History,
         (links_to, children): (&CountDeltas, &CountDeltas),
-        roots: &[Span],
+        root: Option<Span>,
     ) {
-        let spans = history.versions.iter().map(|version| version.span).chain(roots.iter().copied());
+        let spans = history.versions.iter().map(|version| version.span).chain(root);
         let mut boundaries: Vec<u32> = spans.flat_map(|span| [span.start, span.end]).collect();
         boundaries.extend(links_to.indexes().chain(children.indexes()));
         boundaries.sort_unstable();
@@ -181,7 +176,7 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
             (names, entries) = (links_to.count(names, start), children.count(entries, start));
             let span = Span { start, end };
             let version = history.overlapping(span).next().map(|(_, version)| version);
-            let is_root = roots.iter().any(|root| root.contains(start));
+            let is_root = root.is_some_and(|root| root.contains(start));
             for inconsistency in check_version(version, names.names, entries, is_root) {
                 match inconsistencies.iter_mut().find(|(before, same)| before.end == start && *same == inconsistency) {
                     Some((before, _)) => before.end = end,

@@ -140,18 +140,7 @@ pub async fn coalesce(
     objects: &[ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    coalesce_into(context, context.site, writer, objects, options).await
-}
-
-/// Like [`coalesce`], but writes the runs to the site `to`.
-pub(crate) async fn coalesce_into(
-    context: CoalesceContext<'_>,
-    to: &Site,
-    writer: Writer,
-    objects: &[ObjectReport],
-    options: CoalesceOptions,
-) -> Result<Coalesced, RepoError> {
-    coalesce_list(context, to, writer, 0, ObjectList::new(writer.epoch, objects)?, options).await
+    coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, objects)?, options).await
 }
 
 /// Merges the footers of `listed` into runs of `level` at the site `to`.
@@ -163,9 +152,8 @@ pub(crate) async fn coalesce_list(
     listed: ObjectList<'_>,
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    let coalesced = Coalesced::default();
-    let pending = Vec::new();
-    let mut epoch = EpochMerge { context, to, options, writer, level, coalesced, pending };
+    let mut epoch =
+        EpochMerge { context, to, options, writer, level, coalesced: Coalesced::default(), pending: Vec::new() };
     let totals = &mut epoch.coalesced.totals;
     totals.bytes_plain = listed.objects.iter().map(|(_, report)| report.bytes_plain).sum();
     totals.bytes_uploaded = listed.objects.iter().map(|(_, report)| report.size).sum();
@@ -198,7 +186,7 @@ pub(crate) async fn coalesce_list(
 
 impl<'a> ObjectList<'a> {
     /// Numbers the objects of a backup in name order.
-    fn new(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
+    pub(crate) fn new(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
         let mut by_writer = BTreeMap::new();
         for report in reports {
             let Ok(Name::Object(writer)) = report.name.parse() else {

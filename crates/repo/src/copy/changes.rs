@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use futures::future::BoxFuture;
 use types::{Epoch, Lin, SetId};
 
+use crate::repository::backup::Access;
 use crate::{
     Backup, EntryRow, ExtentRecord, ExtentRow, InodeRow, ObjectNumber, RepoError, RowStream, Version, WriterKeys,
 };
@@ -19,8 +19,6 @@ pub struct Target<'a> {
 
 /// A table that is copied row by row.
 pub trait CopiedRow: Version {
-    fn scan(backup: &Backup) -> BoxFuture<'_, Result<RowStream<Self>, RepoError>>;
-
     /// Rewrites a row that was read with the keys `from`. A location stays that of the source.
     fn rewrite(self, from: &WriterKeys, to: Target<'_>) -> Self;
 
@@ -37,10 +35,6 @@ pub trait CopiedRow: Version {
 }
 
 impl CopiedRow for InodeRow {
-    fn scan(backup: &Backup) -> BoxFuture<'_, Result<RowStream<Self>, RepoError>> {
-        Box::pin(backup.inodes())
-    }
-
     fn rewrite(self, _: &WriterKeys, to: Target<'_>) -> Self {
         Self { set: to.set, from: to.epoch, seq: ObjectNumber::OWN, ..self }
     }
@@ -51,10 +45,6 @@ impl CopiedRow for InodeRow {
 }
 
 impl CopiedRow for EntryRow {
-    fn scan(backup: &Backup) -> BoxFuture<'_, Result<RowStream<Self>, RepoError>> {
-        Box::pin(backup.entries())
-    }
-
     fn rewrite(self, _: &WriterKeys, to: Target<'_>) -> Self {
         Self { set: to.set, from: to.epoch, seq: ObjectNumber::OWN, ..self }
     }
@@ -65,10 +55,6 @@ impl CopiedRow for EntryRow {
 }
 
 impl CopiedRow for ExtentRow {
-    fn scan(backup: &Backup) -> BoxFuture<'_, Result<RowStream<Self>, RepoError>> {
-        Box::pin(backup.extents())
-    }
-
     fn rewrite(self, from: &WriterKeys, to: Target<'_>) -> Self {
         let extent = self.extent.map(|old| ExtentRecord { digest: to.keys.keyed(&from.unkeyed(&old.digest)), ..old });
         Self { set: to.set, from: to.epoch, seq: ObjectNumber::OWN, extent, ..self }
@@ -100,7 +86,8 @@ struct Side<'a, R: CopiedRow> {
 
 impl<'a, R: CopiedRow> Side<'a, R> {
     async fn open(backup: &'a Backup, to: Target<'a>) -> Result<Self, RepoError> {
-        let mut side = Self { backup, to, rows: R::scan(backup).await?, current: None, inodes: None };
+        let mut side =
+            Self { backup, to, rows: Box::pin(backup.rows(&[], Access::Scan)).await?, current: None, inodes: None };
         side.take().await?;
         Ok(side)
     }
@@ -120,7 +107,7 @@ impl<'a, R: CopiedRow> Side<'a, R> {
     async fn has_inode(&mut self, lin: Option<Lin>) -> Result<bool, RepoError> {
         let Some(lin) = lin else { return Ok(true) };
         if self.inodes.is_none() {
-            self.inodes = Some((InodeRow::scan(self.backup).await?, Some(Lin(0))));
+            self.inodes = Some((Box::pin(self.backup.inodes()).await?, Some(Lin(0))));
         }
         let Some((inodes, reached)) = &mut self.inodes else { return Ok(false) };
         while reached.is_some_and(|reached| reached < lin) {

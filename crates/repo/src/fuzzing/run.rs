@@ -5,7 +5,6 @@ use types::{Epoch, FileKind, Lin, Name, SetId, Timestamp};
 
 use crate::keys::{Secret, WrappedKey};
 use crate::names::Writer;
-use crate::rows::Columns;
 use crate::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table,
@@ -79,7 +78,7 @@ fn read<R: Row>(metadata: &[u8], chunks: &[&[u8]]) {
     let _: Vec<_> = group.columns().iter().map(bounds).collect();
     let chunk = |index: usize, _: &_| chunks.get(index).map(|chunk| Bytes::copy_from_slice(chunk)).ok_or("truncated");
     if let Ok(rows) = decode_group::<R>(group, chunk) {
-        let again = R::from_columns(Columns(R::to_columns(&rows).into_iter()), rows.len());
+        let again = R::from_columns(&R::to_columns(&rows), rows.len());
         assert_eq!(again, Some(rows), "rows must round-trip");
     }
 }

@@ -39,19 +39,14 @@ impl Span {
 pub(crate) struct Timeline<'a> {
     sets: BTreeMap<SetId, Vec<&'a BackupInfo>>,
     voids: BTreeSet<Epoch>,
-    roots: BTreeMap<InodeKey, Span>,
 }
 
 impl<'a> Timeline<'a> {
     pub(crate) fn new(backups: impl Iterator<Item = &'a BackupInfo>, voids: &[Epoch]) -> Self {
         let mut sets: BTreeMap<SetId, Vec<&BackupInfo>> = BTreeMap::new();
         backups.for_each(|backup| sets.entry(backup.set).or_default().push(backup));
-        let mut roots = BTreeMap::new();
-        for (set, timeline) in &mut sets {
-            timeline.sort_unstable_by_key(|backup| backup.epoch);
-            roots.insert((*set, Lin::ROOT), Span { start: 0, end: u32::try_from(timeline.len()).unwrap_or(u32::MAX) });
-        }
-        Self { sets, voids: voids.iter().copied().collect(), roots }
+        sets.values_mut().for_each(|timeline| timeline.sort_unstable_by_key(|backup| backup.epoch));
+        Self { sets, voids: voids.iter().copied().collect() }
     }
 
     /// Returns the total number of backups.
@@ -76,7 +71,8 @@ impl<'a> Timeline<'a> {
     }
 
     /// Returns each set's root directory, in set order, with the backups that must contain it.
-    pub(crate) fn roots(&self) -> impl Iterator<Item = (InodeKey, &[Span])> {
-        self.roots.iter().map(|(index, span)| (*index, std::slice::from_ref(span)))
+    pub(crate) fn roots(&self) -> impl Iterator<Item = (InodeKey, Span)> {
+        let all = |count: usize| Span { start: 0, end: u32::try_from(count).unwrap_or(u32::MAX) };
+        self.sets.iter().map(move |(set, timeline)| ((*set, Lin::ROOT), all(timeline.len())))
     }
 }

@@ -59,11 +59,11 @@ impl Inventory {
                 Some(size) => *budget = budget.saturating_sub(*size),
             }
             let reader = ObjectReader::open_sized(site, object.writer, self.shared.id, object.size, 0).await;
-            let hash = async { reader?.check().await };
-            match Box::pin(hash).await {
-                Err(error) if error.archived_object().is_none() => return Err(error),
-                Ok(hash) if hash != object.hash => return Err(RepoError::damaged(name, "hash mismatch")),
-                _ => {}
+            let check = async { reader?.check_hash(object.hash).await };
+            if let Err(error) = Box::pin(check).await
+                && error.archived_object().is_none()
+            {
+                return Err(error);
             }
         }
         Ok(())

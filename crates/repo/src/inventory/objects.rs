@@ -64,11 +64,7 @@ impl Inventory {
     pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
         let read = async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
-            if reader.check().await? == row.hash {
-                Ok(())
-            } else {
-                Err(RepoError::damaged(reader.name(), "hash mismatch"))
-            }
+            reader.check_hash(row.hash).await
         };
         damage(row, Box::pin(read).await)
     }

@@ -66,14 +66,10 @@ impl Journals {
             Ok::<_, RepoError>(Overlay { interval, runs: Vec::new(), site, files, dir })
         })
         .await?;
-        let site = repository.site();
-        let keys = repository.keys();
-        let dir = &options.dir.join("merge");
-        let seed = &options.seed;
-        let files = &options.files;
-        let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
+        let dir = options.dir.join("merge");
+        let context = options.context(repository, &dir);
         // Row groups are cached by the name of their run.
-        let writer = interval.journal.writer(NodeId(0), Incarnation(seed.u64()));
+        let writer = interval.journal.writer(NodeId(0), Incarnation(options.seed.u64()));
         overlay.runs =
             Box::pin(self.merge(context, &overlay.site, writer, OVERLAY_EPOCH, interval, &chain)).await?.runs;
         let info = self.describe(interval, &chain);

@@ -10,10 +10,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Hex<const N: usize>(pub(crate) [u8; N]);
 
 impl<const N: usize> Hex<N> {
-    pub(crate) fn from_slice(bytes: &[u8]) -> Option<Self> {
-        bytes.try_into().ok().map(Self)
-    }
-
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut bytes = [0; N];
         hex::decode_to_slice(text, &mut bytes).ok()?;

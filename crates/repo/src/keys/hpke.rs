@@ -83,65 +83,43 @@ pub(super) fn public_key(private: &PrivateKey) -> [u8; 32] {
     X25519HkdfSha256::sk_to_pk(&private).to_bytes().into()
 }
 
-/// Encrypts to a public key. Returns the encapsulated key followed by the ciphertext.
-///
-/// Rejects low-order public keys, such as all zeros, which would let anyone decrypt.
-pub(super) fn seal_to(
-    public: &[u8; 32],
-    purpose: &str,
-    context: &[u8],
-    plain: &[u8],
-    seed: &Seed,
-) -> Result<Vec<u8>, Rejected> {
-    let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(public).map_err(|_| Rejected)?;
-    let mut generator = SeedGenerator(seed);
-    let sealed = single_shot_seal_with_rng::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
-        &OpModeS::Base,
-        &public,
-        purpose.as_bytes(),
-        plain,
-        context,
-        &mut generator,
-    );
-    let (encapsulated, sealed) = sealed.map_err(|_| Rejected)?;
-    Ok([&encapsulated.to_bytes()[..], &sealed].concat())
-}
-
-/// Decrypts the output of [`seal_to`].
-pub(super) fn open_with(
-    private: &PrivateKey,
-    purpose: &str,
-    context: &[u8],
-    sealed: &[u8],
-) -> Result<Zeroizing<Vec<u8>>, Rejected> {
-    let (encapsulated, sealed) = sealed.split_at_checked(32).ok_or(Rejected)?;
-    let private = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(private.expose()).map_err(|_| Rejected)?;
-    let encapsulated = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(encapsulated).map_err(|_| Rejected)?;
-    let plain = single_shot_open::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
-        &OpModeR::Base,
-        &private,
-        &encapsulated,
-        purpose.as_bytes(),
-        sealed,
-        context,
-    );
-    plain.map(Zeroizing::new).map_err(|_| Rejected)
-}
-
-const OBJECT_KEY: &str = "holdfast repository object key v1";
+const OBJECT_KEY: &[u8] = b"holdfast repository object key v1";
 
 /// Wraps an object key. `context` binds it to the object's repository, name and salt.
+///
+/// Rejects low-order public keys, such as all zeros, which would let anyone decrypt.
 pub(crate) fn wrap_object_key(
     public: &[u8; 32],
     context: &[u8],
     key: &Secret,
     seed: &Seed,
 ) -> Result<WrappedKey, Rejected> {
-    let sealed = seal_to(public, OBJECT_KEY, context, key.expose(), seed)?;
-    WrappedKey::from_bytes(&sealed).ok_or(Rejected)
+    let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(public).map_err(|_| Rejected)?;
+    let mut generator = SeedGenerator(seed);
+    let sealed = single_shot_seal_with_rng::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
+        &OpModeS::Base,
+        &public,
+        OBJECT_KEY,
+        key.expose(),
+        context,
+        &mut generator,
+    );
+    let (encapsulated, sealed) = sealed.map_err(|_| Rejected)?;
+    WrappedKey::from_bytes(&[&encapsulated.to_bytes()[..], &sealed].concat()).ok_or(Rejected)
 }
 
 pub(crate) fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
-    let plain = open_with(private, OBJECT_KEY, context, key.as_bytes())?;
+    let (encapsulated, sealed) = key.0.split_at(32);
+    let private = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(private.expose()).map_err(|_| Rejected)?;
+    let encapsulated = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(encapsulated).map_err(|_| Rejected)?;
+    let plain = single_shot_open::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
+        &OpModeR::Base,
+        &private,
+        &encapsulated,
+        OBJECT_KEY,
+        sealed,
+        context,
+    );
+    let plain = plain.map(Zeroizing::new).map_err(|_| Rejected)?;
     plain.as_slice().try_into().map(Secret::new).map_err(|_| Rejected)
 }

@@ -85,8 +85,14 @@ impl KeyObject {
             return Err(RepoError::ShortPassphrase { min: PASSPHRASE_LENGTH_MIN });
         }
         let limit = || RepoError::Limit { name: "the passphrase".into(), limit: "4 GiB, 64 passes, 64 lanes" };
-        let passphrase = WrappedByPassphrase::wrap(private, repository, passphrase, cost, seed).ok_or_else(limit)?;
+        let salt = seed.bytes();
+        let nonce = seed.bytes();
+        let key = cost.derive(passphrase, &salt).ok_or_else(limit)?;
         let data_public_key = Hex(public_key(private));
+        let mut sealed = private.expose().to_vec();
+        Sealer::new(&key).seal(nonce, &context(repository, &data_public_key.0), &mut sealed);
+        let private_key = Hex(sealed.try_into().expect("a 32-byte key encrypts to 48 bytes"));
+        let passphrase = WrappedByPassphrase { argon2id: cost, salt: Hex(salt), nonce: Hex(nonce), private_key };
         Ok(Self { format_version: VERSION, repository, data_public_key, passphrase, label: None, created: None })
     }
 
@@ -138,24 +144,6 @@ impl KeyObject {
             Ok(Name::Keys { checksum: expected, .. }) if expected == checksum(bytes) => Ok(object),
             _ => Err(RepoError::damaged(name, "checksum mismatch")),
         }
-    }
-}
-
-impl WrappedByPassphrase {
-    fn wrap(
-        private: &PrivateKey,
-        repository: RepositoryId,
-        passphrase: &str,
-        cost: PassphraseCost,
-        seed: &Seed,
-    ) -> Option<Self> {
-        let salt = seed.bytes();
-        let nonce = seed.bytes();
-        let key = cost.derive(passphrase, &salt)?;
-        let mut sealed = private.expose().to_vec();
-        Sealer::new(&key).seal(nonce, &context(repository, &public_key(private)), &mut sealed);
-        let private_key = Hex::from_slice(&sealed).expect("a 32-byte key encrypts to 48 bytes");
-        Some(Self { argon2id: cost, salt: Hex(salt), nonce: Hex(nonce), private_key })
     }
 }
 

@@ -22,7 +22,7 @@ mod passphrase;
 mod secret;
 mod sets;
 
-pub(crate) use aead::{Sealer, TAG_LENGTH};
+pub(crate) use aead::{NONCE_LENGTH, Sealer, TAG_LENGTH};
 pub(crate) use derive::{derive, slot_nonce};
 pub use hpke::WrappedKey;
 pub(crate) use hpke::{unwrap_object_key, wrap_object_key};

@@ -11,9 +11,10 @@ use site::Site;
 use types::{RepositoryId, Timestamp, encoding};
 
 use crate::metadata::sealed::Kind;
-use crate::mirror::{self, DamageLog};
+use crate::mirror::{self};
 use crate::names::{Name, Writer};
-use crate::{ManifestReference, RepoError, WriterKeys};
+use crate::repository::Shared;
+use crate::{ManifestReference, RepoError, Repository, WriterKeys};
 
 /// Commit format version.
 pub const COMMIT_VERSION: u8 = 4;
@@ -86,23 +87,25 @@ impl Commit {
         repository: RepositoryId,
         keys: &WriterKeys,
     ) -> Result<(Self, ParentReference), RepoError> {
-        Self::read_logged(site, name, repository, keys, &DamageLog::default()).await
+        Self::read_logged(&Repository::with_keys(site, repository, keys).shared, name).await
     }
 
-    pub(crate) async fn read_logged(
-        site: &Site,
+    /// Like [`Self::read`], but records a damaged copy.
+    pub(crate) async fn read_logged(shared: &Shared, name: &str) -> Result<(Self, ParentReference), RepoError> {
+        let read =
+            |copy: String| async move { Self::open_as_parent(shared, name, &mirror::get(&shared.site, &copy).await?) };
+        mirror::read_either(name, &shared.damage, read).await
+    }
+
+    /// Like [`Self::open`], but also returns the reference for its child.
+    pub(crate) fn open_as_parent(
+        shared: &Shared,
         name: &str,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        log: &DamageLog,
+        bytes: &[u8],
     ) -> Result<(Self, ParentReference), RepoError> {
-        let read = |copy: String| async move {
-            let bytes = mirror::get(site, &copy).await?;
-            let commit = Self::open(name, repository, keys, &bytes)?;
-            let reference = commit.as_parent(&bytes);
-            Ok((commit, reference))
-        };
-        mirror::read_either(name, log, read).await
+        let commit = Self::open(name, shared.id, &shared.keys, bytes)?;
+        let reference = commit.as_parent(bytes);
+        Ok((commit, reference))
     }
 
     /// Returns the reference that a child commit stores, given this commit's sealed bytes.

@@ -5,9 +5,11 @@ use site::Site;
 use types::{CommitReference, CommitTicket, RepositoryId, Timestamp};
 
 use crate::metadata::manifest::StoredManifest;
-use crate::mirror::DamageLog;
 use crate::names::{Name, Writer};
-use crate::{BackupInfo, Commit, CommitKind, Manifest, ManifestReference, ParentReference, RepoError, WriterKeys};
+use crate::repository::Shared;
+use crate::{
+    BackupInfo, Commit, CommitKind, Manifest, ManifestReference, ParentReference, RepoError, Repository, WriterKeys,
+};
 
 /// A manifest extends a checkpoint of at least this many backups, by at most this many.
 const CHECKPOINT_INTERVAL: usize = 64;
@@ -42,23 +44,21 @@ pub struct NewCommit<'a> {
 impl Head {
     /// Reads the commit `name` and its manifest.
     pub async fn read(site: &Site, name: &str, repository: RepositoryId, keys: &WriterKeys) -> Result<Self, RepoError> {
-        let (commit, reference) = Commit::read(site, name, repository, keys).await?;
-        Self::of_commit(site, commit, reference, keys, &DamageLog::default()).await
+        let shared = Repository::with_keys(site, repository, keys).shared;
+        let (commit, reference) = Commit::read_logged(&shared, name).await?;
+        Self::of_commit(&shared, commit, reference).await
     }
 
     pub(crate) async fn of_commit(
-        site: &Site,
+        shared: &Shared,
         commit: Commit,
         reference: ParentReference,
-        keys: &WriterKeys,
-        log: &DamageLog,
     ) -> Result<Self, RepoError> {
-        let repository = commit.repository;
-        let stored = StoredManifest::read(site, commit.manifest, repository, keys, log).await?;
+        let stored = StoredManifest::read(shared, commit.manifest).await?;
         let mut manifest = stored.manifest;
         let mut checkpoint_length = manifest.backups.len();
         if let Some(checkpoint) = stored.checkpoint {
-            let older = StoredManifest::read(site, checkpoint, repository, keys, log).await?.manifest.backups;
+            let older = StoredManifest::read(shared, checkpoint).await?.manifest.backups;
             checkpoint_length = older.len();
             manifest.backups.splice(..0, older);
         }

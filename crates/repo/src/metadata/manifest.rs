@@ -14,8 +14,9 @@ use uuid::Uuid;
 
 use crate::error::verify_hash;
 use crate::metadata::sealed::Kind;
-use crate::mirror::{self, DamageLog};
+use crate::mirror::{self};
 use crate::names::{Name, ObjectNumber, Writer};
+use crate::repository::Shared;
 use crate::{RepoError, RunReference, WriterKeys};
 
 /// Manifest format version.
@@ -179,20 +180,14 @@ impl ManifestReference {
 
 impl StoredManifest {
     /// Reads whichever copy is intact.
-    pub(crate) async fn read(
-        site: &Site,
-        reference: ManifestReference,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        log: &DamageLog,
-    ) -> Result<Self, RepoError> {
+    pub(crate) async fn read(shared: &Shared, reference: ManifestReference) -> Result<Self, RepoError> {
         let name = &reference.name().to_string();
         let read = |copy: String| async move {
-            let bytes = mirror::get(site, &copy).await?;
+            let bytes = mirror::get(&shared.site, &copy).await?;
             verify_hash(name, &bytes, reference.hash)?;
-            Self::decode(name, &KIND.open(name, repository, keys, &bytes)?)
+            Self::decode(name, &KIND.open(name, shared.id, &shared.keys, &bytes)?)
         };
-        mirror::read_either(name, log, read).await
+        mirror::read_either(name, &shared.damage, read).await
     }
 
     pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {

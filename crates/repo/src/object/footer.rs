@@ -9,6 +9,7 @@ use types::{RepositoryId, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_
 use super::directory::{Directory, PagePlace};
 use super::reader::ObjectReader;
 use crate::keys::{Sealer, WriterKeys, derive};
+use crate::requests::slice_of_tail;
 use crate::rows::Row;
 use crate::{RepoError, Table};
 
@@ -191,8 +192,7 @@ impl<R: Row> FooterCursor<R> {
     }
 
     fn buffered(&self, page: &PagePlace) -> Option<Bytes> {
-        let start = usize::try_from(page.offset.checked_sub(self.buffer_offset)?).ok()?;
-        let end = start.checked_add(usize::try_from(page.sealed_length).ok()?)?;
-        (end <= self.buffer.len()).then(|| self.buffer.slice(start..end))
+        let range = page.offset..page.offset.checked_add(page.sealed_length.into())?;
+        slice_of_tail(&self.buffer, self.buffer_offset + self.buffer.len() as u64, &range)
     }
 }

@@ -99,6 +99,11 @@ impl ObjectReader {
         Ok(*hasher.finalize().as_bytes())
     }
 
+    /// Like [`Self::check`], but also verifies the object's BLAKE3.
+    pub(crate) async fn check_hash(&self, expected: [u8; 32]) -> Result<(), RepoError> {
+        if self.check().await? == expected { Ok(()) } else { Err(RepoError::damaged(&self.name, "hash mismatch")) }
+    }
+
     /// Reads a range and verifies the CRCs of the stripes that it touches. Also returns the number of bytes fetched.
     pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64), RepoError> {
         let stripe = STRIPE_LENGTH as u64;
@@ -116,13 +121,8 @@ impl ObjectReader {
 
     /// Unwraps the object's key.
     pub fn key(&self, private: &PrivateKey) -> Result<ObjectKey, RepoError> {
-        ObjectKey::from_parts(
-            &self.writer,
-            self.trailer.repository,
-            self.trailer.salt,
-            &self.trailer.wrapped_key,
-            private,
-        )
+        let Trailer { repository, salt, wrapped_key, .. } = &self.trailer;
+        ObjectKey::from_parts(&self.writer, *repository, *salt, wrapped_key, private)
     }
 
     /// Reads the directory of the footer.

@@ -15,19 +15,12 @@ use crate::rows::{KeyedDigest, Location, MemberCodec, SLOT_LENGTH_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SlotCodec {
     /// Uncompressed, because the members are already compressed.
-    Plain,
+    Plain = 0,
     /// One zstd frame, used to compress the inline data of many files together.
-    Zstd,
+    Zstd = 1,
 }
 
 impl SlotCodec {
-    const fn code(self) -> u8 {
-        match self {
-            Self::Plain => 0,
-            Self::Zstd => 1,
-        }
-    }
-
     pub(super) const fn from_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Plain),
@@ -53,7 +46,7 @@ impl SlotContext {
         context.extend_from_slice(self.repository.0.as_bytes());
         context.extend_from_slice(&self.salt);
         context.extend_from_slice(&slot.to_be_bytes());
-        context.push(codec.code());
+        context.push(codec as u8);
         context.extend_from_slice(&payload_length.to_be_bytes());
         context.extend_from_slice(&opened_length.to_be_bytes());
         context
@@ -70,7 +63,7 @@ impl SlotContext {
         let nonce = slot_nonce(key, slot, blake3::hash(&payload).as_bytes());
         let context = self.associated_data(slot, codec, payload.len(), opened_length);
         Sealer::new(key).seal(nonce, &context, &mut payload);
-        [&[codec.code()][..], &opened_length.to_be_bytes(), &nonce, &payload].concat()
+        [&[codec as u8][..], &opened_length.to_be_bytes(), &nonce, &payload].concat()
     }
 
     /// Decrypts and decompresses a slot. The error describes the damage.

@@ -143,11 +143,6 @@ impl ObjectWriter {
         })
     }
 
-    /// Returns the object's name.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     /// Returns the estimated size of the object if it were finished now, in bytes.
     pub fn length(&self) -> usize {
         self.body.len() + self.frames.bytes.len() + self.inline.bytes.len() + self.rows.length
@@ -156,11 +151,6 @@ impl ObjectWriter {
     /// Returns whether the object has reached its capacity.
     pub fn is_full(&self) -> bool {
         self.length() >= self.options.capacity
-    }
-
-    /// Returns whether the object has no blocks and no rows.
-    pub fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.rows.length == 0
     }
 
     /// Adds a block of a large file in its own slot, unless the object already contains it.

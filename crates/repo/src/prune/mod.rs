@@ -15,7 +15,7 @@ mod rewrite;
 mod roots;
 mod sweep;
 
-pub use repack::{LocalBlock, LocalBlocks, Unrecovered};
+pub use repack::{LocalBlock, LocalBlocks};
 pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
@@ -85,10 +85,6 @@ pub struct PruneReport {
     pub bytes_uploaded: u64,
     /// Bytes downloaded, to copy blocks that the cluster no longer has.
     pub bytes_downloaded: u64,
-    /// The first 1,000 extents in damaged objects that could not be uploaded again. Their objects stay in the tables.
-    pub unrecovered: Vec<Unrecovered>,
-    /// The number of such extents.
-    pub unrecovered_total: u64,
 }
 
 impl PruneReport {
@@ -157,7 +153,7 @@ impl<'a> Prune<'a> {
         let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
         let repacked = Box::pin(repack::repack(&input, &marked, writer, local, on_upload, &mut report)).await?;
         let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
-        let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer, &mut report)).await?;
+        let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer)).await?;
         Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))
     }
 }

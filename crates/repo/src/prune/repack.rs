@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, ErrorKind, Lin, SetId};
+use types::{ErrorKind, Lin};
 
 use super::mark::{LiveBlock, Marked, next_slot};
 use super::{Input, PruneReport};
@@ -34,21 +34,6 @@ pub enum LocalBlock {
     Inline(Bytes),
     /// A block in the block store's encoding.
     Stored(Bytes),
-}
-
-/// An extent whose block is in a damaged object and could not be uploaded again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unrecovered {
-    /// The object.
-    pub object: ObjectNumber,
-    /// The backup set.
-    pub set: SetId,
-    /// The file.
-    pub lin: Lin,
-    /// Offset in the file, in bytes.
-    pub offset: u64,
-    /// The backup that added the extent. It may have expired; later ones inherit the extent.
-    pub from: Epoch,
 }
 
 /// A block's old and new location.
@@ -153,7 +138,7 @@ impl Repacker<'_> {
     /// Copies members of a slot without decrypting them. Returns `false` if the slot cannot be read.
     async fn copy(&mut self, slot: &Location, members: &[(Location, KeyedDigest)]) -> Result<bool, RepoError> {
         let Some((object, Some(reader))) = self.source(slot.object).await? else { return Ok(false) };
-        let range = slot.slot_offset..slot.slot_offset.saturating_add(u64::from(slot.slot_length));
+        let range = slot.slot_range();
         let Some((sealed, downloaded)) = unless_unreadable(reader.read_checked(range).await)? else { return Ok(false) };
         self.report.bytes_downloaded += downloaded;
         let locations: Vec<_> = members.iter().map(|(location, _)| *location).collect();

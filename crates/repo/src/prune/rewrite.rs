@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::Input;
 use super::mark::{ExtentVersion, Marked, Reference};
 use super::repack::Repacked;
-use super::{Input, PruneReport, Unrecovered};
 use crate::history::Visible;
 use crate::rows::{
     BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, Row, Version,
@@ -14,9 +14,6 @@ use crate::rows::{
 use crate::run::TableWriter;
 use crate::sort::{Sortable, Sorted};
 use crate::{RepoError, RunReference, Writer};
-
-/// Unrecovered extents listed in a report.
-const UNRECOVERED_MAX: usize = 1000;
 
 /// Where the block of a live extent is after repacking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,9 +44,8 @@ pub(super) async fn rewrite(
     marked: Marked,
     repacked: Repacked,
     writer: Writer,
-    report: &mut PruneReport,
 ) -> Result<Vec<RunReference>, RepoError> {
-    let live = relocate(input, &marked, &repacked, report).await?;
+    let live = relocate(input, &marked, &repacked).await?;
     let options = &input.options;
     if options.unused_percent_max.is_none() && repacked.objects.is_empty() && options.damaged.is_subset(&live.objects) {
         // Nothing could be healed. The next verification tries again, and must not cost new tables each time.
@@ -77,12 +73,7 @@ pub(super) async fn rewrite(
 }
 
 /// Joins the references with the relocations. Both are sorted by old location.
-async fn relocate(
-    input: &Input<'_>,
-    marked: &Marked,
-    repacked: &Repacked,
-    report: &mut PruneReport,
-) -> Result<Live, RepoError> {
+async fn relocate(input: &Input<'_>, marked: &Marked, repacked: &Repacked) -> Result<Live, RepoError> {
     let mut references = marked.references.read().await?;
     let mut relocations = repacked.relocations.read().await?;
     let mut extents = input.sorter();
@@ -98,9 +89,6 @@ async fn relocate(
         {
             let Some(extent) = extent else { continue };
             extents.push(Placement { extent, location }).await?;
-            if input.options.damaged.contains(&location.object) {
-                report.add_unrecovered(location.object, extent);
-            }
         }
     }
     Ok(Live { extents: extents.finish(), blocks: blocks.finish(), objects })
@@ -155,14 +143,5 @@ impl<'a, R: Version> VersionWriter<'a, R> {
     async fn push(&mut self, row: R) -> Result<(), RepoError> {
         let previous = std::mem::replace(&mut self.present, (!row.is_removal()).then(|| row.key()));
         if row.is_removal() && previous != Some(row.key()) { Ok(()) } else { self.table.push(row).await }
-    }
-}
-
-impl PruneReport {
-    fn add_unrecovered(&mut self, object: ObjectNumber, (set, lin, offset, from): ExtentVersion) {
-        self.unrecovered_total += 1;
-        if self.unrecovered.len() < UNRECOVERED_MAX {
-            self.unrecovered.push(Unrecovered { object, set, lin, offset, from });
-        }
     }
 }

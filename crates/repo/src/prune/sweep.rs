@@ -144,7 +144,7 @@ async fn last_prune_before_grace(shared: &Shared, options: SweepOptions) -> Resu
 
 /// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it.
 async fn due_prune(shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>, RepoError> {
-    let Shared { site, id, keys, damage, .. } = shared;
+    let Shared { site, id, keys, .. } = shared;
     let mut next = if options.grace.is_zero() {
         head.last_prune().cloned()
     } else {
@@ -157,7 +157,7 @@ async fn due_prune(shared: &Shared, head: &Head, options: SweepOptions) -> Resul
             _ => break,
         };
         if options.grace.is_zero() || commit.time.plus(options.grace) <= options.now {
-            return unless_damaged(Head::of_commit(site, commit, reference, keys, damage).await);
+            return unless_damaged(Head::of_commit(shared, commit, reference).await);
         }
         next = commit.previous_prune;
     }

@@ -242,7 +242,7 @@ impl Backup {
         self.rows(&[lin.0], Access::Lookup).await
     }
 
-    async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>, RepoError> {
+    pub(crate) async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>, RepoError> {
         let key: Vec<u64> = std::iter::once(self.visibility.set.0).chain(key.iter().copied()).collect();
         Ok(RowStream::new(self.runs.merge(&self.shared, &key, access).await?, self.visibility.clone()))
     }

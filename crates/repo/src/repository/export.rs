@@ -1,7 +1,5 @@
 //! SQL that lets DuckDB read the tables without Holdfast.
 
-use std::fmt::Write;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
@@ -16,45 +14,37 @@ impl Repository<Listed> {
     /// The output contains keys that reveal names and attributes, but no file data. `dir` is the repository's path or
     /// URL as seen by DuckDB, without a trailing slash.
     pub fn duckdb_statements(&self, dir: &str) -> String {
-        let mut text = String::from("-- Holdfast: these statements contain secret keys.\n");
+        let mut lines = vec!["-- Holdfast: these statements contain secret keys.".to_owned()];
         // DuckDB 2.0.0 fails with "Computed AES tag differs" when it pushes a filter into an encrypted row group,
         // regardless of the writer. Filtering afterwards returns the same rows.
-        line(
-            &mut text,
-            format_args!("SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';"),
+        lines.push(
+            "SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';".to_owned(),
         );
-        let Some(head) = self.head_state().map(|head| &head.manifest) else { return text };
+        let Some(head) = self.head_state().map(|head| &head.manifest) else { return lines.join("\n") + "\n" };
         for run in &head.runs {
             let key = BASE64_STANDARD.encode(run.key(self.keys()).expose());
-            line(&mut text, format_args!("PRAGMA add_parquet_key({}, '{key}');", quoted(&key_name(run))));
+            lines.push(format!("PRAGMA add_parquet_key({}, '{key}');", quoted(&key_name(run))));
         }
         for table in Table::ALL {
             let runs = head.runs.iter().filter(|run| run.table == table);
             let reads: Vec<String> = runs.map(|run| read(run, dir)).collect();
             let rows = if reads.is_empty() { no_rows(table) } else { reads.join("\n  UNION ALL ") };
-            line(&mut text, format_args!("CREATE OR REPLACE VIEW {table} AS\n  {rows};"));
+            lines.push(format!("CREATE OR REPLACE VIEW {table} AS\n  {rows};"));
         }
-        line(&mut text, format_args!("CREATE OR REPLACE TABLE voids (epoch UBIGINT);"));
+        lines.push("CREATE OR REPLACE TABLE voids (epoch UBIGINT);".to_owned());
         for epoch in &head.voids {
-            line(&mut text, format_args!("INSERT INTO voids VALUES ({epoch});"));
+            lines.push(format!("INSERT INTO voids VALUES ({epoch});"));
         }
         let columns = "backup UBIGINT, backup_set UBIGINT, policy VARCHAR, time TIMESTAMP";
-        line(&mut text, format_args!("CREATE OR REPLACE TABLE backups ({columns});"));
+        lines.push(format!("CREATE OR REPLACE TABLE backups ({columns});"));
         for backup in self.backups() {
             let policy = quoted(&backup.policy);
             let time = backup.snapshot_time;
             let time = format!("make_timestamp({}::BIGINT * 1000000 + {})", time.seconds, time.nanoseconds / 1000);
-            line(
-                &mut text,
-                format_args!("INSERT INTO backups VALUES ({}, {}, {policy}, {time});", backup.epoch, backup.set.0),
-            );
+            lines.push(format!("INSERT INTO backups VALUES ({}, {}, {policy}, {time});", backup.epoch, backup.set.0));
         }
-        text + include_str!("files.sql")
+        lines.join("\n") + "\n" + include_str!("files.sql")
     }
-}
-
-fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    writeln!(text, "{arguments}").expect("writing to a String cannot fail");
 }
 
 fn read(run: &RunReference, dir: &str) -> String {

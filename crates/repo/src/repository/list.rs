@@ -83,7 +83,7 @@ impl CommitName {
 impl Shared {
     /// Reads a commit. The outer error is a site failure; the inner one describes why no copy is usable.
     async fn commit(&self, name: &CommitName) -> Result<Result<(Commit, ParentReference), String>, RepoError> {
-        match Commit::read_logged(&self.site, &name.name, self.id, &self.keys, &self.damage).await {
+        match Commit::read_logged(self, &name.name).await {
             Err(error) if error.is_missing() => Ok(Err("missing".to_owned())),
             Err(error) if error.is_damage() => Ok(Err(error.reason())),
             read => read.map(Ok),
@@ -108,13 +108,11 @@ impl Shared {
                 match read {
                     _ if head.is_some() => {}
                     Err(reason) => unreadable.push((name, reason)),
-                    Ok((commit, reference)) => {
-                        match Head::of_commit(&self.site, commit, reference, &self.keys, &self.damage).await {
-                            Ok(read) => (head, listed.head) = (Some(name), Some(Arc::new(read))),
-                            Err(error) if error.is_damage() => listed.lost.push(name.lost(error.to_string())),
-                            Err(error) => return Err(error),
-                        }
-                    }
+                    Ok((commit, reference)) => match Head::of_commit(self, commit, reference).await {
+                        Ok(read) => (head, listed.head) = (Some(name), Some(Arc::new(read))),
+                        Err(error) if error.is_damage() => listed.lost.push(name.lost(error.to_string())),
+                        Err(error) => return Err(error),
+                    },
                 }
             }
         }

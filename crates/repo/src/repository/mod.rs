@@ -25,7 +25,7 @@ pub use owner::{adopt, check_owner};
 pub use passphrases::{NewPassphrase, StoredKey};
 pub use preflight::Preflight;
 pub use rebuild::{RebuildOptions, Rebuilt};
-pub use stream::RowStream;
+pub use stream::{FileRows, RowStream};
 
 use std::sync::Arc;
 

@@ -67,7 +67,7 @@ impl Preflight {
     async fn history(shared: &Arc<Shared>, head: &str, set: SetId) -> Result<Self, RepoError> {
         let verifier = Verifier::repairing(shared);
         let (commit, reference) = verifier.commit(head.to_owned()).await?;
-        let head = Arc::new(Head::of_commit(&shared.site, commit, reference, &shared.keys, &shared.damage).await?);
+        let head = Arc::new(Head::of_commit(shared, commit, reference).await?);
         let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
         let manifests =
             head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();

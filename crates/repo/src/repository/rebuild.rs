@@ -8,7 +8,7 @@
 //! The repository is not modified. Rebuilt runs are read from a local directory.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
@@ -18,8 +18,8 @@ use types::{Epoch, ErrorKind, NodeId, ObjectReport};
 
 use super::backup::{Access, RunSet};
 use super::verify::Verifier;
-use super::{Listed, Repository};
-use crate::coalesce::coalesce_into;
+use super::{Listed, Repository, Shared};
+use crate::coalesce::{ObjectList, coalesce_list};
 use crate::error::unless_damaged;
 use crate::names::{Name, OBJECTS_PREFIX, Writer};
 use crate::object::ObjectReader;
@@ -36,6 +36,14 @@ pub struct RebuildOptions {
     pub seed: Seed,
     /// Directory for the rebuilt (encrypted) runs. It must exist for as long as the repository is read.
     pub dir: PathBuf,
+}
+
+impl RebuildOptions {
+    /// Returns the resources for a merge in `repository` that spills to `dir`.
+    pub fn context<'a>(&'a self, repository: &'a Repository<Listed>, dir: &'a Path) -> CoalesceContext<'a> {
+        let Shared { site, id, keys, .. } = &*repository.shared;
+        CoalesceContext { site, repository: *id, keys, seed: &self.seed, files: &self.files, dir }
+    }
 }
 
 /// The outcome of rebuilding one backup's runs.
@@ -136,16 +144,11 @@ impl Repository<Listed> {
             self.objects_from_table(all, epoch).await?
         };
         self.verify_object_list(epoch, &objects, is_lost)?;
-        let context = CoalesceContext {
-            site: &self.shared.site,
-            repository: self.shared.id,
-            keys: &self.shared.keys,
-            seed: &options.seed,
-            files: &options.files,
-            dir: &options.dir.join("merge"),
-        };
+        let dir = options.dir.join("merge");
+        let context = options.context(self, &dir);
         let writer = writer.with_sequence(writer.sequence + 1);
-        let mut rebuilt = coalesce_into(context, to, writer, &objects, CoalesceOptions::default()).await?.runs;
+        let objects = ObjectList::new(writer.epoch, &objects)?;
+        let mut rebuilt = coalesce_list(context, to, writer, 0, objects, CoalesceOptions::default()).await?.runs;
         // The backup's rows of the other tables have been merged since.
         rebuilt.retain(|new| runs.iter().any(|run| run.table == new.table));
         for table in Table::ALL {

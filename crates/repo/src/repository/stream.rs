@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use types::{Epoch, SetId};
+use types::{Epoch, Lin, SetId};
 
+use super::Backup;
 use crate::RepoError;
 use crate::merge::RowMerge;
-use crate::rows::{Row, Version};
+use crate::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Row, Version};
 
 /// Selects the row versions that are visible in one backup.
 #[derive(Clone, Debug)]
@@ -35,19 +36,37 @@ impl<R: Version> RowStream<R> {
 
     /// Returns the newest visible version of the next key, skipping deleted keys.
     pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
-        while let Some(mut newest) = self.merge.next().await? {
-            let mut is_visible = self.visibility.includes(&newest);
-            while self.merge.peek().is_some_and(|row| row.key() == newest.key()) {
-                let Some(row) = self.merge.next().await? else { break };
-                if self.visibility.includes(&row) {
-                    (newest, is_visible) = (row, true);
-                }
-            }
-            if is_visible && !newest.is_removal() {
-                return Ok(Some(newest));
+        while self.merge.peek().is_some() {
+            if let Some(row) = self.resolve_key().await? {
+                return Ok(Some(row));
             }
         }
         Ok(None)
+    }
+
+    /// Returns the next row of an inode in the table `inodes` or `extents`, and skips those of lower LINs.
+    async fn next_of(&mut self, lin: Lin) -> Result<Option<R>, RepoError> {
+        while let Some(next) = self.merge.peek().map(|row| Lin(row.key_numbers()[1])).filter(|next| *next <= lin) {
+            if let Some(row) = self.resolve_key().await?.filter(|_| next == lin) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Consumes the versions of the next key, and returns the newest visible one unless it is a tombstone.
+    async fn resolve_key(&mut self) -> Result<Option<R>, RepoError> {
+        let mut newest = None;
+        while let Some(row) = self.merge.next().await? {
+            let is_last = self.merge.peek().is_none_or(|next| next.key() != row.key());
+            if self.visibility.includes(&row) {
+                newest = Some(row);
+            }
+            if is_last {
+                break;
+            }
+        }
+        Ok(newest.filter(|row| !row.is_removal()))
     }
 
     /// Returns the versions of the next key in this backup and the earlier ones of its set, oldest first and including
@@ -60,5 +79,45 @@ impl<R: Version> RowStream<R> {
             versions.extend(row.filter(|row| self.visibility.includes(row)));
         }
         Ok(Some(versions))
+    }
+}
+
+/// Reads the inodes and extents of files, which must be requested in the order of their LINs.
+pub struct FileRows(Reader);
+
+enum Reader {
+    Scan { inodes: RowStream<InodeRow>, extents: RowStream<ExtentRow> },
+    Lookup { backup: Backup, extents: Option<(Lin, RowStream<ExtentRow>)> },
+}
+
+impl FileRows {
+    /// Reads each table in one pass. For most of a backup's files, that takes far fewer requests than lookups.
+    pub async fn scan(backup: &Backup) -> Result<Self, RepoError> {
+        let (inodes, extents) = futures::try_join!(backup.inodes(), backup.extents())?;
+        Ok(Self(Reader::Scan { inodes, extents }))
+    }
+
+    /// Reads only the row groups that hold the requested files.
+    pub fn lookup(backup: &Backup) -> Self {
+        Self(Reader::Lookup { backup: backup.clone(), extents: None })
+    }
+
+    /// Returns an inode.
+    pub async fn inode(&mut self, lin: Lin) -> Result<Option<InodeRecord>, RepoError> {
+        let row = match &mut self.0 {
+            Reader::Scan { inodes, .. } => inodes.next_of(lin).await?,
+            Reader::Lookup { backup, .. } => backup.inode(lin).await?,
+        };
+        Ok(row.and_then(|row| row.inode))
+    }
+
+    /// Returns the next extent of a file, with its offset in bytes.
+    pub async fn extent(&mut self, lin: Lin) -> Result<Option<(u64, ExtentRecord)>, RepoError> {
+        let rows = match &mut self.0 {
+            Reader::Scan { extents, .. } => extents,
+            Reader::Lookup { extents: Some((open, extents)), .. } if *open == lin => extents,
+            Reader::Lookup { backup, extents } => &mut extents.insert((lin, backup.extents_of(lin).await?)).1,
+        };
+        Ok(rows.next_of(lin).await?.and_then(|row| Some((row.offset, row.extent?))))
     }
 }

@@ -80,13 +80,8 @@ impl<'a> Verifier<'a> {
     }
 
     pub(crate) async fn commit(self, name: String) -> Result<(Commit, ParentReference), RepoError> {
-        let Shared { site, id, keys, .. } = self.shared;
-        let decode = |name: &str, bytes: &Bytes| {
-            let commit = Commit::open(name, *id, keys, bytes)?;
-            let reference = commit.as_parent(bytes);
-            Ok((commit, reference))
-        };
-        self.verify(Copies::fetch(site, name).await, decode).await
+        let copies = Copies::fetch(&self.shared.site, name).await;
+        self.verify(copies, |name, bytes| Commit::open_as_parent(self.shared, name, bytes)).await
     }
 
     pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32]), RepoError> {
@@ -97,8 +92,7 @@ impl<'a> Verifier<'a> {
     /// Records a commit outside the chain if it does not authenticate. Its mirror may still be in flight, and nothing
     /// depends on it, so one intact copy suffices and errors are not returned.
     pub(crate) async fn unconfirmed_commit(self, name: &str) {
-        let Shared { site, id, keys, damage, .. } = self.shared;
-        let _ = Commit::read_logged(site, name, *id, keys, damage).await;
+        let _ = Commit::read_logged(self.shared, name).await;
     }
 
     /// Verifies a run, a manifest or a state against its BLAKE3.

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use parquet::data_type::{ByteArray, FixedLenByteArray};
 
+use super::GROUP_LENGTH_MAX;
+
 /// The values of one required column in a row group.
 #[derive(Clone, Debug)]
 pub enum Column {
@@ -50,6 +52,50 @@ impl Column {
     }
 }
 
+/// Yields the values of one row in schema order.
+#[derive(Debug)]
+pub struct Fields<'a> {
+    columns: std::slice::Iter<'a, Column>,
+    row: usize,
+    /// The bytes of memory that the row group's extended attributes may still take.
+    pub(super) budget: &'a mut usize,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn bool(&mut self) -> Option<bool> {
+        if let Column::Bool(values) = self.columns.next()? { values.get(self.row).copied() } else { None }
+    }
+
+    pub(super) fn u32(&mut self) -> Option<u32> {
+        if let Column::Int32(values) = self.columns.next()? {
+            Some(values.get(self.row)?.cast_unsigned())
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn i64(&mut self) -> Option<i64> {
+        if let Column::Int64(values) = self.columns.next()? { values.get(self.row).copied() } else { None }
+    }
+
+    pub(super) fn u64(&mut self) -> Option<u64> {
+        self.i64().map(i64::cast_unsigned)
+    }
+
+    /// Returns a plain slice, which the row must copy: a shared one would keep its entire page in memory.
+    pub(super) fn bytes(&mut self) -> Option<&'a [u8]> {
+        if let Column::Bytes(values) = self.columns.next()? { Some(values.get(self.row)?.data()) } else { None }
+    }
+
+    pub(super) fn fixed<const N: usize>(&mut self) -> Option<[u8; N]> {
+        if let Column::Fixed(values) = self.columns.next()? {
+            values.get(self.row)?.data().try_into().ok()
+        } else {
+            None
+        }
+    }
+}
+
 /// A row that can be converted to and from Parquet columns.
 pub trait ColumnRow: Sized {
     /// The Parquet schema, as a message type.
@@ -59,40 +105,16 @@ pub trait ColumnRow: Sized {
     #[doc(hidden)]
     fn to_columns(rows: &[Self]) -> Vec<Column>;
 
-    /// Converts a row group's columns to rows. Returns `None` if a value is invalid.
+    /// Reads a row. Returns `None` if a value is invalid.
     #[doc(hidden)]
-    fn from_columns(columns: Columns, rows: usize) -> Option<Vec<Self>>;
-}
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self>;
 
-/// Yields columns in schema order.
-#[derive(Debug)]
-pub struct Columns(pub(crate) std::vec::IntoIter<Column>);
-
-impl Columns {
-    pub(crate) fn bools(&mut self) -> Option<impl Iterator<Item = bool> + use<>> {
-        if let Column::Bool(values) = self.0.next()? { Some(values.into_iter()) } else { None }
-    }
-
-    pub(crate) fn u32s(&mut self) -> Option<impl Iterator<Item = u32> + use<>> {
-        if let Column::Int32(values) = self.0.next()? { Some(values.into_iter().map(i32::cast_unsigned)) } else { None }
-    }
-
-    pub(crate) fn u64s(&mut self) -> Option<impl Iterator<Item = u64> + use<>> {
-        if let Column::Int64(values) = self.0.next()? { Some(values.into_iter().map(i64::cast_unsigned)) } else { None }
-    }
-
-    pub(crate) fn i64s(&mut self) -> Option<impl Iterator<Item = i64> + use<>> {
-        if let Column::Int64(values) = self.0.next()? { Some(values.into_iter()) } else { None }
-    }
-
-    /// Copies the values, because a slice would keep its entire page in memory.
-    pub(crate) fn bytes(&mut self) -> Option<impl Iterator<Item = Bytes> + use<>> {
-        let copied = |value: ByteArray| Bytes::copy_from_slice(value.data());
-        if let Column::Bytes(values) = self.0.next()? { Some(values.into_iter().map(copied)) } else { None }
-    }
-
-    pub(crate) fn fixed<const N: usize>(&mut self) -> Option<impl Iterator<Item = Option<[u8; N]>> + use<N>> {
-        let array = |value: FixedLenByteArray| value.data().try_into().ok();
-        if let Column::Fixed(values) = self.0.next()? { Some(values.into_iter().map(array)) } else { None }
+    /// Converts a row group's columns to rows.
+    #[doc(hidden)]
+    fn from_columns(columns: &[Column], rows: usize) -> Option<Vec<Self>> {
+        let mut budget = GROUP_LENGTH_MAX;
+        (0..rows)
+            .map(|row| Self::from_fields(&mut Fields { columns: columns.iter(), row, budget: &mut budget }))
+            .collect()
     }
 }

@@ -60,12 +60,8 @@ impl Row for EntryRow {
         size_of::<Self>() + self.name.as_bytes().len()
     }
 
-    fn set_seq(&mut self, seq: ObjectNumber) {
-        self.seq = seq;
-    }
-
-    fn set_from(&mut self, from: Epoch) {
-        self.from = from;
+    fn version_mut(&mut self) -> Option<(&mut Epoch, &mut ObjectNumber)> {
+        Some((&mut self.from, &mut self.seq))
     }
 }
 

@@ -56,12 +56,8 @@ impl Row for ExtentRow {
         [self.set.0, self.lin.0, self.offset]
     }
 
-    fn set_seq(&mut self, seq: ObjectNumber) {
-        self.seq = seq;
-    }
-
-    fn set_from(&mut self, from: Epoch) {
-        self.from = from;
+    fn version_mut(&mut self) -> Option<(&mut Epoch, &mut ObjectNumber)> {
+        Some((&mut self.from, &mut self.seq))
     }
 
     fn location_mut(&mut self) -> Option<&mut Location> {

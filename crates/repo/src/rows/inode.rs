@@ -98,12 +98,8 @@ impl Row for InodeRow {
         size_of::<Self>() + self.inode.as_ref().map_or(0, InodeRecord::variable_length)
     }
 
-    fn set_seq(&mut self, seq: ObjectNumber) {
-        self.seq = seq;
-    }
-
-    fn set_from(&mut self, from: Epoch) {
-        self.from = from;
+    fn version_mut(&mut self) -> Option<(&mut Epoch, &mut ObjectNumber)> {
+        Some((&mut self.from, &mut self.seq))
     }
 }
 

@@ -15,19 +15,12 @@ const SEALED_LENGTH_MAX: usize = SLOT_LENGTH_MAX + SLOT_LENGTH_MAX / 128 + 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberCodec {
     /// Raw bytes.
-    Plain,
+    Plain = 0,
     /// The block store's encoding: frames and frame table (`block/FORMAT.md`).
-    Frames,
+    Frames = 1,
 }
 
 impl MemberCodec {
-    pub(crate) const fn code(self) -> u8 {
-        match self {
-            Self::Plain => 0,
-            Self::Frames => 1,
-        }
-    }
-
     pub(crate) const fn from_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Plain),

@@ -14,7 +14,7 @@ mod object;
 mod schema;
 
 pub use block::BlockRow;
-pub(crate) use column::{Column, ColumnRow, Columns};
+pub(crate) use column::{Column, ColumnRow, Fields};
 pub use entry::{EntryRecord, EntryRow};
 pub use extent::{ExtentRecord, ExtentRow};
 pub use inode::{InodeRecord, InodeRow};
@@ -67,33 +67,16 @@ pub trait Row:
         size_of::<Self>()
     }
 
-    /// Records the object that supplied the row, unless the key implies it.
+    /// Returns `from` and `seq`, unless the key implies them.
     #[doc(hidden)]
-    fn set_seq(&mut self, _: ObjectNumber) {}
-
-    /// Moves a version to another backup.
-    #[doc(hidden)]
-    fn set_from(&mut self, _: Epoch) {}
+    fn version_mut(&mut self) -> Option<(&mut Epoch, &mut ObjectNumber)> {
+        None
+    }
 
     /// Returns the block location in the row, if it has one.
     #[doc(hidden)]
     fn location_mut(&mut self) -> Option<&mut Location> {
         None
-    }
-
-    /// Sets `seq` and replaces a footer-local object reference with its global number. The error is the reference that
-    /// could not be resolved.
-    #[doc(hidden)]
-    fn assign_numbers(
-        &mut self,
-        seq: ObjectNumber,
-        numbers: &dyn Fn(ObjectNumber) -> Option<ObjectNumber>,
-    ) -> Result<(), ObjectNumber> {
-        self.set_seq(seq);
-        if let Some(location) = self.location_mut() {
-            location.object = numbers(location.object).ok_or(location.object)?;
-        }
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{Epoch, FileKind, Lin, Name, SetId, Timestamp};
 
-use super::{Column, ColumnRow, Columns};
+use super::{Column, ColumnRow, Fields};
 use crate::keys::WrappedKey;
 use crate::names;
 use crate::rows::{
@@ -52,13 +52,6 @@ const fn kind_of(code: u32) -> Option<FileKind> {
     }
 }
 
-/// The columns common to all versioned rows.
-struct VersionFields {
-    from: Epoch,
-    seq: ObjectNumber,
-    is_removed: bool,
-}
-
 fn version_columns<R: Version>(rows: &[R]) -> (Column, Column, Column) {
     (
         Column::u64s(rows.iter().map(|row| Row::from(row).0)),
@@ -67,13 +60,9 @@ fn version_columns<R: Version>(rows: &[R]) -> (Column, Column, Column) {
     )
 }
 
-fn versions(columns: &mut Columns) -> Option<impl FnMut() -> Option<VersionFields> + use<>> {
-    let mut from = columns.u64s()?;
-    let mut removed = columns.bools()?;
-    let mut seq = columns.u64s()?;
-    Some(move || {
-        Some(VersionFields { from: Epoch(from.next()?), is_removed: removed.next()?, seq: ObjectNumber(seq.next()?) })
-    })
+/// Reads `from`, whether the row is a tombstone, and `seq`.
+fn version(fields: &mut Fields<'_>) -> Option<(Epoch, bool, ObjectNumber)> {
+    Some((Epoch(fields.u64()?), fields.bool()?, ObjectNumber(fields.u64()?)))
 }
 
 impl ColumnRow for InodeRow {
@@ -127,46 +116,29 @@ impl ColumnRow for InodeRow {
         ]
     }
 
-    fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let mut set = columns.u64s()?;
-        let mut lin = columns.u64s()?;
-        let mut version = versions(&mut columns)?;
-        let mut kind = columns.u32s()?;
-        let mut mode = columns.u32s()?;
-        let mut uid = columns.u32s()?;
-        let mut gid = columns.u32s()?;
-        let mut nlink = columns.u32s()?;
-        let mut size = columns.u64s()?;
-        let mut atime = (columns.i64s()?, columns.u32s()?);
-        let mut mtime = (columns.i64s()?, columns.u32s()?);
-        let mut ctime = (columns.i64s()?, columns.u32s()?);
-        let mut target = columns.bytes()?;
-        let mut xattrs = columns.bytes()?;
-        let mut budget = GROUP_LENGTH_MAX;
-        let mut row = || {
-            let inode = InodeRecord {
-                kind: kind_of(kind.next()?)?,
-                mode: mode.next()?,
-                uid: uid.next()?,
-                gid: gid.next()?,
-                nlink: nlink.next()?,
-                size: size.next()?,
-                atime: time(&mut atime)?,
-                mtime: time(&mut mtime)?,
-                ctime: time(&mut ctime)?,
-                target: target.next()?,
-                xattrs: decode_xattrs(&xattrs.next()?, &mut budget)?,
-            };
-            let VersionFields { from, seq, is_removed } = version()?;
-            let inode = (!is_removed).then_some(inode);
-            Some(Self { set: SetId(set.next()?), lin: Lin(lin.next()?), from, seq, inode })
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        let set = SetId(fields.u64()?);
+        let lin = Lin(fields.u64()?);
+        let (from, is_removed, seq) = version(fields)?;
+        let inode = InodeRecord {
+            kind: kind_of(fields.u32()?)?,
+            mode: fields.u32()?,
+            uid: fields.u32()?,
+            gid: fields.u32()?,
+            nlink: fields.u32()?,
+            size: fields.u64()?,
+            atime: time(fields)?,
+            mtime: time(fields)?,
+            ctime: time(fields)?,
+            target: Bytes::copy_from_slice(fields.bytes()?),
+            xattrs: decode_xattrs(fields.bytes()?, fields.budget)?,
         };
-        (0..rows).map(|_| row()).collect()
+        Some(Self { set, lin, from, seq, inode: (!is_removed).then_some(inode) })
     }
 }
 
-fn time(parts: &mut (impl Iterator<Item = i64>, impl Iterator<Item = u32>)) -> Option<Timestamp> {
-    Some(Timestamp { seconds: parts.0.next()?, nanoseconds: parts.1.next()? })
+fn time(fields: &mut Fields<'_>) -> Option<Timestamp> {
+    Some(Timestamp { seconds: fields.i64()?, nanoseconds: fields.u32()? })
 }
 
 /// Returns placeholder column values for a tombstone.
@@ -241,21 +213,13 @@ impl ColumnRow for EntryRow {
         ]
     }
 
-    fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let mut set = columns.u64s()?;
-        let mut parent = columns.u64s()?;
-        let mut name = columns.bytes()?;
-        let mut version = versions(&mut columns)?;
-        let mut lin = columns.u64s()?;
-        let mut kind = columns.u32s()?;
-        let mut row = || {
-            let entry = EntryRecord { lin: Lin(lin.next()?), kind: kind_of(kind.next()?)? };
-            let VersionFields { from, seq, is_removed } = version()?;
-            let parent = Lin(parent.next()?);
-            let name = Name::new(name.next()?).ok()?;
-            Some(Self { set: SetId(set.next()?), parent, name, from, seq, entry: (!is_removed).then_some(entry) })
-        };
-        (0..rows).map(|_| row()).collect()
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        let set = SetId(fields.u64()?);
+        let parent = Lin(fields.u64()?);
+        let name = Name::new(Bytes::copy_from_slice(fields.bytes()?)).ok()?;
+        let (from, is_removed, seq) = version(fields)?;
+        let entry = EntryRecord { lin: Lin(fields.u64()?), kind: kind_of(fields.u32()?)? };
+        Some(Self { set, parent, name, from, seq, entry: (!is_removed).then_some(entry) })
     }
 }
 
@@ -300,29 +264,18 @@ impl ColumnRow for ExtentRow {
         columns
     }
 
-    fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let mut set = columns.u64s()?;
-        let mut lin = columns.u64s()?;
-        let mut offset = columns.u64s()?;
-        let mut version = versions(&mut columns)?;
-        let mut length = columns.u32s()?;
-        let mut digest = columns.fixed()?;
-        let mut block_offset = columns.u32s()?;
-        let mut location = locations(&mut columns)?;
-        let mut row = || {
-            let extent = ExtentRecord {
-                length: length.next()?,
-                digest: KeyedDigest(digest.next()??),
-                block_offset: block_offset.next()?,
-                location: location()?,
-            };
-            let VersionFields { from, seq, is_removed } = version()?;
-            let set = SetId(set.next()?);
-            let lin = Lin(lin.next()?);
-            let offset = offset.next()?;
-            Some(Self { set, lin, offset, from, seq, extent: (!is_removed).then_some(extent) })
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        let set = SetId(fields.u64()?);
+        let lin = Lin(fields.u64()?);
+        let offset = fields.u64()?;
+        let (from, is_removed, seq) = version(fields)?;
+        let extent = ExtentRecord {
+            length: fields.u32()?,
+            digest: KeyedDigest(fields.fixed()?),
+            block_offset: fields.u32()?,
+            location: location(fields)?,
         };
-        (0..rows).map(|_| row()).collect()
+        Some(Self { set, lin, offset, from, seq, extent: (!is_removed).then_some(extent) })
     }
 }
 
@@ -346,30 +299,20 @@ fn location_columns<I: Iterator<Item = Location>>(locations: impl Fn() -> I) -> 
         Column::u32s(locations().map(|location| location.offset)),
         Column::u32s(locations().map(|location| location.stored_length)),
         Column::u32s(locations().map(|location| location.plain_length)),
-        Column::u32s(locations().map(|location| u32::from(location.codec.code()))),
+        Column::u32s(locations().map(|location| location.codec as u32)),
     ]
 }
 
-fn locations(columns: &mut Columns) -> Option<impl FnMut() -> Option<Location> + use<>> {
-    let mut object = columns.u64s()?;
-    let mut slot = columns.u32s()?;
-    let mut slot_offset = columns.u64s()?;
-    let mut slot_length = columns.u32s()?;
-    let mut offset = columns.u32s()?;
-    let mut stored = columns.u32s()?;
-    let mut plain = columns.u32s()?;
-    let mut codec = columns.u32s()?;
-    Some(move || {
-        Some(Location {
-            object: ObjectNumber(object.next()?),
-            slot: slot.next()?,
-            slot_offset: slot_offset.next()?,
-            slot_length: slot_length.next()?,
-            offset: offset.next()?,
-            stored_length: stored.next()?,
-            plain_length: plain.next()?,
-            codec: u8::try_from(codec.next()?).ok().and_then(MemberCodec::from_code)?,
-        })
+fn location(fields: &mut Fields<'_>) -> Option<Location> {
+    Some(Location {
+        object: ObjectNumber(fields.u64()?),
+        slot: fields.u32()?,
+        slot_offset: fields.u64()?,
+        slot_length: fields.u32()?,
+        offset: fields.u32()?,
+        stored_length: fields.u32()?,
+        plain_length: fields.u32()?,
+        codec: u8::try_from(fields.u32()?).ok().and_then(MemberCodec::from_code)?,
     })
 }
 
@@ -392,11 +335,8 @@ impl ColumnRow for BlockRow {
         columns
     }
 
-    fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let mut digest = columns.fixed()?;
-        let mut location = locations(&mut columns)?;
-        let mut row = || Some(Self { digest: KeyedDigest(digest.next()??), location: location()? });
-        (0..rows).map(|_| row()).collect()
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self { digest: KeyedDigest(fields.fixed()?), location: location(fields)? })
     }
 }
 
@@ -421,27 +361,17 @@ impl ColumnRow for ObjectRow {
         ]
     }
 
-    fn from_columns(mut columns: Columns, rows: usize) -> Option<Vec<Self>> {
-        let mut number = columns.u64s()?;
-        let mut name = columns.bytes()?;
-        let mut size = columns.u64s()?;
-        let mut hash = columns.fixed()?;
-        let mut salt = columns.fixed()?;
-        let mut wrapped_key = columns.fixed::<{ WrappedKey::LENGTH }>()?;
-        let mut row = || {
-            let names::Name::Object(writer) = std::str::from_utf8(&name.next()?).ok()?.parse().ok()? else {
-                return None;
-            };
-            Some(Self {
-                number: ObjectNumber(number.next()?),
-                writer,
-                size: size.next()?,
-                hash: hash.next()??,
-                salt: salt.next()??,
-                wrapped_key: WrappedKey::from_bytes(&wrapped_key.next()??)?,
-            })
-        };
-        (0..rows).map(|_| row()).collect()
+    fn from_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        let number = ObjectNumber(fields.u64()?);
+        let names::Name::Object(writer) = std::str::from_utf8(fields.bytes()?).ok()?.parse().ok()? else { return None };
+        Some(Self {
+            number,
+            writer,
+            size: fields.u64()?,
+            hash: fields.fixed()?,
+            salt: fields.fixed()?,
+            wrapped_key: WrappedKey::from_bytes(&fields.fixed::<{ WrappedKey::LENGTH }>()?)?,
+        })
     }
 }
 
@@ -462,7 +392,7 @@ mod tests {
         let mut columns = EntryRow::to_columns(&[row]);
         columns[2] = Column::bytes(std::iter::once(Bytes::from_static(name.as_bytes())));
         let footer = encode(&(0b11_1111_u8, set, parent, Bytes::from_static(name.as_bytes()), from, seq, entry));
-        (EntryRow::from_columns(Columns(columns.into_iter()), 1), decode(&footer))
+        (EntryRow::from_columns(&columns, 1), decode(&footer))
     }
 
     #[test]

@@ -5,10 +5,8 @@
 //! <https://parquet.apache.org/docs/file-format/data-pages/encryption/>.
 
 use super::thrift::{NUMBER_NEXT, take_varint};
-use crate::keys::{Sealer, Secret};
+use crate::keys::{NONCE_LENGTH, Sealer, Secret, TAG_LENGTH};
 
-const NONCE_LENGTH: usize = 12;
-const TAG_LENGTH: usize = 16;
 /// Length of the footer length and magic that end a file.
 pub(crate) const END_LENGTH: usize = 8;
 const MAGIC: &[u8; 4] = b"PARE";

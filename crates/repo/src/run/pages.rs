@@ -8,14 +8,8 @@ use parquet::errors::ParquetError;
 /// `parquet` allocates for the declared size of a dictionary or delta page up front, so a few bytes could request
 /// gigabytes.
 pub(super) struct BoundedPages<P> {
-    pages: P,
-    rows: usize,
-}
-
-impl<P: PageReader> BoundedPages<P> {
-    pub(super) const fn new(pages: P, rows: usize) -> Self {
-        Self { pages, rows }
-    }
+    pub pages: P,
+    pub rows: usize,
 }
 
 impl<P: PageReader> PageReader for BoundedPages<P> {

@@ -30,7 +30,7 @@ use crate::keys::WriterKeys;
 use crate::mirror::{self, DamageLog};
 use crate::names::Name;
 use crate::requests::slice_of_tail;
-use crate::rows::{Column, Columns, GROUP_LENGTH_MAX, KeyedDigest, Row, Table, schema_of};
+use crate::rows::{Column, GROUP_LENGTH_MAX, KeyedDigest, Row, Table, schema_of};
 
 /// Runs up to this many bytes are read in one request, which is faster than a second round trip.
 const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
@@ -104,7 +104,7 @@ impl RunReader {
         let (modules, metadata) = opened.map_err(|reason| RepoError::damaged(&name, reason))?;
         let metadata = decode_metadata(reference.table, &metadata);
         let metadata = metadata.map_err(|_| RepoError::damaged(&name, "malformed Parquet metadata"))?;
-        if rows_of(&metadata) != Some(reference.rows) {
+        if u64::try_from(metadata.file_metadata().num_rows()) != Ok(reference.rows) {
             return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
         let site = site.clone();
@@ -192,7 +192,8 @@ impl RunReader {
     fn decode<R: Row>(&self, group: usize, start: u64, bytes: &Bytes) -> Result<Vec<R>, &'static str> {
         let metadata = self.metadata.row_groups().get(group).ok_or("row group is missing")?;
         decode_group(metadata, |index, chunk| {
-            let sealed = slice_of(bytes, start, chunk).ok_or("column extends beyond its row group")?;
+            let sealed = chunk_range(chunk).and_then(|range| slice_of_tail(bytes, start + bytes.len() as u64, &range));
+            let sealed = sealed.ok_or("column extends beyond its row group")?;
             let has_dictionary = chunk.dictionary_page_offset().is_some();
             self.modules.open_chunk(group, index, has_dictionary, &sealed).map(Bytes::from)
         })
@@ -221,8 +222,7 @@ pub(crate) fn decode_group<R: Row>(
     if columns.iter().map(Column::variable_length).sum::<usize>() > GROUP_LENGTH_MAX {
         return Err(TOO_LARGE);
     }
-    let rows = R::from_columns(Columns(columns.into_iter()), rows);
-    rows.ok_or("columns do not match the table schema")
+    R::from_columns(&columns, rows).ok_or("columns do not match the table schema")
 }
 
 /// Decodes a run's metadata, substituting the table's known schema. `parquet` would allocate for however many columns
@@ -241,10 +241,6 @@ pub(crate) fn decode_metadata(table: Table, metadata: &[u8]) -> Result<ParquetMe
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
     let panicked = |_| Err(ParquetError::General("decoder panicked".into()));
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(panicked)
-}
-
-fn rows_of(metadata: &ParquetMetaData) -> Option<u64> {
-    u64::try_from(metadata.file_metadata().num_rows()).ok()
 }
 
 /// Returns the minimum and maximum of a `u64` column, if it has statistics.
@@ -268,14 +264,6 @@ pub(crate) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
     Some(ranges.iter().map(|range| range.start).min()?..ranges.iter().map(|range| range.end).max()?)
 }
 
-fn slice_of(bytes: &Bytes, start: u64, chunk: &ColumnChunkMetaData) -> Option<Bytes> {
-    let range = chunk_range(chunk)?;
-    let offset = |end: u64| usize::try_from(end.checked_sub(start)?).ok();
-    let from = offset(range.start)?;
-    let to = offset(range.end)?;
-    (to <= bytes.len()).then(|| bytes.slice(from..to))
-}
-
 /// Decodes a decrypted chunk, adjusting its metadata to the plaintext's offsets and size.
 fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result<Column, ParquetError> {
     let length = i64::try_from(plain.len()).map_err(|_| ParquetError::General("column chunk is too large".into()))?;
@@ -287,7 +275,7 @@ fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result
         .set_data_page_offset(0)
         .set_dictionary_page_offset(has_dictionary.then_some(0))
         .build()?;
-    let pages = BoundedPages::new(SerializedPageReader::new(Arc::new(plain), &adjusted, rows, None)?, rows);
+    let pages = BoundedPages { pages: SerializedPageReader::new(Arc::new(plain), &adjusted, rows, None)?, rows };
     match get_column_reader(chunk.column_descr_ptr(), Box::new(pages)) {
         ColumnReader::BoolColumnReader(reader) => values(reader, rows).map(Column::Bool),
         ColumnReader::Int32ColumnReader(reader) => values(reader, rows).map(Column::Int32),

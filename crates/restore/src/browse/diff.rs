@@ -119,7 +119,7 @@ async fn list(plan: Option<&Plan>, mut sorter: Sorter<Entry>) -> Result<Sorted<E
 /// Hashes what the extents contain, but not where it is stored.
 async fn hash_extents(inodes: &mut Inodes, lin: Lin) -> Result<[u8; 32], RestoreError> {
     let mut hasher = blake3::Hasher::new();
-    while let Some((offset, extent)) = inodes.extent(lin).await? {
+    while let Some((offset, extent)) = inodes.rows.extent(lin).await? {
         hasher.update(&offset.to_be_bytes()).update(&extent.length.to_be_bytes());
         hasher.update(&extent.digest.0).update(&extent.block_offset.to_be_bytes());
     }

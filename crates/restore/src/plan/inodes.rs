@@ -1,11 +1,10 @@
 //! Joins the selected paths with their inodes and extents.
 
 use repo::sort::SortedReader;
-use repo::{ExtentRecord, InodeRecord};
+use repo::{FileRows, InodeRecord};
 use types::{FileKind, Lin};
 
 use super::paths::{Item, Role};
-use super::rows::Rows;
 use crate::{RelativePath, RestoreError};
 
 /// An inode with its selected paths.
@@ -20,7 +19,8 @@ pub struct Selected {
 /// Iterates over the selected inodes in LIN order.
 pub struct Inodes {
     pub(super) items: SortedReader<Item>,
-    pub(super) rows: Rows,
+    /// Supplies the extents of the current inode, too.
+    pub rows: FileRows,
 }
 
 impl Inodes {
@@ -41,10 +41,5 @@ impl Inodes {
             },
         };
         Ok(Some(Selected { lin, paths, inode }))
-    }
-
-    /// Returns the next extent of the current inode, with its file offset.
-    pub async fn extent(&mut self, lin: Lin) -> Result<Option<(u64, ExtentRecord)>, RestoreError> {
-        self.rows.extent(lin).await
     }
 }

@@ -7,25 +7,23 @@
 mod directories;
 mod inodes;
 mod paths;
-mod rows;
 mod summary;
 mod window;
 
 pub(crate) use directories::{Directories, Link};
 pub(crate) use inodes::{Inodes, Selected};
 pub use summary::Summary;
-pub(crate) use window::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window, Windows, metadata};
+pub(crate) use window::{Part, PlannedFile, Window, Windows, metadata};
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use repo::sort::SpillDir;
-use repo::{Backup, Listed, Repository, WriterKeys};
+use repo::{Backup, FileRows, Listed, Repository};
 use runtime::Files;
 use types::{Epoch, SetId};
 
 use self::paths::Paths;
-use self::rows::Rows;
 use crate::selection::ResolvedSelection;
 use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
 
@@ -44,7 +42,6 @@ pub struct Source {
 #[derive(Debug)]
 pub struct Plan {
     pub(crate) backup: Backup,
-    pub(crate) keys: WriterKeys,
     pub(crate) options: RestoreOptions,
     pub(crate) selection: ResolvedSelection,
     pub(crate) paths: Paths,
@@ -67,11 +64,12 @@ impl Plan {
         let matcher = options.filter.compile(&roots.chain([selection.base.clone()]).collect::<Vec<_>>())?;
         let spill = SpillDir::new(files, &options.spool);
         let paths = Box::pin(Paths::list(&backup, &selection, &matcher, &spill, options.names_in_memory)).await?;
-        Ok(Self { backup, keys: source.repository.keys().clone(), options, selection, paths, spill })
+        Ok(Self { backup, options, selection, paths, spill })
     }
 
     pub(crate) async fn inodes(&self) -> Result<Inodes, RestoreError> {
-        let rows = if self.selection.is_full { Rows::scan(&self.backup).await? } else { Rows::lookup(&self.backup) };
+        let rows =
+            if self.selection.is_full { FileRows::scan(&self.backup).await? } else { FileRows::lookup(&self.backup) };
         Ok(Inodes { items: self.paths.by_inode.read().await?, rows })
     }
 

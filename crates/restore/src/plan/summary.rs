@@ -1,5 +1,7 @@
 //! What a restore would do.
 
+use types::FileKind;
+
 use super::{Part, Plan};
 use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
 
@@ -31,8 +33,9 @@ impl Plan {
         while let Some(mut window) = windows.next().await? {
             summary.unreadable.append(&mut window.unreadable);
             summary.restored.directories += window.directories.len() as u64;
-            summary.restored.symlinks += window.symlinks.len() as u64;
-            summary.restored.special_files += window.specials.len() as u64;
+            let symlinks = window.others.iter().filter(|(_, inode)| inode.kind == FileKind::Symlink).count();
+            summary.restored.symlinks += symlinks as u64;
+            summary.restored.special_files += (window.others.len() - symlinks) as u64;
             for part in &mut window.parts {
                 if let Some(target) = target {
                     self.drop_present(part, target);
@@ -57,7 +60,8 @@ impl Plan {
     fn drop_present(&self, part: &mut Part, target: &LocalTarget) {
         let found = part.file.paths.first().and_then(|path| target.find_file(path, &[]).ok());
         if let Some(Found::Own(old) | Found::Foreign(old)) = found {
-            part.extents.retain(|(offset, extent)| !matches!(old.read_block(*offset, extent, &self.keys), Ok(Some(_))));
+            part.extents
+                .retain(|(offset, extent)| !matches!(old.read_block(*offset, extent, self.backup.keys()), Ok(Some(_))));
         }
     }
 }

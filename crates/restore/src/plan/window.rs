@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use repo::{ExtentRecord, InodeRecord};
-use types::{Device, FileKind, Lin};
+use types::{FileKind, Lin};
 
 use super::{Inodes, Selected};
 use crate::{Metadata, RelativePath, RestoreError, RestoreOptions};
@@ -21,25 +21,6 @@ pub struct PlannedFile {
     pub metadata: Metadata,
     /// Size in bytes. Ranges without an extent are holes.
     pub size: u64,
-}
-
-/// A symbolic link to restore.
-#[derive(Clone, Debug)]
-pub struct PlannedSymlink {
-    /// Target paths, one per hard link.
-    pub paths: Vec<RelativePath>,
-    pub metadata: Metadata,
-    pub target: bytes::Bytes,
-}
-
-/// A pipe, socket or device to restore.
-#[derive(Clone, Debug)]
-pub struct PlannedSpecial {
-    /// Target paths, one per hard link.
-    pub paths: Vec<RelativePath>,
-    pub metadata: Metadata,
-    /// Device number; unused for pipes and sockets.
-    pub device: Device,
 }
 
 /// The portion of a file that belongs to one window.
@@ -69,10 +50,8 @@ pub struct Window {
     pub parts: Vec<Part>,
     /// Directories, which get their metadata after all windows.
     pub directories: Vec<(RelativePath, InodeRecord)>,
-    /// Symbolic links.
-    pub symlinks: Vec<PlannedSymlink>,
-    /// Pipes, sockets and devices.
-    pub specials: Vec<PlannedSpecial>,
+    /// Symbolic links, pipes, sockets and devices, each with one path per hard link.
+    pub others: Vec<(Vec<RelativePath>, InodeRecord)>,
     /// Paths that cannot be restored because the tables are inconsistent, with the reason.
     pub failures: Vec<(RelativePath, &'static str)>,
     /// Number of parts with several extents.
@@ -128,31 +107,21 @@ impl<'a> Windows<'a> {
         inode: InodeRecord,
     ) -> Result<(), RestoreError> {
         window.memory += inode.variable_length();
-        let size = inode.size;
-        let target = inode.target.clone();
-        let device = inode.device();
-        let metadata = metadata(inode.clone());
-        match metadata.kind {
-            FileKind::Symlink => window.symlinks.push(PlannedSymlink { paths, metadata, target }),
+        match inode.kind {
             FileKind::File if self.unreadable.contains(&lin) => window.unreadable.extend(paths),
             FileKind::File => {
-                let first = self.inodes.extent(lin).await?;
-                let file = Arc::new(PlannedFile { lin, paths, metadata, size });
+                let first = self.inodes.rows.extent(lin).await?;
+                let file = Arc::new(PlannedFile { lin, paths, size: inode.size, metadata: metadata(inode) });
                 self.add_file(window, file, first).await?;
                 if let Some(part) = window.parts.last_mut() {
                     part.is_first = true;
                 }
             }
             FileKind::Directory => window.directories.extend(paths.into_iter().map(|path| (path, inode.clone()))),
-            FileKind::Pipe | FileKind::Socket => {
-                window.specials.push(PlannedSpecial { paths, metadata, device: Device::default() });
+            kind if kind.is_device() && inode.device().is_none() => {
+                window.failures.extend(paths.into_iter().map(|path| (path, "invalid device number")));
             }
-            FileKind::CharDevice | FileKind::BlockDevice => match device {
-                Some(device) => window.specials.push(PlannedSpecial { paths, metadata, device }),
-                None => {
-                    window.failures.extend(paths.into_iter().map(|path| (path, "invalid device number")));
-                }
-            },
+            _ => window.others.push((paths, inode)),
         }
         Ok(())
     }
@@ -176,7 +145,7 @@ impl<'a> Windows<'a> {
             // Once in the part, and twice in its range.
             window.memory += 3 * size_of::<ExtentRecord>();
             part.extents.push((offset, extent));
-            next = self.inodes.extent(part.file.lin).await?;
+            next = self.inodes.rows.extent(part.file.lin).await?;
         }
         window.open_files += usize::from(part.extents.len() > 1);
         window.parts.push(part);
@@ -186,8 +155,7 @@ impl<'a> Windows<'a> {
 
 impl Window {
     const fn len(&self) -> usize {
-        let others = self.directories.len() + self.symlinks.len() + self.specials.len();
-        self.parts.len() + others + self.failures.len() + self.unreadable.len()
+        self.parts.len() + self.directories.len() + self.others.len() + self.failures.len() + self.unreadable.len()
     }
 
     const fn is_full(&self, options: &RestoreOptions) -> bool {

@@ -18,7 +18,6 @@ use futures::{TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
 use repo::{BlockReader, InodeRecord, WriterKeys};
-use types::ErrorKind;
 
 use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
@@ -48,7 +47,7 @@ struct Restore {
 pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
     let restore = Arc::new(Restore {
         reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),
-        keys: plan.keys.clone(),
+        keys: plan.backup.keys().clone(),
         target,
         progress,
         report: Mutex::default(),
@@ -117,9 +116,7 @@ impl Restore {
 
     /// Records the failure of one path, or aborts if the disk is full.
     fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<(), RestoreError> {
-        if error.kind() == ErrorKind::NoSpace {
-            return Err(error.into());
-        }
+        let error = open_file::abort_if_full(error)?;
         self.report().fail(path, PathFailure::target(path, &error));
         Ok(())
     }

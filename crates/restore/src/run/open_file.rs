@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use types::ErrorKind;
+use repo::InodeRecord;
+use types::{ErrorKind, FileKind};
 
 use super::Restore;
-use crate::plan::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window};
-use crate::report::{PathFailure, Report};
-use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
+use crate::plan::{Part, PlannedFile, Window, metadata};
+use crate::report::PathFailure;
+use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError};
 
 /// A file that is being restored.
 pub(super) struct OpenFile {
@@ -92,11 +93,8 @@ impl Restore {
         for (path, reason) in &window.failures {
             self.report().fail(path, PathFailure::tables(reason));
         }
-        for symlink in &window.symlinks {
-            self.create_symlink(symlink)?;
-        }
-        for special in &window.specials {
-            self.create_special(special)?;
+        for (paths, inode) in window.others {
+            self.create_and_link(&paths, inode)?;
         }
         let mut opened = OpenWindow::default();
         for mut part in window.parts {
@@ -156,37 +154,24 @@ impl Restore {
         Ok(())
     }
 
-    fn create_symlink(&self, symlink: &PlannedSymlink) -> Result<(), RestoreError> {
-        let PlannedSymlink { paths, metadata, target } = symlink;
-        self.create_and_link(
-            paths,
-            |path| self.target.create_symlink(path, target, metadata),
-            |report| report.restored.symlinks += 1,
-        )
-    }
-
-    fn create_special(&self, special: &PlannedSpecial) -> Result<(), RestoreError> {
-        let PlannedSpecial { paths, metadata, device } = special;
-        self.create_and_link(
-            paths,
-            |path| self.target.create_special(path, *device, metadata),
-            |report| report.restored.special_files += 1,
-        )
-    }
-
     /// Creates a file that has no data at its first path and hard-links the others.
-    fn create_and_link(
-        &self,
-        paths: &[RelativePath],
-        create: impl Fn(&RelativePath) -> Result<Warnings, TargetError>,
-        count: impl FnOnce(&mut Report),
-    ) -> Result<(), RestoreError> {
+    fn create_and_link(&self, paths: &[RelativePath], inode: InodeRecord) -> Result<(), RestoreError> {
         let Some((first, others)) = paths.split_first() else { return Ok(()) };
         self.progress.add_file();
-        match self.with_ancestors(first, || create(first)) {
+        let target = inode.target.clone();
+        let device = inode.device().unwrap_or_default();
+        let metadata = metadata(inode);
+        let create = || match metadata.kind {
+            FileKind::Symlink => self.target.create_symlink(first, &target, &metadata),
+            _ => self.target.create_special(first, device, &metadata),
+        };
+        match self.with_ancestors(first, create) {
             Ok(warnings) => {
                 let mut report = self.report();
-                count(&mut report);
+                match metadata.kind {
+                    FileKind::Symlink => report.restored.symlinks += 1,
+                    _ => report.restored.special_files += 1,
+                }
                 report.warnings.add(warnings);
             }
             Err(error) => {
@@ -294,8 +279,8 @@ impl Restore {
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
             (Some(failure), ..) => Err(failure),
-            (None, Some(new), _) => self.classify(first, self.target.finish_file(new, &plan.metadata))?,
-            (None, None, Some(old)) => self.classify(first, old.finish(&plan.metadata))?,
+            (None, Some(new), _) => outcome(&plan, self.target.finish_file(new, &plan.metadata))?,
+            (None, None, Some(old)) => outcome(&plan, old.finish(&plan.metadata))?,
             // A single part, finished when it was written.
             (None, None, None) => return Ok(()),
         };
@@ -314,18 +299,11 @@ impl Restore {
         }
         others.iter().try_for_each(|path| self.link(first, path))
     }
+}
 
-    /// Separates per-file failures (inner error) from those that abort the restore (outer error).
-    fn classify<T>(
-        &self,
-        path: &RelativePath,
-        outcome: Result<T, TargetError>,
-    ) -> Result<Result<T, PathFailure>, RestoreError> {
-        outcome.map_or_else(
-            |error| abort_if_full(error).map(|error| Err(PathFailure::target(path, &error))),
-            |value| Ok(Ok(value)),
-        )
-    }
+/// Separates the failure of one file (inner error) from one that aborts the restore (outer error).
+fn outcome<T>(plan: &PlannedFile, result: Result<T, TargetError>) -> Result<Result<T, PathFailure>, RestoreError> {
+    result.map(Ok).or_else(|error| failure_of(plan, error).map(Err))
 }
 
 fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFailure, RestoreError> {
@@ -333,6 +311,6 @@ fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFailure, Res
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.
-fn abort_if_full(error: TargetError) -> Result<TargetError, RestoreError> {
+pub(super) fn abort_if_full(error: TargetError) -> Result<TargetError, RestoreError> {
     if error.kind() == ErrorKind::NoSpace { Err(error.into()) } else { Ok(error) }
 }

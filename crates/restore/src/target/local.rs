@@ -117,11 +117,6 @@ impl LocalTarget {
         })
     }
 
-    /// Returns the directory.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Returns whether the target is known to have been empty when it was opened.
     pub(crate) fn was_empty(&self) -> bool {
         self.existing == Existing::Reject

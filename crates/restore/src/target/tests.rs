@@ -57,13 +57,13 @@ fn writes_tree_with_metadata() {
     let file = new_file(&target, "d/f");
     file.set_length(1 << 20).unwrap();
     file.write_at(b"tail", (1 << 20) - 4).unwrap();
-    assert_eq!(names_in(&target.path().join("d")), [""; 0], "an unfinished file must be invisible");
+    assert_eq!(names_in(&dir.path().join("out/d")), [""; 0], "an unfinished file must be invisible");
     target.finish_file(file, &metadata(FileKind::File, 0o4440)).unwrap();
     target.link(&path("d/f"), &path("d/g")).unwrap();
     target.create_symlink(&path("d/s"), b"../\xff", &metadata(FileKind::Symlink, 0o777)).unwrap();
     target.finish_directory(&path("d"), &metadata(FileKind::Directory, 0o500)).unwrap();
 
-    let out = target.path().join("d");
+    let out = dir.path().join("out/d");
     let stat = std::fs::metadata(out.join("f")).unwrap();
     assert_eq!((stat.mode() & 0o7777, stat.mtime(), stat.mtime_nsec()), (0o4440, -77, 123_456_789));
     assert_eq!((stat.len(), stat.nlink()), (1 << 20, 2));
@@ -251,7 +251,7 @@ fn creates_pipes_and_sockets_without_opening() {
     runtime::Files::real().create_dirs(&dir.path().join("d/not empty")).unwrap();
     for (kind, at) in [(FileKind::Pipe, "p"), (FileKind::Socket, "s")] {
         let warnings = target.create_special(&path(at), Device::default(), &metadata(kind, 0o4642)).unwrap();
-        assert_eq!(warnings.total(), 0);
+        assert_eq!(warnings, crate::Warnings::default());
         let stat = dir.path().join(at).symlink_metadata().unwrap();
         let is_kind = if kind == FileKind::Pipe { stat.file_type().is_fifo() } else { stat.file_type().is_socket() };
         assert!(is_kind, "{kind:?}");

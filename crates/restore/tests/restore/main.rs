@@ -61,7 +61,7 @@ async fn restores_everything_under_original_paths() {
     let fixture = Fixture::new().await;
     let (summary, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
     check(&fixture.out().join("srv/data"));
-    assert_eq!((report.failed, report.warnings.total()), (0, 0), "{:?}", report.failures);
+    assert_eq!((report.failed, report.warnings), (0, restore::Warnings::default()), "{:?}", report.failures);
     assert_eq!(
         (report.restored.directories, report.restored.files, report.restored.symlinks, report.restored.hard_links),
         (4, 44, 1, 2)

@@ -3,12 +3,9 @@
 use control::StateError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
-use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
-
-use backup::IndexError;
 
 /// An error while tiering a block or reading a tiered one.
 #[derive(Debug, Error)]
@@ -19,9 +16,6 @@ pub enum TierError {
     /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepoError),
-    /// The local copy of the table `blocks` is unusable.
-    #[error(transparent)]
-    Index(#[from] FileError),
     /// The node lacks the repository's private key.
     #[error(
         "the cluster has no read key for site {site:?}: `holdfast fs recall` and `holdfast policy update` grant it"
@@ -64,16 +58,6 @@ impl From<TierError> for wire::Failure {
             _ => (ErrorKind::Unavailable, "site"),
         };
         Self::new(kind, code, format!("cannot access tiered data: {error}"))
-    }
-}
-
-impl From<IndexError> for TierError {
-    fn from(error: IndexError) -> Self {
-        match error {
-            IndexError::State(error) => error.into(),
-            IndexError::Repository(error) => error.into(),
-            IndexError::File(error) => error.into(),
-        }
     }
 }
 

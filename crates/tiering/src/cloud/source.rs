@@ -106,7 +106,7 @@ impl BlockIndex {
             files.iter().filter_map(|file| file.find(&digest).transpose()).collect()
         };
         let mut addresses = Vec::new();
-        for BlockRow { location, .. } in blocking(find).await? {
+        for BlockRow { location, .. } in blocking(find).await.map_err(repo::RepoError::from)? {
             if location.plain_length == length {
                 addresses.extend(self.inventory.address(location).await?);
             }

@@ -10,11 +10,12 @@
 
 use std::collections::BTreeSet;
 
+use control::optional;
 use namespace::{Failure, View};
 use types::{FileKind, Job, Lin, Name, NodeId, PolicyTarget, SnapshotId};
 
 use super::walk::{Descent, Visit, walk};
-use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, optional, resolve_roots};
+use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, resolve_roots};
 
 /// Change index rows read per page.
 const PAGE: usize = 4096;

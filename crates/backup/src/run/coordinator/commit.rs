@@ -113,7 +113,7 @@ impl Coordinator {
             self.check_site().await?;
             let parent = parent.map(|parent| parent.number);
             let operation = JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket };
-            match self.propose(operation).await {
+            match self.propose(job, operation).await {
                 Err(error) if is_conflict(&error) && self.head_moved(parent).await? => {}
                 other => return other,
             }
@@ -125,7 +125,7 @@ impl Coordinator {
         let put = || self.put_commit(job, ticket);
         self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
         info!(job = %job.id, commit = %ticket.commit.name, "committed");
-        self.propose(JobOperation::Confirm { job: job.id, fence: job.fence }).await
+        self.propose(job, JobOperation::Confirm { job: job.id, fence: job.fence }).await
     }
 
     /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.

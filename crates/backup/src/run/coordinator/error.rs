@@ -3,7 +3,6 @@
 use control::StateError;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
-use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
 use types::{Epoch, ErrorKind, RepositoryId, SiteId};
@@ -33,119 +32,62 @@ pub enum CoordinatorError {
     /// The site is unreachable or holds a different repository.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The unit spool cannot be created.
-    #[error("cannot create the work unit spool: {0}")]
-    Spool(#[from] FileError),
     /// No live node can use the site.
     #[error(
         "no live node can use site {site:?} (repository {repository}): {}; {advice}, and run the backup again",
         problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     )]
-    SiteUnusable {
-        /// The site name.
-        site: String,
-        /// The site's repository.
-        repository: RepositoryId,
-        /// The problem that each node reported.
-        problems: Vec<SiteProblem>,
-        /// The suggested remedy.
-        advice: &'static str,
-    },
+    SiteUnusable { site: String, repository: RepositoryId, problems: Vec<SiteProblem>, advice: &'static str },
     /// The site would not be an independent copy (docs/protocols.md#independent-copies).
     #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
     SameStorage {
-        /// The site name.
         site: String,
         /// What it holds, and why.
         holds: String,
     },
     /// No node's keystore has the repository's keys.
     #[error("no node has the keys for site {site}: adopt its repository with a recovery kit to resume backups")]
-    NoKeysAnywhere {
-        /// The site.
-        site: SiteId,
-    },
+    NoKeysAnywhere { site: SiteId },
     /// Workers failed repeatedly on one unit.
     #[error("work unit {unit} failed repeatedly: {reason}")]
-    UnitFailed {
-        /// The unit.
-        unit: UnitName,
-        /// The latest failure.
-        reason: String,
-    },
+    UnitFailed { unit: UnitName, reason: String },
     /// More data is unreadable than a partial backup can list.
     #[error(
         "{extents} extents of {files} files have no reachable intact replica, too many for a partial backup: bring \
          offline nodes back (see `holdfast cluster status`), or exclude the files"
     )]
-    TooMuchUnreadable {
-        /// Affected files.
-        files: usize,
-        /// Their unreadable extents.
-        extents: usize,
-    },
+    TooMuchUnreadable { files: usize, extents: usize },
     /// The set lost most of its inodes since the last backup, which requires confirmation
     /// (docs/protocols.md#set-membership).
     #[error(
         "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last \
          backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
     )]
-    Shrunk {
-        /// The policy name.
-        policy: String,
-        /// Inodes in the set at the base.
-        before: u64,
-        /// Inodes in the set now.
-        now: u64,
-    },
+    Shrunk { policy: String, before: u64, now: u64 },
     /// The newest commit at the site is corrupt, so no commit can be built on it.
     #[error(
         "both copies of the newest commit at site {site} are damaged: {source}; restore it from a copy of the site, or \
          back up to a new site"
     )]
-    CorruptHead {
-        /// The site name.
-        site: String,
-        /// The error from opening the commit.
-        source: RepoError,
-    },
+    CorruptHead { site: String, source: RepoError },
     /// An incremental backup would depend on file data that the site no longer has.
     #[error(
         "data objects of backup {epoch} are missing or damaged, and this backup would depend on them: run `holdfast repo \
          verify {site}` to upload their data again, or `holdfast backup run {policy} --full`"
     )]
-    LostObjects {
-        /// The site name.
-        site: String,
-        /// The backup that uploaded them.
-        epoch: Epoch,
-        /// The policy name.
-        policy: String,
-    },
+    LostObjects { site: String, epoch: Epoch, policy: String },
     /// An incremental backup would depend on a sorted run that has no intact copy.
     #[error(
         "both copies of {run} are damaged or missing, and this backup would depend on it: run `holdfast backup run \
          {policy} --full`"
     )]
-    LostRun {
-        /// The sorted run.
-        run: String,
-        /// The policy name.
-        policy: String,
-    },
+    LostRun { run: String, policy: String },
     /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
          site, this cluster was rolled back, or the commit was deleted; restore the site, or back up to a new site"
     )]
-    UnexpectedHead {
-        /// The site name.
-        site: String,
-        /// The commit at the site.
-        found: String,
-        /// The commit recorded in Raft.
-        known: String,
-    },
+    UnexpectedHead { site: String, found: String, known: String },
 }
 
 impl From<StoreError> for CoordinatorError {
@@ -174,8 +116,6 @@ impl CoordinatorError {
             Self::LostRun { .. } | Self::LostObjects { .. } => ErrorKind::Corrupt,
             Self::Site(error) => error.kind(),
             Self::Open(error) => error.kind(),
-            Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
-            Self::Spool(_) => ErrorKind::Unavailable,
             Self::NoKeysAnywhere { .. } => ErrorKind::Denied,
             Self::SiteUnusable { .. } | Self::TooMuchUnreadable { .. } => ErrorKind::Unavailable,
             Self::UnitFailed { .. } => ErrorKind::Internal,

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use control::CancelOnDrop;
 use repo::{Writer, WriterKeys};
-use runtime::Shutdown;
 use site::Site;
 use tracing::{error, info};
 use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, PolicyTarget, Shrinkage};
 
-use crate::plan::{PlanError, PlanTotals, Planner, UnitOptions, UnitSpool};
+use crate::plan::{PlanError, Planner, UnitSpool};
 use crate::sites::{OpenRepository, Repositories};
 use crate::{BackupContext, Options};
 use failover::check_rejections;
@@ -59,15 +59,6 @@ pub struct Coordinator {
     site: Site,
     keys: WriterKeys,
     sequence: Arc<AtomicU64>,
-}
-
-/// Cancels the planner thread when the coordinator exits or is dropped.
-struct StopOnDrop(Shutdown);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
 }
 
 impl Coordinator {
@@ -135,7 +126,7 @@ impl Coordinator {
         if matches!(cause, CoordinatorError::Repository(repo::RepoError::Fenced { .. })) {
             error!(job = %job.id, error = %cause, "backup failed");
             let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
-            return self.propose(abandon).await.map(Some);
+            return self.propose(job, abandon).await.map(Some);
         }
         if matches!(now.phase, JobPhase::Committing(_)) {
             return fail_over_commit(&self.context, &now, cause).await.map(|()| None);
@@ -143,7 +134,7 @@ impl Coordinator {
         let Some(cause) = fail_over_site(&self.context, &now, cause).await? else { return Ok(None) };
         error!(job = %job.id, error = %cause, "backup failed");
         let reason = cause.to_string();
-        self.propose(JobOperation::Fail { job: job.id, fence: job.fence, reason }).await.map(Some)
+        self.propose(job, JobOperation::Fail { job: job.id, fence: job.fence, reason }).await.map(Some)
     }
 
     async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
@@ -159,7 +150,7 @@ impl Coordinator {
             files.create_dirs(&dir)?;
             UnitSpool::create(&files, &dir.join(name))
         });
-        let spool = spool.await?;
+        let spool = spool.await.map_err(PlanError::from)?;
         let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
         warnings.for_each(|warning| dispatcher.warn(warning));
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
@@ -170,8 +161,8 @@ impl Coordinator {
             // Uploading can take days, in which the base may have lost objects.
             Box::pin(self.preflight(job)).await?;
         }
-        self.propose(JobOperation::Progress { job: job.id, fence: job.fence, totals }).await?;
-        self.propose(JobOperation::Seal { job: job.id, fence: job.fence }).await
+        self.propose(job, JobOperation::Progress { job: job.id, fence: job.fence, totals }).await?;
+        self.propose(job, JobOperation::Seal { job: job.id, fence: job.fence }).await
     }
 
     /// Plans on a blocking thread. Returns the spool, which must outlive the dispatcher's reads.
@@ -181,14 +172,16 @@ impl Coordinator {
         dispatcher: Arc<Dispatcher>,
         mut spool: UnitSpool,
     ) -> Result<UnitSpool, CoordinatorError> {
-        let stop = StopOnDrop(Shutdown::new());
+        let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         let view = self.context.state.latest().await?;
         let job = job.clone();
         let policy = self.policy.clone();
         let options = self.options;
         let planned = runtime::blocking(move || {
-            let totals = plan(&view, &job, &policy, options.units, &dispatcher, &mut spool, &stopped)?;
+            let mut emit =
+                |unit| if stopped.is_cancelled() { Err(PlanError::Stopped) } else { dispatcher.add(&mut spool, &unit) };
+            let totals = Planner::new(&view, &job, &policy, options.units, &mut emit)?.run()?;
             info!(job = %job.id, lins = totals.lins, units = totals.units, bytes = totals.bytes, "planned");
             let at_base = job.base_snapshot.map_or(0, |_| policy.target.base_lins);
             let lins_in_set = totals.lins_in_set(at_base);
@@ -234,7 +227,7 @@ impl Coordinator {
             let totals = dispatcher.totals();
             if now.duration_since(recorded.0) >= self.options.progress && totals != recorded.1 {
                 let operation = JobOperation::Progress { job: job.id, fence: job.fence, totals: totals.clone() };
-                self.propose(operation).await?;
+                self.propose(job, operation).await?;
                 recorded = (now, totals);
             }
         }
@@ -267,14 +260,13 @@ impl Coordinator {
     }
 
     /// Proposes a job operation with retries, which is safe because all of them are idempotent.
-    async fn propose(&self, operation: JobOperation) -> Result<Job, CoordinatorError> {
+    async fn propose(&self, job: &Job, operation: JobOperation) -> Result<Job, CoordinatorError> {
         let retry = self.options.retry(&self.context.clock);
-        let id = job_id(&operation);
         let propose = || self.context.state.propose(operation.clone());
         let outcome = retry.run("propose a job operation", control::StateError::kind, propose).await?;
         match outcome {
             Outcome::Job(job) => Ok(job),
-            _ => self.now(id).await,
+            _ => self.now(job.id).await,
         }
     }
 
@@ -296,24 +288,6 @@ impl Coordinator {
     }
 }
 
-fn plan(
-    view: &namespace::View,
-    job: &Job,
-    policy: &PolicyTarget,
-    options: UnitOptions,
-    dispatcher: &Dispatcher,
-    spool: &mut UnitSpool,
-    stopped: &Shutdown,
-) -> Result<PlanTotals, PlanError> {
-    let mut emit = |unit| {
-        if stopped.is_cancelled() {
-            return Err(PlanError::Stopped);
-        }
-        dispatcher.add(spool, &unit)
-    };
-    Planner::new(view, job, policy, options, &mut emit)?.run()
-}
-
 /// Fails the job if the set unexpectedly lost most of its inodes since the last backup
 /// (docs/protocols.md#set-membership).
 fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> Result<(), CoordinatorError> {
@@ -326,20 +300,4 @@ fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> 
         return Ok(());
     }
     Err(CoordinatorError::Shrunk { policy: policy.spec.name.clone(), before, now })
-}
-
-const fn job_id(operation: &JobOperation) -> JobId {
-    match operation {
-        JobOperation::TakeOver { job, .. }
-        | JobOperation::Report { job, .. }
-        | JobOperation::Progress { job, .. }
-        | JobOperation::Seal { job, .. }
-        | JobOperation::PrepareCommit { job, .. }
-        | JobOperation::Confirm { job, .. }
-        | JobOperation::Fail { job, .. }
-        | JobOperation::Abandon { job, .. }
-        | JobOperation::Cancel { job }
-        | JobOperation::ForgetObjects { job, .. } => *job,
-        JobOperation::Start { .. } | JobOperation::Maintain { .. } => JobId(0),
-    }
 }

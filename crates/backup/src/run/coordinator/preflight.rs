@@ -75,10 +75,8 @@ impl Coordinator {
     /// (docs/protocols.md#deduplication). Other losses are a warning, because failing would only keep new data from
     /// being backed up.
     async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
-        let view = self.context.state.latest().await?;
         let site = self.record.clone();
-        let record =
-            runtime::blocking(move || Verification::of(&view, &site)).await.map_err(control::StateError::from)?;
+        let record = self.context.state.read(move |view| Verification::of(&view, &site)).await?;
         let lost = match record.suspected {
             Some(_) => &found.lost_objects | &record.lost,
             None => &found.lost_objects - &record.lost,

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::lock::Mutex;
-use repo::{BlockRow, Inventory, RunReference, Table};
+use repo::{BlockRow, Inventory, RepoError, RunReference, Table};
 use runtime::{FileError, Files, blocking};
 use types::RepositoryId;
 
-use super::IndexError;
 use super::file::{IndexFile, encode};
 
 /// Bytes per write.
@@ -34,7 +33,7 @@ impl IndexCache {
     }
 
     /// Brings a repository's files up to date and opens them, newest first. They stay readable after later updates.
-    pub async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, IndexError> {
+    pub async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, RepoError> {
         let _updating = self.updating.lock().await;
         let dir = self.dir.join(id.to_string());
         let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).copied().collect();
@@ -61,7 +60,7 @@ impl IndexCache {
         blocking(move || IndexFile::open(&files, &path)).await
     }
 
-    async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), IndexError> {
+    async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), RepoError> {
         let files = self.files.clone();
         let temporary = path.with_extension("new");
         let file = Arc::new(blocking(move || files.create(&temporary)).await?);

@@ -17,13 +17,12 @@ use std::sync::Arc;
 
 use control::StateError;
 use repo::{BlockRow, Inventory, ObjectNumber, RepoError, WriterKeys};
-use runtime::FileError;
 use site::Site;
-use thiserror::Error;
 use types::{Job, SiteId};
 
 pub use self::cache::IndexCache;
 pub use self::file::IndexFile;
+use super::worker::WorkerError;
 use crate::BackupContext;
 use crate::plan::Piece;
 use crate::sites::Verification;
@@ -32,20 +31,6 @@ use crate::sites::Verification;
 const INLINE_LENGTH_MIN: usize = 256 << 10;
 /// Maximum number of objects whose state a worker remembers: a few MiB.
 const OBJECTS_MAX: usize = 1 << 16;
-
-/// An error while the index is brought up to date.
-#[derive(Debug, Error)]
-pub enum IndexError {
-    /// The replicated state cannot be read.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The repository cannot be read.
-    #[error(transparent)]
-    Repository(#[from] RepoError),
-    /// The local copy is unusable.
-    #[error(transparent)]
-    File(#[from] FileError),
-}
 
 /// Finds the data of one worker that the repository already has.
 pub struct Deduplicator {
@@ -90,7 +75,7 @@ impl Deduplicator {
         found.unwrap_or_else(|| vec![None; count])
     }
 
-    async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, IndexError> {
+    async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, WorkerError> {
         if let IndexState::Unopened(inline) = &mut self.index {
             for piece in pieces.iter().flatten() {
                 *inline += if let Piece::Inline { bytes, .. } = piece { bytes.len() } else { INLINE_LENGTH_MIN };
@@ -114,10 +99,9 @@ impl Deduplicator {
         Ok(Some(rows))
     }
 
-    async fn open(&self) -> Result<IndexState, IndexError> {
-        let view = self.context.state.latest().await?;
+    async fn open(&self) -> Result<IndexState, WorkerError> {
         let id = self.site_id;
-        let read = runtime::blocking(move || {
+        let read = self.context.state.read(move |view| {
             let record = view.site(id)?;
             Ok::<_, StateError>((Verification::of(&view, &record)?.lost, record))
         });
@@ -143,7 +127,7 @@ impl Index {
     }
 }
 
-fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Option<BlockRow>, FileError> {
+fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Option<BlockRow>, RepoError> {
     let (digest, length) = match piece {
         Piece::Inline { bytes, .. } => (block::digest(bytes), bytes.len()),
         Piece::Block(extent) => (extent.digest, extent.block_length as usize),

@@ -7,11 +7,10 @@ use std::convert::Infallible;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use control::StateError;
+use control::{StateError, optional};
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
-use crate::plan::optional;
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
 use crate::run::coordinator::Dispatchers;
 use crate::{BackupContext, Options};
@@ -19,34 +18,23 @@ use crate::{BackupContext, Options};
 /// Sends a worker's requests to the current coordinator.
 #[derive(Clone)]
 pub struct CoordinatorClient {
-    context: BackupContext,
-    options: Options,
-    dispatchers: Dispatchers,
-    job: JobId,
-    worker: WorkerId,
+    pub context: BackupContext,
+    pub options: Options,
+    /// Requests go directly to these while this node is the coordinator.
+    pub dispatchers: Dispatchers,
+    pub job: JobId,
+    pub worker: WorkerId,
 }
 
 impl CoordinatorClient {
-    /// Creates a client. Requests go directly to `dispatchers` while this node is the coordinator.
-    pub const fn new(
-        context: BackupContext,
-        options: Options,
-        dispatchers: Dispatchers,
-        job: JobId,
-        worker: WorkerId,
-    ) -> Self {
-        Self { context, options, dispatchers, job, worker }
-    }
-
     /// Requests a unit and returns it with the coordinator's fencing token, or `None` once the job has stopped packing.
     /// `number` identifies the request across retries.
     pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
-        let job = self.job;
-        let worker = self.worker;
-        self.call(
-            |work, fence| async move { Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?)) },
-        )
-        .await
+        let Self { job, worker, .. } = *self;
+        let pull = |work: Box<dyn Work>, fence| async move {
+            Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?))
+        };
+        self.call(pull).await
     }
 
     /// Sends a report, retrying until it is recorded or the job has stopped packing.
@@ -76,13 +64,9 @@ impl CoordinatorClient {
 
     /// Returns the policy's current limit, in bytes per second.
     pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
-        let state = self.context.state.clone();
         let id = self.job;
-        runtime::blocking(move || {
-            let view = state.view()?;
-            Ok(view.policy(view.job(id)?.policy)?.spec.bandwidth_limit.and_then(NonZeroU64::new))
-        })
-        .await
+        let policy = self.context.state.read_local(move |view| view.policy(view.job(id)?.policy)).await?;
+        Ok(policy.spec.bandwidth_limit.and_then(NonZeroU64::new))
     }
 
     async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkerError> {
@@ -130,8 +114,7 @@ impl CoordinatorClient {
 
     /// Returns an empty report. The fencing token is filled in when it is sent.
     pub const fn empty_report(&self) -> Report {
-        let job = self.job;
-        let worker = self.worker;
+        let Self { job, worker, .. } = *self;
         Report {
             job,
             fence: Fence(0),
@@ -145,14 +128,10 @@ impl CoordinatorClient {
     }
 
     async fn coordinator(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
-        let state = self.context.state.clone();
         let id = self.job;
-        runtime::blocking(move || {
-            // A deleted job is finished, but a read error must propagate, or a report would be dropped.
-            let job = optional(state.view()?.job(id)).map_err(StateError::from)?;
-            Ok(job.filter(|job| job.phase == JobPhase::Packing).map(|job| (job.coordinator, job.fence)))
-        })
-        .await
+        // A deleted job is finished, but a read error must propagate, or a report would be dropped.
+        let job = self.context.state.read_local(move |view| optional(view.job(id))).await?;
+        Ok(job.filter(|job| job.phase == JobPhase::Packing).map(|job| (job.coordinator, job.fence)))
     }
 
     /// Pauses before a retry if the error is transient, and returns it otherwise.

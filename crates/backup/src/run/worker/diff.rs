@@ -5,11 +5,12 @@
 
 use std::collections::HashSet;
 
+use control::optional;
 use namespace::{Failure, StoredContent, View};
 use repo::{EntryRecord, InodeRecord};
 use types::{FileKind, Job, Lin, Name};
 
-use crate::plan::{Item, Membership, Piece, Pieces, optional};
+use crate::plan::{Item, Membership, Piece, Pieces};
 
 /// A change, which becomes one repository row.
 #[derive(Clone, Debug, PartialEq, Eq)]

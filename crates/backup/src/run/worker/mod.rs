@@ -33,7 +33,7 @@ use crate::run::dedup::{Deduplicator, IndexCache};
 use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
 use diff::Differ;
-use packer::{Packed, Packer, PackerOptions};
+use packer::{Packed, Packer};
 use shared_blocks::SharedBlocks;
 use uploader::Uploader;
 
@@ -59,46 +59,37 @@ pub struct Worker {
     replicas_offline: AtomicBool,
 }
 
-/// The job-specific inputs of a worker.
-pub struct Assignment {
-    /// The job.
-    pub job: Job,
-    /// Its policy.
-    pub policy: PolicyTarget,
-    /// Its repository.
-    pub repository: OpenRepository,
-    /// The process-wide object counter.
-    pub sequence: Arc<AtomicU64>,
-    /// The node's deduplication index.
-    pub index: IndexCache,
-}
-
 impl Worker {
-    /// Creates a worker.
-    pub fn new(
-        id: WorkerId,
-        context: BackupContext,
-        options: Options,
+    /// Opens a job's repository and snapshots. `sequence` numbers the objects that this process writes.
+    pub async fn open(
         client: CoordinatorClient,
-        assignment: Assignment,
+        job: Job,
+        sequence: Arc<AtomicU64>,
+        index: IndexCache,
     ) -> Result<Self, WorkerError> {
-        let Assignment { job, policy, repository, sequence, index } = assignment;
+        let (policy, site) = super::policy_and_site(&client.context, &job).await?;
+        let repository = client.context.repositories(&client.options).open(&site).await?;
+        runtime::blocking(move || Self::new(client, job, &policy, repository, sequence, index)).await
+    }
+
+    fn new(
+        client: CoordinatorClient,
+        job: Job,
+        policy: &PolicyTarget,
+        repository: OpenRepository,
+        sequence: Arc<AtomicU64>,
+        index: IndexCache,
+    ) -> Result<Self, WorkerError> {
+        let CoordinatorClient { context, options, worker: id, .. } = client.clone();
+        let packer = Packer::new(&repository, job.set, job.epoch, options.objects, context.seed.clone(), sequence);
         let OpenRepository { record: site_record, site, keys, .. } = repository;
         let view = context.state.view()?;
-        let (now, base) = Membership::of_job(&view, &job, &policy)?;
+        let (now, base) = Membership::of_job(&view, &job, policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
         let is_full = job.set != policy.target.set;
         let deduplicator = (site_record.state.head.is_some()
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
-        .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
-        let packer = PackerOptions {
-            repository: site_record.repository,
-            keys,
-            set: job.set,
-            epoch: job.epoch,
-            objects: options.objects,
-        };
-        let seed = context.seed.clone();
+        .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys).into());
         Ok(Self {
             id,
             context,
@@ -107,7 +98,7 @@ impl Worker {
             uploads: site_record.settings.upload_concurrency,
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.target.base_unreadable))),
-            packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
+            packer: Arc::new(Mutex::new(packer)),
             shared_blocks: SharedBlocks::new(),
             deduplicator,
             is_full,
@@ -124,10 +115,7 @@ impl Worker {
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
     pub async fn run(mut self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let site = self.site.clone();
-        let client = self.client.clone();
-        let metrics = self.context.metrics.clone();
-        let uploader = Uploader { node: self.id.node, site, client, metrics };
+        let uploader = Uploader { site: self.site.clone(), client: self.client.clone() };
         let client = self.client.clone();
         let uploads = self.uploads;
         let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };

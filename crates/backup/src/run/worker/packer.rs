@@ -14,6 +14,7 @@ use types::{Epoch, Extent, Lin, RepositoryId, SetId};
 
 use super::diff::Difference;
 use crate::plan::{Piece, UnitName};
+use crate::sites::OpenRepository;
 
 /// Files up to this length are bundled with their neighbours in directory order (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: u64 = 128 << 10;
@@ -23,21 +24,6 @@ const BLOCK_CACHE_MAX: usize = 1 << 18;
 /// Maximum units and unreadable extents per object, which keeps its Raft report near 50 KiB. A large sparse file has
 /// thousands of units without any data.
 const REPORTED_MAX: usize = 1000;
-
-/// The destination and limits of a packer.
-#[derive(Clone, Debug)]
-pub struct PackerOptions {
-    /// The repository.
-    pub repository: RepositoryId,
-    /// The repository's write keys.
-    pub keys: WriterKeys,
-    /// The backup set.
-    pub set: SetId,
-    /// The backup.
-    pub epoch: Epoch,
-    /// Object sizes.
-    pub objects: ObjectOptions,
-}
 
 /// The data of a piece.
 #[derive(Clone, Debug)]
@@ -72,7 +58,11 @@ pub struct Packed {
 
 /// Packs the units of one worker. Calls are CPU-bound and block.
 pub struct Packer {
-    options: PackerOptions,
+    repository: RepositoryId,
+    keys: WriterKeys,
+    set: SetId,
+    epoch: Epoch,
+    objects: ObjectOptions,
     seed: Seed,
     sequence: Arc<AtomicU64>,
     open: Option<ObjectWriter>,
@@ -86,10 +76,21 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// Creates a packer. `sequence` is shared by the process, which keeps object names unique.
-    pub fn new(options: PackerOptions, seed: Seed, sequence: Arc<AtomicU64>) -> Self {
+    /// Creates a packer for the backup `epoch` of `set`. `sequence` is shared by the process, which keeps object names unique.
+    pub fn new(
+        to: &OpenRepository,
+        set: SetId,
+        epoch: Epoch,
+        objects: ObjectOptions,
+        seed: Seed,
+        sequence: Arc<AtomicU64>,
+    ) -> Self {
         Self {
-            options,
+            repository: to.record.repository,
+            keys: to.keys.clone(),
+            set,
+            epoch,
+            objects,
             seed,
             sequence,
             open: None,
@@ -104,8 +105,8 @@ impl Packer {
 
     /// Packs a difference. `writer` names the new object if none is open.
     pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
-        let set = self.options.set;
-        let from = self.options.epoch;
+        let set = self.set;
+        let from = self.epoch;
         let seq = ObjectNumber::OWN;
         match loaded.difference {
             Difference::Inode { lin, record } => {
@@ -173,8 +174,7 @@ impl Packer {
     fn open(&mut self, writer: Writer) -> Result<&mut ObjectWriter, RepoError> {
         if self.open.is_none() {
             let writer = writer.with_sequence(self.sequence.fetch_add(1, Ordering::Relaxed));
-            let PackerOptions { repository, keys, objects, .. } = &self.options;
-            self.open = Some(ObjectWriter::new(writer, *repository, keys, &self.seed, *objects)?);
+            self.open = Some(ObjectWriter::new(writer, self.repository, &self.keys, &self.seed, self.objects)?);
         }
         Ok(self.open.as_mut().expect("an object was just opened"))
     }
@@ -195,7 +195,7 @@ impl Packer {
             }
             None => self.seal(size, &packed, writer)?,
         };
-        let digest = self.options.keys.keyed(&extent.digest);
+        let digest = self.keys.keyed(&extent.digest);
         Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
     }
 

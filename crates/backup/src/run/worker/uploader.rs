@@ -5,11 +5,10 @@ use futures::{StreamExt, TryStreamExt};
 use site::Site;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{NodeId, ObjectReport};
+use types::ObjectReport;
 
 use super::packer::Packed;
 use super::{CoordinatorClient, WorkerError};
-use crate::BackupMetrics;
 use crate::rpc::Report;
 
 /// Default uploads in flight: one is sent while the other awaits its response.
@@ -17,10 +16,8 @@ const UPLOADS_DEFAULT: u32 = 2;
 
 /// Uploads a worker's objects.
 pub struct Uploader {
-    pub(super) node: NodeId,
     pub(super) site: Site,
     pub(super) client: CoordinatorClient,
-    pub(super) metrics: BackupMetrics,
 }
 
 impl Uploader {
@@ -30,7 +27,7 @@ impl Uploader {
         let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);
         while let Some(report) = reports.try_next().await? {
             let units = report.units.len() + report.object.as_ref().map_or(0, |object| object.units.len());
-            self.metrics.units.inc_by(units as u64);
+            self.client.context.metrics.units.inc_by(units as u64);
             self.client.report(report).await?;
         }
         Ok(())
@@ -42,14 +39,15 @@ impl Uploader {
         let Some(object) = object else { return Ok(report) };
         self.client.wait_for_bandwidth(object.bytes.len() as u64).await?;
         self.site.put_same(&object.name, object.bytes.clone()).await?;
-        self.metrics.objects.inc();
-        self.metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
-        self.metrics.entries.inc_by(lins);
+        let metrics = &self.client.context.metrics;
+        metrics.objects.inc();
+        metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
+        metrics.entries.inc_by(lins);
         let object = ObjectReport {
             name: object.name,
             size: object.bytes.len() as u64,
             hash: object.hash,
-            node: self.node,
+            node: self.client.worker.node,
             bytes_plain: object.bytes_plain,
             units: report.units.iter().map(ToString::to_string).collect(),
             unreadable,

@@ -46,6 +46,9 @@ pub enum MaintenanceError {
         /// The site name.
         site: String,
     },
+    /// The blocks of lost objects could not be uploaded or committed.
+    #[error("cannot heal the lost data objects: {0}")]
+    Heal(#[source] Box<Self>),
     /// A rebuild cannot start.
     #[error("cannot rebuild site {site:?}: {reason}")]
     CannotRebuild {
@@ -132,6 +135,7 @@ impl MaintenanceError {
             Self::State(error) => error.kind(),
             Self::Repository(error) => error.kind(),
             Self::Open(error) => error.kind(),
+            Self::Heal(error) => error.kind(),
             Self::LockLost { .. } => ErrorKind::Unavailable,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
             Self::NoBackup { .. } => ErrorKind::NotFound,

@@ -21,17 +21,18 @@ use crate::{BackupContext, Options};
 /// Runs maintenance operations on one node.
 #[derive(Clone)]
 pub struct Maintainer {
-    pub(crate) context: BackupContext,
+    /// The node's services.
+    pub context: BackupContext,
     pub(crate) options: Options,
     /// Numbers the objects that this process writes.
-    sequence: Arc<AtomicU64>,
+    pub(crate) sequence: Arc<AtomicU64>,
     /// The sites on which this process has an operation in progress.
     active: Arc<Mutex<BTreeSet<SiteId>>>,
 }
 
 impl Maintainer {
-    pub(crate) fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>) -> Self {
-        Self { context, options, sequence, active: Arc::default() }
+    pub(crate) fn new(context: BackupContext, options: Options) -> Self {
+        Self { context, options, sequence: Arc::default(), active: Arc::default() }
     }
 }
 

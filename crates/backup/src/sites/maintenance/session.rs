@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use control::StateError;
+use control::{State, StateError};
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
 use site::Site;
@@ -127,8 +127,12 @@ impl ClaimedSite {
         &self.claim.maintainer
     }
 
+    pub fn state(&self) -> &dyn State {
+        &*self.maintainer().context.state
+    }
+
     pub async fn view(&self) -> Result<View, StateError> {
-        self.maintainer().context.state.latest().await
+        self.state().latest().await
     }
 
     pub fn resources(&self) -> CoalesceContext<'_> {

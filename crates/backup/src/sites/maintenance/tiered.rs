@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control::{State, StateError};
+use control::StateError;
 use namespace::View;
 use repo::{BlockAddress, Inventory, ObjectNumber, Roots};
 use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Operation, Relocation, SiteId};
@@ -55,21 +55,20 @@ pub(crate) async fn tiered_in(
 }
 
 async fn lost_objects(session: &ClaimedSite) -> Result<BTreeSet<ObjectNumber>, StateError> {
-    let view = session.view().await?;
     let site = session.record.clone();
-    Ok(runtime::blocking(move || Verification::of(&view, &site)).await?.lost)
+    Ok(session.state().read(move |view| Verification::of(&view, &site)).await?.lost)
 }
 
 /// Updates the addresses of the tiered blocks that were repacked, or whose object is lost. If that fails, their reads need a lookup until the
 /// next prune.
-pub async fn update_addresses(session: &ClaimedSite, state: &dyn State) {
-    if let Err(error) = try_update_addresses(session, state).await {
+pub async fn update_addresses(session: &ClaimedSite) {
+    if let Err(error) = try_update_addresses(session).await {
         tracing::warn!(site = %session.record.name, %error, "failed to update the addresses of tiered blocks");
     }
 }
 
-async fn try_update_addresses(session: &ClaimedSite, state: &dyn State) -> Result<(), MaintenanceError> {
-    let mut blocks = TieredBlocks::new(session).await?;
+async fn try_update_addresses(session: &ClaimedSite) -> Result<(), MaintenanceError> {
+    let mut blocks = TieredBlocks::of(session.view().await?, Some(session.record.id)).await?;
     if blocks.is_done {
         return Ok(());
     }
@@ -88,17 +87,13 @@ async fn try_update_addresses(session: &ClaimedSite, state: &dyn State) -> Resul
             }
         }
         if moved.len() >= LOOKUPS_MAX || (blocks.is_done && !moved.is_empty()) {
-            Box::pin(look_up(session, state, std::mem::take(&mut moved))).await?;
+            Box::pin(look_up(session, std::mem::take(&mut moved))).await?;
         }
     }
     Ok(())
 }
 
-async fn look_up(
-    session: &ClaimedSite,
-    state: &dyn State,
-    moved: Vec<(BlockId, CloudCopy)>,
-) -> Result<(), MaintenanceError> {
+async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Result<(), MaintenanceError> {
     let Some((inventory, commit)) = head(session).await? else { return Ok(()) };
     let digests: BTreeSet<_> = moved.iter().map(|(_, copy)| session.keys.keyed(&copy.digest)).collect();
     let found = inventory.find_blocks(&digests).await?;
@@ -112,16 +107,15 @@ async fn look_up(
         relocations.push(Relocation { block, from: BlockLocation::Cloud(old), to });
     }
     for relocations in relocations.chunks(PAGE) {
-        state.propose(Operation::Relocate(relocations.to_vec())).await?;
+        session.state().propose(Operation::Relocate(relocations.to_vec())).await?;
     }
     Ok(())
 }
 
 /// Opens the site's newest commit, and returns its number too.
 async fn head(session: &ClaimedSite) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
-    let view = session.view().await?;
     let id = session.record.id;
-    let Some(head) = runtime::blocking(move || view.site(id)).await?.state.head else { return Ok(None) };
+    let Some(head) = session.state().read(move |view| view.site(id)).await?.state.head else { return Ok(None) };
     let open = Inventory::open(&session.site, session.record.repository, &session.keys, Some(&head.name));
     Ok(Some((Box::pin(open).await?, head.number)))
 }
@@ -136,10 +130,6 @@ struct TieredBlocks {
 }
 
 impl TieredBlocks {
-    async fn new(session: &ClaimedSite) -> Result<Self, StateError> {
-        Self::of(session.view().await?, Some(session.record.id)).await
-    }
-
     async fn of(view: View, site: Option<SiteId>) -> Result<Self, StateError> {
         let open = move || {
             let is_done = !view.tiered_usage()?.keys().any(|id| site.is_none_or(|site| site == *id));

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use types::NodeId;
 
 use crate::plan::UnitName;
-use crate::rpc::WorkerId;
+use crate::rpc::{PullResponse, WorkerId};
 
 /// A queued unit. Its items stay in the spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,18 +25,7 @@ pub struct QueuedUnit<P> {
 }
 
 /// The result of a pull.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next<P> {
-    /// A unit.
-    Unit(QueuedUnit<P>),
-    /// No unit is available yet, but planning continues.
-    Later,
-    /// The plan is complete and no unit is waiting. The worker should flush and pull again, since units of a lost
-    /// worker may be requeued.
-    Drain,
-    /// Every unit is done.
-    Finished,
-}
+pub type Next<P> = PullResponse<QueuedUnit<P>>;
 
 /// The units that prefer one node. Units without a preference are queued under node 0.
 #[derive(Debug)]
@@ -201,18 +190,12 @@ impl<P: Clone> Queues<P> {
 
     /// Requeues the units of lost workers and returns their number.
     pub fn requeue(&mut self, is_lost: impl Fn(WorkerId) -> bool) -> usize {
-        let lost: Vec<_> = self
-            .assigned
-            .iter()
-            .filter(|(_, (assignee, _))| is_lost(*assignee))
-            .map(|(name, _)| name.clone())
-            .collect();
-        for name in &lost {
-            if let Some((_, queued)) = self.assigned.remove(name) {
-                self.waiting.entry(queued.preferred.unwrap_or_default()).or_default().push_front(queued);
-            }
+        let lost: Vec<_> = self.assigned.extract_if(.., |_, (assignee, _)| is_lost(*assignee)).collect();
+        let count = lost.len();
+        for (_, (_, queued)) in lost {
+            self.waiting.entry(queued.preferred.unwrap_or_default()).or_default().push_front(queued);
         }
-        lost.len()
+        count
     }
 
     /// Returns a unit on which workers failed at least `failures_max` times. Process crashes do not count.

@@ -25,16 +25,6 @@ pub struct SiteProblem {
     pub reason: String,
 }
 
-/// The result of probing the other nodes.
-enum Probe {
-    /// This node can use the site.
-    Node(NodeId),
-    /// A live node did not respond.
-    Unknown,
-    /// No live node can use the site.
-    None(Vec<SiteProblem>),
-}
-
 /// Transfers a job to another node if `cause` is a site problem local to this one. The commit must not be prepared yet.
 ///
 /// Returns the error to fail the job with, or `None` if the job was transferred or the probe was inconclusive. In the
@@ -49,21 +39,26 @@ pub async fn fail_over_site(
     }
     let (site, others) = site_and_others(context, job).await?;
     let candidates = if job.takeovers < TAKEOVERS_MAX { others } else { Vec::new() };
-    match probe_nodes(context, &site, candidates).await {
-        Probe::Node(successor) => {
-            transfer(context, job, successor).await?;
-            warn!(job = %job.id, coordinator = %successor, error = %cause, "cannot use the site; transferred the job");
-            Ok(None)
-        }
-        Probe::Unknown => {
-            warn!(job = %job.id, error = %cause, "waiting for other nodes to probe the site");
-            Ok(None)
-        }
-        Probe::None(mut problems) => {
-            problems.insert(0, SiteProblem { node: context.node, reason: cause.problem() });
-            Ok(Some(CoordinatorError::site_unusable(&site, problems)))
+    let mut problems = vec![SiteProblem { node: context.node, reason: cause.problem() }];
+    let mut is_conclusive = true;
+    for node in candidates.into_iter().filter(|node| context.peers.is_alive(*node)) {
+        match probe_node(context, node, &site).await {
+            Ok(None) => {
+                transfer(context, job, node).await?;
+                warn!(job = %job.id, coordinator = %node, error = %cause, "cannot use the site; transferred the job");
+                return Ok(None);
+            }
+            Ok(Some(reason)) => problems.push(SiteProblem { node, reason }),
+            Err(error) => {
+                debug!(error = %error, "site probe failed");
+                is_conclusive = false;
+            }
         }
     }
+    if !is_conclusive {
+        warn!(job = %job.id, error = %cause, "waiting for other nodes to probe the site");
+    }
+    Ok(is_conclusive.then(|| CoordinatorError::site_unusable(&site, problems)))
 }
 
 /// Fails once the site has rejected the uploads of every live node: packing the same units again would not help.
@@ -81,22 +76,6 @@ pub async fn check_rejections(
         return Err(CoordinatorError::site_unusable(&site, rejections));
     }
     Ok(())
-}
-
-async fn probe_nodes(context: &BackupContext, site: &Site, others: Vec<NodeId>) -> Probe {
-    let mut problems = Vec::new();
-    let mut outcome = None;
-    for node in others.into_iter().filter(|node| context.peers.is_alive(*node)) {
-        match probe_node(context, node, site).await {
-            Ok(None) => return Probe::Node(node),
-            Ok(Some(reason)) => problems.push(SiteProblem { node, reason }),
-            Err(error) => {
-                debug!(error = %error, "site probe failed");
-                outcome = Some(Probe::Unknown);
-            }
-        }
-    }
-    outcome.unwrap_or(Probe::None(problems))
 }
 
 /// Returns why a node cannot coordinate a job for the site, or `None` if it can.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backup::jobs::Verify;
-use backup::verify::{self, ReadData, Verifier};
+use backup::verify::{self, ReadData};
 use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use control::By;
@@ -106,7 +106,8 @@ impl Verification for VerificationService {
         let member = self.daemon.member()?;
         let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
         let names = components(&path)?;
-        let verifier = verifier(member)?;
+        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting");
+        let context = member.maintainer.get().ok_or_else(starting)?.context.clone();
         member.state.flush_holders().await?;
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
@@ -117,7 +118,7 @@ impl Verification for VerificationService {
         let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, "no_entry", missing()))?;
         let (sender, blocks) = mpsc::channel(QUEUE);
         spawn_until_closed(member, "find lost blocks", sender.clone(), async move {
-            if let Err(error) = verify::find_lost_blocks(verifier.context(), view, root, quick, &sender).await {
+            if let Err(error) = verify::find_lost_blocks(&context, view, root, quick, &sender).await {
                 let _gone = sender.send(Err(failed(error.kind(), &error).into())).await;
             }
         });
@@ -146,11 +147,6 @@ impl Verification for VerificationService {
         }
         Ok(Response::new(v1::RestoreBlockResponse {}))
     }
-}
-
-pub fn verifier(member: &Member) -> Result<Verifier, Failure> {
-    let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting");
-    member.verifier.get().cloned().ok_or_else(starting)
 }
 
 /// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
