@@ -25,10 +25,10 @@ pub struct Connection {
 }
 
 macro_rules! clients {
-    ($($(#[$doc:meta])* $name:ident: $package:ident::$module:ident::$client:ident),+ $(,)?) => {
+    ($($name:ident: $package:ident::$module:ident::$client:ident),+ $(,)?) => {
         impl Connection {
             $(
-                $(#[$doc])*
+                #[doc = concat!("Returns a `", stringify!($client), "` on this channel.")]
                 pub fn $name(&self) -> $package::$module::$client<RequestIdChannel> {
                     $package::$module::$client::new(self.channel.clone())
                         .max_decoding_message_size(MESSAGE_LENGTH_MAX)
@@ -40,71 +40,38 @@ macro_rules! clients {
 }
 
 clients! {
-    /// Returns a client of the service Enrolment.
     enrolment: peer::enrolment_client::EnrolmentClient,
-    /// Returns a client of the service Cluster.
     cluster: v1::cluster_client::ClusterClient,
-    /// Returns a client of the service Console.
     console: v1::console_client::ConsoleClient,
-    /// Returns a client of the service Nodes.
     nodes: v1::nodes_client::NodesClient,
-    /// Returns a client of the service Namespace.
     namespace: v1::namespace_client::NamespaceClient,
-    /// Returns a client of the service Leases.
     leases: v1::leases_client::LeasesClient,
-    /// Returns a client of the service Blocks.
     blocks: v1::blocks_client::BlocksClient,
-    /// Returns a client of the service Snapshots.
     snapshots: v1::snapshots_client::SnapshotsClient,
-    /// Returns a client of the service Exports.
     exports: v1::exports_client::ExportsClient,
-    /// Returns a client of the service Shares.
     shares: v1::shares_client::SharesClient,
-    /// Returns a client of the service Users.
     users: v1::users_client::UsersClient,
-    /// Returns a client of the service Sites.
     sites: v1::sites_client::SitesClient,
-    /// Returns a client of the service Restores.
     restores: v1::restores_client::RestoresClient,
-    /// Returns a client of the service Policies.
     policies: v1::policies_client::PoliciesClient,
-    /// Returns a client of the service Schedules.
     schedules: v1::schedules_client::SchedulesClient,
-    /// Returns a client of the service Pools.
     pools: v1::pools_client::PoolsClient,
-    /// Returns a client of the service Quotas.
     quotas: v1::quotas_client::QuotasClient,
-    /// Returns a client of the service Backups.
     backups: v1::backups_client::BackupsClient,
-    /// Returns a client of the service Jobs.
     jobs: v1::jobs_client::JobsClient,
-    /// Returns a client of the service Verification.
     verification: v1::verification_client::VerificationClient,
-    /// Returns a client of the service Repositories.
     repositories: v1::repositories_client::RepositoriesClient,
-    /// Returns a client of the service Catalog.
     catalog: v1::catalog_client::CatalogClient,
-    /// Returns a client of the service Placement.
     placement: v1::placement_client::PlacementClient,
-    /// Returns a client of the service Diagnosis.
     diagnosis: v1::diagnosis_client::DiagnosisClient,
-    /// Returns a client of the service Probes.
     probes: peer::probes_client::ProbesClient,
-    /// Returns a client of the service Billing.
     billing: v1::billing_client::BillingClient,
-    /// Returns a client of the service Tiering.
     tiering: v1::tiering_client::TieringClient,
-    /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
-    /// Returns a client of the service Work.
     work: peer::work_client::WorkClient,
-    /// Returns a client of the service Keys.
     keys: peer::keys_client::KeysClient,
-    /// Returns a client of the service Audit.
     audit: v1::audit_client::AuditClient,
-    /// Returns a client of the service Replicas.
     replicas: peer::replicas_client::ReplicasClient,
-    /// Returns a client of the service Liveness.
     liveness: peer::liveness_client::LivenessClient,
 }
 

@@ -1,5 +1,6 @@
 //! Validation of received messages.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,6 +85,12 @@ impl InvalidMessage {
     /// Returns the error's category.
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
+    }
+}
+
+impl From<Infallible> for InvalidMessage {
+    fn from(never: Infallible) -> Self {
+        match never {}
     }
 }
 

@@ -43,6 +43,9 @@ pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
 pub use transport::{Handler, Transport};
 pub use update::{apply_mask, etag_revision, mask};
 
+/// What the handler of an RPC returns.
+pub type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.
 pub const FILE_DESCRIPTOR_SETS: [&[u8]; 2] =
     [include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin")), tonic_types::pb::FILE_DESCRIPTOR_SET];

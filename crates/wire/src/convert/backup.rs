@@ -1,23 +1,17 @@
 use types::{
     CommitReference, CommitTicket, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, NodeId, PolicyId,
-    RepositoryId, SetId, Shrinkage, Site, SiteId, SiteState, SnapshotId,
+    RepositoryId, SetId, Shrinkage, Site, SiteId, SiteSettings, SiteState, SnapshotId,
 };
 
 use crate::invalid::{bytes32, optional_time, required, time, uuid};
 use crate::v1::job_phase::Phase;
 use crate::{InvalidMessage, v1};
 
-impl From<CommitReference> for v1::CommitReference {
-    fn from(commit: CommitReference) -> Self {
-        Self { number: commit.number, name: commit.name }
-    }
-}
-
-impl From<v1::CommitReference> for CommitReference {
-    fn from(commit: v1::CommitReference) -> Self {
-        Self { number: commit.number, name: commit.name }
-    }
-}
+same_fields!(CommitReference: number, name);
+same_fields!(
+    SiteSettings: endpoint, region, account, allow_http, ca_certificates, proxy, storage_class, checksum,
+    upload_concurrency
+);
 
 impl From<SiteState> for v1::SiteState {
     fn from(state: SiteState) -> Self {
@@ -40,38 +34,6 @@ impl From<v1::SiteState> for SiteState {
             pending: state.pending_job.map(JobId),
             kit_exported: state.kit_exported,
             ..Self::default()
-        }
-    }
-}
-
-impl From<types::SiteSettings> for v1::SiteSettings {
-    fn from(settings: types::SiteSettings) -> Self {
-        Self {
-            endpoint: settings.endpoint,
-            region: settings.region,
-            account: settings.account,
-            allow_http: settings.allow_http,
-            ca_certificates: settings.ca_certificates,
-            proxy: settings.proxy,
-            storage_class: settings.storage_class,
-            checksum: settings.checksum,
-            upload_concurrency: settings.upload_concurrency,
-        }
-    }
-}
-
-impl From<v1::SiteSettings> for types::SiteSettings {
-    fn from(settings: v1::SiteSettings) -> Self {
-        Self {
-            endpoint: settings.endpoint,
-            region: settings.region,
-            account: settings.account,
-            allow_http: settings.allow_http,
-            ca_certificates: settings.ca_certificates,
-            proxy: settings.proxy,
-            storage_class: settings.storage_class,
-            checksum: settings.checksum,
-            upload_concurrency: settings.upload_concurrency,
         }
     }
 }

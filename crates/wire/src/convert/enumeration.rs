@@ -30,6 +30,8 @@ macro_rules! numbered {
                 }
             }
         }
+
+        field!(types::$name as i32, Numbered::number, Numbered::from_number);
     };
 }
 

@@ -1,10 +1,12 @@
-use types::{
-    BlockId, BlockRange, Content, Digest, Extent, FileExtent, NewExtent, PgId, PgVersion, ReplicaSet, SessionId, Tail,
-};
+use types::{BlockId, BlockRange, Content, Extent, FileExtent, NewExtent, SessionId, Tail};
 
-use crate::invalid::{bytes32, each, required, small};
+use crate::invalid::{each, required};
 use crate::v1::content::Content as Kind;
 use crate::{InvalidMessage, v1};
+
+message!(Extent: offset, length, block, block_offset, block_length, digest, pg);
+same_fields!(Tail: offset, bytes);
+message!(NewExtent: extent, pg_version, acknowledged);
 
 impl From<BlockId> for v1::BlockId {
     fn from(id: BlockId) -> Self {
@@ -30,48 +32,6 @@ impl From<v1::BlockId> for BlockId {
     }
 }
 
-impl From<Extent> for v1::Extent {
-    fn from(extent: Extent) -> Self {
-        Self {
-            offset: extent.offset,
-            length: extent.length,
-            block: Some(extent.block.into()),
-            block_offset: extent.block_offset,
-            block_length: extent.block_length,
-            digest: extent.digest.0.to_vec().into(),
-            pg: extent.pg.0,
-        }
-    }
-}
-
-impl TryFrom<v1::Extent> for Extent {
-    type Error = InvalidMessage;
-
-    fn try_from(extent: v1::Extent) -> Result<Self, InvalidMessage> {
-        Ok(Self {
-            offset: extent.offset,
-            length: extent.length,
-            block: required("block", extent.block)?.into(),
-            block_offset: extent.block_offset,
-            block_length: extent.block_length,
-            digest: Digest(bytes32("digest", &extent.digest)?),
-            pg: PgId(extent.pg),
-        })
-    }
-}
-
-impl From<Tail> for v1::Tail {
-    fn from(Tail { offset, bytes }: Tail) -> Self {
-        Self { offset, bytes }
-    }
-}
-
-impl From<v1::Tail> for Tail {
-    fn from(v1::Tail { offset, bytes }: v1::Tail) -> Self {
-        Self { offset, bytes }
-    }
-}
-
 impl From<FileExtent> for v1::FileExtent {
     fn from(extent: FileExtent) -> Self {
         let data = match extent {
@@ -89,24 +49,6 @@ impl TryFrom<v1::FileExtent> for FileExtent {
         Ok(match required("data", extent.data)? {
             v1::file_extent::Data::Block(extent) => Self::Block(extent.try_into()?),
             v1::file_extent::Data::Tail(tail) => Self::Tail(tail.into()),
-        })
-    }
-}
-
-impl From<NewExtent> for v1::NewExtent {
-    fn from(new: NewExtent) -> Self {
-        Self { extent: Some(new.extent.into()), pg_version: new.pg_version.0, acknowledged: new.acknowledged.0.into() }
-    }
-}
-
-impl TryFrom<v1::NewExtent> for NewExtent {
-    type Error = InvalidMessage;
-
-    fn try_from(new: v1::NewExtent) -> Result<Self, InvalidMessage> {
-        Ok(Self {
-            extent: required("extent", new.extent)?.try_into()?,
-            pg_version: PgVersion(new.pg_version),
-            acknowledged: ReplicaSet(small("acknowledged", new.acknowledged)?),
         })
     }
 }

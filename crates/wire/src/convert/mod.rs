@@ -1,5 +1,8 @@
 //! Conversions between protobuf messages and the `types` crate: `From` to send, a validating `TryFrom` to receive.
 
+#[macro_use]
+mod field;
+
 mod attributes;
 mod audit;
 mod backup;

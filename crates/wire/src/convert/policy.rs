@@ -7,23 +7,6 @@ use types::{
 
 use crate::{InvalidMessage, duration, duration_message, etag_revision, v1};
 
-/// Converts both ways between a type and a message with identical fields.
-macro_rules! same_fields {
-    ($name:ident: $($field:ident),+) => {
-        impl From<$name> for v1::$name {
-            fn from($name { $($field),+ }: $name) -> Self {
-                Self { $($field),+ }
-            }
-        }
-
-        impl From<v1::$name> for $name {
-            fn from(v1::$name { $($field),+ }: v1::$name) -> Self {
-                Self { $($field),+ }
-            }
-        }
-    };
-}
-
 same_fields!(SetDefinition: paths, excludes, exclude_larger_than, exclude_caches);
 same_fields!(ScheduleSpec: expression, timezone, paused, webhook);
 same_fields!(Retention: last, hourly, daily, weekly, monthly, yearly);

@@ -5,6 +5,8 @@ use crate::invalid::required;
 use crate::v1::account::Account as Kind;
 use crate::{InvalidMessage, v1};
 
+same_fields!(Limits: bytes, inodes);
+
 impl From<Account> for v1::Account {
     fn from(account: Account) -> Self {
         let kind = match account {
@@ -23,18 +25,6 @@ impl TryFrom<v1::Account> for Account {
             Kind::Directory(lin) => Self::Directory(Lin(lin)),
             Kind::User(uid) => Self::User(uid),
         })
-    }
-}
-
-impl From<Limits> for v1::Limits {
-    fn from(limits: Limits) -> Self {
-        Self { bytes: limits.bytes, inodes: limits.inodes }
-    }
-}
-
-impl From<v1::Limits> for Limits {
-    fn from(limits: v1::Limits) -> Self {
-        Self { bytes: limits.bytes, inodes: limits.inodes }
     }
 }
 

@@ -176,15 +176,15 @@ fn invalid_message_names_its_field() {
     assert_eq!(Change::try_from(v1::Change::default()), Err(InvalidMessage::Missing { field: "change" }));
     let mut message: v1::Extent = extent().into();
     message.digest = Bytes::from_static(b"short");
-    let short = InvalidMessage::Length { field: "digest", found: 5, expected: 32 };
+    let short = InvalidMessage::Length { field: "Extent.digest", found: 5, expected: 32 };
     assert_eq!(Extent::try_from(message), Err(short));
     let zero = v1::Attributes { kind: 0, ..attributes().into() };
-    assert_eq!(Attributes::try_from(zero), Err(InvalidMessage::Unknown { field: "kind", value: 0 }));
+    assert_eq!(Attributes::try_from(zero), Err(InvalidMessage::Unknown { field: "Attributes.kind", value: 0 }));
     let late = v1::FileTime { seconds: 0, nanoseconds: 1_000_000_000 };
     assert!(matches!(Timestamp::try_from(late), Err(InvalidMessage::Range { field: "nanoseconds", .. })));
     let slash = v1::Link { lin: 1, parent: 1, name: Bytes::from_static(b"a/b") };
     let change = v1::Change { change: Some(v1::change::Change::Link(slash)) };
-    assert!(matches!(Change::try_from(change), Err(InvalidMessage::Name { field: "link.name", .. })));
+    assert!(matches!(Change::try_from(change), Err(InvalidMessage::Name { field: "Link.name", .. })));
 }
 
 #[test]
