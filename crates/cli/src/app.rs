@@ -39,7 +39,7 @@ fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
     let filter = std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| DEFAULT_LOG.to_owned());
     let log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     telemetry::init(&TelemetryOptions { filter, format: log_format })
-        .map_err(|error| CliError::Usage { message: format!("$HOLDFAST_LOG: {error}") })?;
+        .map_err(|error| CliError::usage(format!("$HOLDFAST_LOG: {error}")))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     // Never dropped: signals must still be handled during the final flush, and threads blocked on local reads must not
     // delay the exit.

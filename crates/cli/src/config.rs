@@ -110,7 +110,7 @@ impl ClusterOptions {
         if self.socket.is_none() {
             if self.context.is_some() || !Path::new(DEFAULT_SOCKET).exists() {
                 let message = "this command runs on a node, without --context: start holdfastd, or pass its --socket";
-                return Err(CliError::Usage { message: message.to_owned() });
+                return Err(CliError::usage(message));
             }
             self.socket = Some(DEFAULT_SOCKET.into());
         }
@@ -134,7 +134,7 @@ impl ClusterOptions {
     fn check_new(&self, name: &str) -> Result<(), CliError> {
         let is_dir_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
         if !is_dir_name {
-            return Err(CliError::Usage { message: format!("invalid context name {name:?}") });
+            return Err(CliError::usage(format!("invalid context name {name:?}")));
         }
         match Configuration::read(&self.file()?)?.contexts.contains_key(name) {
             true => Err(CliError::Exists {
@@ -287,7 +287,7 @@ impl ClusterOptions {
             Some(dir) => PathBuf::from(dir),
             None => {
                 let home = std::env::var_os("HOME").filter(|dir| !dir.is_empty());
-                let missing = || CliError::Usage { message: "$HOME is not set: specify --config".to_owned() };
+                let missing = || CliError::usage("$HOME is not set: specify --config");
                 PathBuf::from(home.ok_or_else(missing)?).join(".config")
             }
         };

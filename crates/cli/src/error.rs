@@ -137,6 +137,11 @@ pub enum CliError {
 }
 
 impl CliError {
+    /// Creates a usage error.
+    pub fn usage(message: impl ToString) -> Self {
+        Self::Usage { message: message.to_string() }
+    }
+
     /// Creates an error for an I/O operation on one of the user's files.
     pub fn local(action: &'static str, path: &Path, source: impl Into<io::Error>) -> Self {
         Self::Local { action, path: path.to_owned(), source: source.into() }
@@ -159,80 +164,55 @@ impl CliError {
 
     /// Returns the exit status for this error.
     pub fn exit(&self) -> Exit {
-        match self {
-            Self::Client(error) => error.kind().into(),
-            Self::At { source, .. } => source.exit(),
-            Self::File(error) => exit_of(error.io_kind()),
-            Self::Target(error) => error.kind().into(),
-            Self::Repository(error) | Self::NewestLost { source: error, .. } | Self::DamagedTable { source: error } => {
-                exit_of_repository(error)
-            }
-            Self::Restore(RestoreError::Repository(error)) => exit_of_repository(error),
-            Self::OtherRepository { .. } => Exit::Conflict,
-            Self::Restore(error) => error.kind().into(),
-            Self::Key(error) => error.kind().into(),
-            Self::Site(error) => error.kind().into(),
-            Self::Kit { source, .. } => source.kind().into(),
-            Self::Damaged { .. } => Exit::Corrupt,
-            Self::Archived { .. } => Exit::Conflict,
-            Self::OverQuota { .. } => Exit::OverQuota,
-            Self::DamageFound { .. } => Exit::DamageFound,
-            Self::Local { source, .. } => exit_of(source.kind()),
-            Self::Configuration { .. } | Self::NoCluster { .. } | Self::Usage { .. } | Self::Passphrase { .. } => {
-                Exit::Usage
-            }
-            Self::PartialBackup { .. } => Exit::PartialBackup,
-            Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
-            Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
-            Self::Job { kind, .. } => (*kind).into(),
-            Self::Partial { .. } | Self::Start { .. } => Exit::Failed,
-            Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
-            Self::NotTiered { .. } => Exit::Conflict,
-            Self::TooFewCopies { .. } => Exit::Failed,
-            Self::SiteUnusable { .. } => Exit::Unavailable,
-            Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
-            Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
-            Self::OutputClosed => Exit::Success,
-            Self::Output { source } => exit_of(source.kind()),
-        }
+        self.classify().0
     }
 
     /// Returns the stable error code used in JSON output.
     pub fn code(&self) -> &str {
+        self.classify().1
+    }
+
+    fn classify(&self) -> (Exit, &str) {
         match self {
-            Self::Client(error) => error.code(),
-            Self::At { source, .. } => source.code(),
-            Self::File(_) | Self::Local { .. } => "file",
-            Self::Target(_) => "target",
-            Self::Repository(_) | Self::NewestLost { .. } | Self::DamagedTable { .. } => "repository",
-            Self::OtherRepository { .. } => "other_repository",
-            Self::Restore(_) => "restore",
-            Self::Key(_) => "key",
-            Self::Site(_) => "site",
-            Self::Mount(_) => "mount",
-            Self::Kit { .. } => "kit",
-            Self::DamageFound { .. } => "damage_found",
-            Self::Configuration { .. } => "configuration",
-            Self::NoCluster { .. } => "no_context",
-            Self::Usage { .. } => "usage",
-            Self::NotFound { .. } | Self::NoMatch { .. } => "no_record",
-            Self::Exists { .. } => "record_exists",
-            Self::SiteInUse { .. } => "site_in_use",
-            Self::NotDrained { .. } => "not_drained",
-            Self::Partial { .. } => "partial",
-            Self::NotTiered { .. } => "not_tiered",
-            Self::PartialBackup { .. } => "partial_backup",
-            Self::Damaged { .. } => "damaged",
-            Self::Archived { .. } => "archived",
-            Self::OverQuota { .. } => "over_quota",
-            Self::Job { .. } => "job",
-            Self::TooFewCopies { .. } => "too_few_copies",
-            Self::Unhealthy { .. } => "unhealthy",
-            Self::Passphrase { .. } => "passphrase",
-            Self::SiteUnusable { .. } => "site_unusable",
-            Self::OutputClosed | Self::Output { .. } => "output",
-            Self::Start { .. } => "start",
-            Self::Stopped { .. } => "stopped",
+            Self::Client(error) => (error.kind().into(), error.code()),
+            Self::At { source, .. } => source.classify(),
+            Self::File(error) => (exit_of(error.io_kind()), "file"),
+            Self::Local { source, .. } => (exit_of(source.kind()), "file"),
+            Self::Target(error) => (error.kind().into(), "target"),
+            Self::Repository(source) | Self::NewestLost { source, .. } | Self::DamagedTable { source } => {
+                (exit_of_repository(source), "repository")
+            }
+            Self::OtherRepository { .. } => (Exit::Conflict, "other_repository"),
+            Self::Restore(RestoreError::Repository(error)) => (exit_of_repository(error), "restore"),
+            Self::Restore(error) => (error.kind().into(), "restore"),
+            Self::Key(error) => (error.kind().into(), "key"),
+            Self::Site(error) => (error.kind().into(), "site"),
+            Self::Mount(_) => (Exit::Failed, "mount"),
+            Self::Kit { source, .. } => (source.kind().into(), "kit"),
+            Self::DamageFound { .. } => (Exit::DamageFound, "damage_found"),
+            Self::Configuration { .. } => (Exit::Usage, "configuration"),
+            Self::NoCluster { .. } => (Exit::Usage, "no_context"),
+            Self::Usage { .. } => (Exit::Usage, "usage"),
+            Self::NotFound { .. } | Self::NoMatch { .. } => (Exit::NotFound, "no_record"),
+            Self::Exists { .. } => (Exit::Conflict, "record_exists"),
+            Self::SiteInUse { .. } => (Exit::Conflict, "site_in_use"),
+            Self::NotDrained { .. } => (Exit::Conflict, "not_drained"),
+            Self::Partial { .. } => (Exit::Failed, "partial"),
+            Self::NotTiered { .. } => (Exit::Conflict, "not_tiered"),
+            Self::PartialBackup { .. } => (Exit::PartialBackup, "partial_backup"),
+            Self::Damaged { .. } => (Exit::Corrupt, "damaged"),
+            Self::Archived { .. } => (Exit::Conflict, "archived"),
+            Self::OverQuota { .. } => (Exit::OverQuota, "over_quota"),
+            Self::Job { kind, .. } => ((*kind).into(), "job"),
+            Self::TooFewCopies { .. } => (Exit::Failed, "too_few_copies"),
+            Self::Unhealthy { .. } => (Exit::Failed, "unhealthy"),
+            Self::Passphrase { .. } => (Exit::Usage, "passphrase"),
+            Self::SiteUnusable { .. } => (Exit::Unavailable, "site_unusable"),
+            Self::OutputClosed => (Exit::Success, "output"),
+            Self::Output { source } => (exit_of(source.kind()), "output"),
+            Self::Start { .. } => (Exit::Failed, "start"),
+            Self::Stopped { signal: Signal::Interrupt } => (Exit::Interrupted, "stopped"),
+            Self::Stopped { signal: Signal::Terminate } => (Exit::Terminated, "stopped"),
         }
     }
 

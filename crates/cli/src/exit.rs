@@ -7,22 +7,24 @@ use types::ErrorKind;
 /// The exit status of the process. [`TABLE`] describes each value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    Success,
-    Failed,
-    Usage,
-    NotFound,
-    Conflict,
-    Denied,
-    Unavailable,
-    Corrupt,
-    NoSpace,
-    WrongKey,
-    DamageFound,
-    Unsupported,
-    OverQuota,
-    PartialBackup,
-    Interrupted,
-    Terminated,
+    Success = 0,
+    Failed = 1,
+    /// The same code as clap's.
+    Usage = 2,
+    NotFound = 3,
+    Conflict = 4,
+    Denied = 5,
+    Unavailable = 6,
+    Corrupt = 7,
+    NoSpace = 8,
+    WrongKey = 9,
+    DamageFound = 10,
+    Unsupported = 11,
+    OverQuota = 12,
+    PartialBackup = 13,
+    /// Shell convention: 128 plus the signal number.
+    Interrupted = 130,
+    Terminated = 143,
 }
 
 /// The exit codes as shown by `--help`.
@@ -54,26 +56,7 @@ pub enum Signal {
 impl Exit {
     /// Returns the numeric exit code.
     pub const fn code(self) -> u8 {
-        match self {
-            Self::Success => 0,
-            Self::Failed => 1,
-            // The same code as clap's.
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Conflict => 4,
-            Self::Denied => 5,
-            Self::Unavailable => 6,
-            Self::Corrupt => 7,
-            Self::NoSpace => 8,
-            Self::WrongKey => 9,
-            Self::DamageFound => 10,
-            Self::Unsupported => 11,
-            Self::OverQuota => 12,
-            Self::PartialBackup => 13,
-            // Shell convention: 128 plus the signal number.
-            Self::Interrupted => 130,
-            Self::Terminated => 143,
-        }
+        self as u8
     }
 }
 

@@ -13,6 +13,9 @@
 //! **Memory** is bounded: a request holds at most 256 changes, 8 MiB of metadata or about 8 MiB of blocks, and a fixed
 //! number of requests are in flight.
 
+#[macro_use]
+mod rpc;
+
 mod admin;
 mod blocks;
 mod connection;

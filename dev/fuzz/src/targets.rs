@@ -376,7 +376,7 @@ fn paths(bytes: &[u8]) {
         let prefixes = path.prefixes();
         assert_eq!(absolute.absolute().as_bytes(), absolute.as_bytes());
         assert!(prefixes.iter().all(|prefix| client::FilePath::new(prefix.as_bytes().to_vec()).is_ok()));
-        let _ = (path.has_parent_component(), path.last(), path.to_string(), client::printable(bytes));
+        let _ = (path.last(), path.to_string(), client::printable(bytes));
     }
     if let Ok(path) = restore::RelativePath::parse(bytes) {
         assert!(path.components().all(|name| name != b".." && !name.is_empty()), "the path escapes the target");

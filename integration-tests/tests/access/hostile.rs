@@ -81,7 +81,8 @@ impl Attack {
         for (path, mode) in [("/home", 0o1777), ("/home/private", 0o700), ("/secret", 0o777), ("/secret/data", 0o666)] {
             modes.push(chmod(attack.lin(path).await, mode));
         }
-        attack.admin.open_session("test").await.unwrap().execute_all("chmod", modes).await.unwrap();
+        let results = attack.admin.open_session("test").await.unwrap().execute(modes).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
         attack
     }
 

@@ -34,7 +34,7 @@ pub fn run(Arguments { kind, directory }: &Arguments, invocation: &mut Invocatio
             invocation.output.bytes(&script)
         }
         (Err(_), Some(directory)) => manual(directory, invocation),
-        _ => Err(CliError::Usage { message: "only manual pages are written to a directory".to_owned() }),
+        _ => Err(CliError::usage("only manual pages are written to a directory")),
     }
 }
 

@@ -16,8 +16,6 @@ use std::sync::LazyLock;
 
 use clap::builder::Styles;
 use clap::{Parser, Subcommand};
-use client::Client;
-use types::Site;
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use self::cluster::{apply, audit, console, disk, fsck, job, node, pool, status};
@@ -238,11 +236,6 @@ impl Command {
 fn examples(lines: &[&str]) -> String {
     let style = *Styles::default().get_header();
     format!("{style}Examples:{style:#}\n  {}", lines.join("\n  "))
-}
-
-/// Finds a site by name.
-async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
-    Ok(client.get_site(name).await?)
 }
 
 #[cfg(test)]

@@ -46,20 +46,17 @@ impl ListEntry<'_> {
     }
 
     fn value(&self) -> Value {
-        let mut value = text::attributes(self.attributes);
-        if let Some(object) = value.as_object_mut() {
-            let last = types::path_components(self.path).next_back();
-            object.insert("path".to_owned(), text::name(self.path));
-            object.insert("name".to_owned(), last.map_or(json!("/"), text::name));
-            if let Some(target) = self.target {
-                object.insert("target".to_owned(), text::name(target));
-            }
-            if let Some(device) = self.device {
-                object.insert("device".to_owned(), device.to_string().into());
-            }
-        }
-        value
+        let name = types::path_components(self.path).next_back().map_or(json!("/"), text::name);
+        text::merged(file_value(self.path, self.attributes, self.target, self.device), json!({ "name": name }))
     }
+}
+
+/// Returns a file as JSON. The target of a link and the number of a device are left out unless given.
+pub fn file_value(path: &[u8], attributes: &Attributes, target: Option<&[u8]>, device: Option<Device>) -> Value {
+    let mut fields = vec![("path", text::name(path))];
+    fields.extend(target.map(|target| ("target", text::name(target))));
+    fields.extend(device.map(|device| ("device", device.to_string().into())));
+    text::merged(text::attributes(attributes), Value::from_iter(fields))
 }
 
 /// Prints the line that precedes a directory's entries in a recursive listing.
@@ -69,9 +66,4 @@ pub fn print_header(path: &[u8], output: &mut Output) -> Result<(), CliError> {
         output.bytes(b":\n")?;
     }
     Ok(())
-}
-
-/// Prints the blank line that follows a directory's entries in a recursive listing.
-pub fn print_footer(output: &mut Output) -> Result<(), CliError> {
-    if output.format() == Format::Text { output.bytes(b"\n") } else { Ok(()) }
 }

@@ -80,6 +80,11 @@ impl Output {
         written.map_err(error)
     }
 
+    /// Writes a line that exists only in text output.
+    pub fn line(&mut self, text: impl Display) -> Result<(), CliError> {
+        if self.format == Format::Text { self.result(text, &Value::Null) } else { Ok(()) }
+    }
+
     /// Prints an object: as JSON, or with a line for each field that is set.
     pub fn record(&mut self, object: &Value) -> Result<(), CliError> {
         self.result(field_lines("", object).join("\n"), object)

@@ -18,6 +18,11 @@ pub fn exact_time(time: Timestamp) -> String {
     jiff::Timestamp::new(time.seconds, nanoseconds).map_or_else(|_| decimal(time), |time| time.to_string())
 }
 
+/// Returns the time in a field of a response, if it is set and valid.
+pub fn time_of(field: Option<wire::v1::Timestamp>) -> Option<Timestamp> {
+    field?.try_into().ok()
+}
+
 /// Formats the duration between two times, with tenths of a second below one minute.
 pub fn between(begin: Timestamp, end: Timestamp) -> String {
     let tenths = |time: Timestamp| i128::from(time.seconds) * 10 + i128::from(time.nanoseconds / 100_000_000);
@@ -49,6 +54,14 @@ pub fn name(bytes: &[u8]) -> Value {
     }
 }
 
+/// Returns a JSON object with the fields of both.
+pub fn merged(mut object: Value, more: Value) -> Value {
+    if let (Value::Object(fields), Value::Object(more)) = (&mut object, more) {
+        fields.extend(more);
+    }
+    object
+}
+
 /// Formats a byte count with a binary unit.
 pub fn bytes(count: u64) -> String {
     indicatif::HumanBytes(count).to_string()
@@ -57,6 +70,11 @@ pub fn bytes(count: u64) -> String {
 /// Formats a count with the singular or plural noun.
 pub fn count(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", indicatif::HumanCount(count), if count == 1 { one } else { many })
+}
+
+/// Formats those counts that are not zero, each with its singular or plural noun.
+pub fn nonzero_counts(counts: &[(u64, &str, &str)]) -> Vec<String> {
+    counts.iter().filter(|(number, ..)| *number > 0).map(|(number, one, many)| count(*number, one, many)).collect()
 }
 
 /// Returns the name of a file type.

@@ -1,14 +1,10 @@
 //! The audit log.
 
-use wire::{Connection, v1};
-
-use crate::{Client, ClientError};
+use crate::Client;
 
 impl Client {
-    /// Lists one page of audit records, newest first.
-    pub async fn audit_log(&self, request: v1::ListAuditRequest) -> Result<v1::ListAuditResponse, ClientError> {
-        let request = &request;
-        let send = |to: Connection| async move { to.audit().list(request.clone()).await };
-        self.router().call("read the audit log", send).await
+    rpcs! {
+        /// Lists one page of audit records, newest first.
+        audit_log(ListAuditRequest) -> ListAuditResponse = audit.list, "read the audit log";
     }
 }

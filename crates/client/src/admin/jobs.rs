@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use wire::{Connection, JobName, v1};
+use wire::{JobName, v1};
 
 use crate::{Client, ClientError};
 
@@ -13,27 +13,12 @@ const WATCH_PAUSE: Duration = Duration::from_millis(500);
 impl Client {
     /// Returns a job.
     pub async fn job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
-        let send = |to: Connection| async move { to.jobs().get(v1::GetJobRequest { name: name.to_string() }).await };
-        self.router().call("get the job", send).await
-    }
-
-    /// Lists one page of jobs, newest first.
-    pub async fn jobs_page(&self, request: &v1::ListJobsRequest) -> Result<v1::ListJobsResponse, ClientError> {
-        let send = |to: Connection| async move { to.jobs().list(request.clone()).await };
-        self.router().call("list the jobs", send).await
+        call!(self, "get the job", jobs.get(v1::GetJobRequest { name: name.to_string() })).await
     }
 
     /// Lists all jobs that `request` selects, newest first.
-    pub async fn jobs(&self, mut request: v1::ListJobsRequest) -> Result<Vec<v1::Job>, ClientError> {
-        let mut jobs = Vec::new();
-        loop {
-            let page = self.jobs_page(&request).await?;
-            jobs.extend(page.jobs);
-            if page.next_page_token.is_empty() {
-                return Ok(jobs);
-            }
-            request.page_token = page.next_page_token;
-        }
+    pub async fn jobs(&self, request: v1::ListJobsRequest) -> Result<Vec<v1::Job>, ClientError> {
+        Ok(all_pages!(self, "list the jobs", jobs.list(ListJobsRequest { ..request }).jobs).jobs)
     }
 
     /// Lists the jobs that have not ended, or have problems.
@@ -49,9 +34,8 @@ impl Client {
         mut show: impl FnMut(&v1::Job) -> ControlFlow<()>,
     ) -> Result<v1::Job, ClientError> {
         loop {
-            let send =
-                |to: Connection| async move { to.jobs().watch(v1::WatchJobRequest { name: name.to_string() }).await };
-            let mut states = self.router().call("follow the job", send).await?;
+            let mut states =
+                call!(self, "follow the job", jobs.watch(v1::WatchJobRequest { name: name.to_string() })).await?;
             // A stream error means that the node went offline. The next call fails over or reports the error.
             while let Ok(Some(job)) = states.message().await {
                 if job.has_ended() || show(&job).is_break() {
@@ -67,9 +51,7 @@ impl Client {
     /// # Errors
     /// `Conflict` if it has finished, or is a backup that has started to commit.
     pub async fn cancel_job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
-        let send =
-            |to: Connection| async move { to.jobs().cancel(v1::CancelJobRequest { name: name.to_string() }).await };
-        self.router().call("cancel the job", send).await
+        call!(self, "cancel the job", jobs.cancel(v1::CancelJobRequest { name: name.to_string() })).await
     }
 
     /// Accepts the outcome of a job, so that it no longer needs attention.
@@ -77,8 +59,11 @@ impl Client {
     /// # Errors
     /// `Conflict` if it is still running.
     pub async fn dismiss_job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
-        let send =
-            |to: Connection| async move { to.jobs().dismiss(v1::DismissJobRequest { name: name.to_string() }).await };
-        self.router().call("dismiss the job", send).await
+        call!(self, "dismiss the job", jobs.dismiss(v1::DismissJobRequest { name: name.to_string() })).await
+    }
+
+    rpcs! {
+        /// Lists one page of jobs, newest first.
+        jobs_page(ListJobsRequest) -> ListJobsResponse = jobs.list, "list the jobs";
     }
 }

@@ -20,28 +20,7 @@ pub(crate) mod verification;
 use types::{ErrorKind, Job, PolicyId, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
 use wire::{Connection, Failure, InvalidMessage, each, v1};
 
-use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
-
-/// Calls a `List` method for every page, and returns the last response with the items of all.
-macro_rules! all_pages {
-    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident).$items:ident) => {{
-        let mut request = v1::$request { page_size: wire::PAGE_SIZE_MAX, ..Default::default() };
-        let mut items = Vec::new();
-        loop {
-            let current = &request;
-            let send = |to: Connection| async move { to.$service().$method(current.clone()).await };
-            let mut page = $client.router().call($action, send).await?;
-            items.append(&mut page.$items);
-            if page.next_page_token.is_empty() {
-                page.$items = items;
-                break page;
-            }
-            request.page_token = page.next_page_token;
-        }
-    }};
-}
-use all_pages;
 
 impl Client {
     /// Creates a cluster on the node at the other end of the admin socket.
@@ -72,15 +51,13 @@ impl Client {
     /// Fails if the cluster rejects the request.
     pub async fn create_tokens(&self, count: u32) -> Result<Vec<String>, ClientError> {
         let request = v1::CreateTokensRequest { count };
-        let send = |to: Connection| async move { to.cluster().create_tokens(request).await };
         // Retrying is safe: tokens from a lost response are never disclosed, and expire.
-        Ok(self.router().call("create join tokens", send).await?.tokens)
+        Ok(call!(self, "create join tokens", cluster.create_tokens(request)).await?.tokens)
     }
 
     /// Returns the cluster's members, leader and problems.
     pub async fn status(&self) -> Result<v1::ClusterStatus, ClientError> {
-        let send = |to: Connection| async move { to.cluster().status(v1::ClusterStatusRequest {}).await };
-        self.router().call("get the cluster status", send).await
+        call!(self, "get the cluster status", cluster.status(v1::ClusterStatusRequest {})).await
     }
 
     /// Accepts the clock jump reported by [`Client::status`], and returns the new state time.
@@ -90,8 +67,7 @@ impl Client {
     pub async fn accept_time(&self, shown: Timestamp) -> Result<Timestamp, ClientError> {
         let action = "accept the time";
         let request = v1::AcceptTimeRequest { shown: Some(shown.into()) };
-        let send = |to: Connection| async move { to.cluster().accept_time(request).await };
-        checked(action, wire::time("state_time", self.router().call(action, send).await?.state_time))
+        checked(action, wire::time("state_time", call!(self, action, cluster.accept_time(request)).await?.state_time))
     }
 
     /// Checks the invariants of the connected node's metadata. Waits as long as the check takes; dropping the future
@@ -101,8 +77,7 @@ impl Client {
     /// `Conflict` if that node is already running a check; `Unavailable` if it stops before the check finishes.
     pub async fn fsck(&self) -> Result<v1::FsckReport, ClientError> {
         let action = "check the metadata";
-        let send = |to: Connection| async move { to.cluster().fsck(v1::FsckRequest {}).await };
-        let failure = match self.router().call(action, send).await?.message().await {
+        let failure = match call!(self, action, cluster.fsck(v1::FsckRequest {})).await?.message().await {
             Ok(Some(report)) => return Ok(report),
             Ok(None) => Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
             Err(status) => status.into(),
@@ -117,11 +92,7 @@ impl Client {
     pub async fn create_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "create the snapshot";
         let request = v1::CreateSnapshotRequest { name: name.to_owned(), ..Default::default() };
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.snapshots().create(request).await }
-        };
-        checked(action, self.router().call(action, send).await?.try_into())
+        checked(action, call!(self, action, snapshots.create(request)).await?.try_into())
     }
 
     /// Lists all snapshots.
@@ -133,9 +104,10 @@ impl Client {
     /// Returns a snapshot by name.
     pub async fn get_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "get the snapshot";
-        let send =
-            |to: Connection| async move { to.snapshots().get(v1::GetSnapshotRequest { name: name.to_owned() }).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        checked(
+            action,
+            call!(self, action, snapshots.get(v1::GetSnapshotRequest { name: name.to_owned() })).await?.try_into(),
+        )
     }
 
     /// Starts to list the paths that differ between an older and a newer snapshot.
@@ -149,7 +121,7 @@ impl Client {
     ) -> Result<impl futures::Stream<Item = Result<Vec<v1::PathChange>, ClientError>> + use<>, ClientError> {
         let action = "compare the snapshots";
         let request = v1::DiffSnapshotsRequest { from: from.0, to: to.0 };
-        let pages = self.router().call(action, |to: Connection| async move { to.snapshots().diff(request).await });
+        let pages = call!(self, action, snapshots.diff(request));
         Ok(futures::StreamExt::map(pages.await?, move |page| match page {
             Ok(page) => Ok(page.changes),
             Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
@@ -162,8 +134,7 @@ impl Client {
     /// `Conflict` if it is pinned.
     pub async fn delete_snapshot(&self, snapshot: SnapshotId) -> Result<(), ClientError> {
         let request = v1::DeleteSnapshotRequest { snapshot: snapshot.0 };
-        let send = |to: Connection| async move { to.snapshots().delete(request).await };
-        self.router().call("delete the snapshot", send).await.map(drop)
+        call!(self, "delete the snapshot", snapshots.delete(request)).await.map(drop)
     }
 
     /// Adds a site with a new repository.
@@ -172,11 +143,7 @@ impl Client {
     /// `AlreadyExists` if the name is in use or the location already holds a repository.
     pub async fn add_site(&self, request: v1::AddSiteRequest) -> Result<Site, ClientError> {
         let action = "add the site";
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.sites().add(request).await }
-        };
-        checked(action, self.router().call_within(TimeoutClass::Long, action, send).await?.try_into())
+        checked(action, call!(self, action, sites.add(request), Long).await?.try_into())
     }
 
     /// Changes a site's settings or credentials.
@@ -185,11 +152,7 @@ impl Client {
     /// Fails, without changing anything, if the site is unusable with the new values.
     pub async fn update_site(&self, request: v1::UpdateSiteRequest) -> Result<Site, ClientError> {
         let action = "update the site";
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.sites().update(request).await }
-        };
-        checked(action, self.router().call_within(TimeoutClass::Long, action, send).await?.try_into())
+        checked(action, call!(self, action, sites.update(request), Long).await?.try_into())
     }
 
     /// Lists all sites.
@@ -201,8 +164,7 @@ impl Client {
     /// Returns a site by name.
     pub async fn get_site(&self, name: &str) -> Result<Site, ClientError> {
         let action = "get the site";
-        let send = |to: Connection| async move { to.sites().get(v1::GetSiteRequest { name: name.to_owned() }).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        checked(action, call!(self, action, sites.get(v1::GetSiteRequest { name: name.to_owned() })).await?.try_into())
     }
 
     /// Removes a site and leaves its repository in place.
@@ -211,15 +173,13 @@ impl Client {
     /// `Conflict` if a policy uses it.
     pub async fn remove_site(&self, site: SiteId) -> Result<(), ClientError> {
         let request = v1::RemoveSiteRequest { site: site.0 };
-        let send = |to: Connection| async move { to.sites().remove(request).await };
-        self.router().call("remove the site", send).await.map(drop)
+        call!(self, "remove the site", sites.remove(request)).await.map(drop)
     }
 
     /// Tests a site from every node, and returns each node's result.
     pub async fn test_site(&self, site: SiteId) -> Result<Vec<v1::SiteTest>, ClientError> {
         let request = v1::TestSiteRequest { site: site.0 };
-        let send = |to: Connection| async move { to.sites().test(request).await };
-        Ok(self.router().call_within(TimeoutClass::Long, "test the site", send).await?.nodes)
+        Ok(call!(self, "test the site", sites.test(request), Long).await?.nodes)
     }
 
     /// Reads a repository's bootstrap and key objects through a node.
@@ -228,15 +188,13 @@ impl Client {
     /// The node cannot read the site.
     pub async fn key_objects(&self, site: SiteId) -> Result<v1::ReadKeyObjectsResponse, ClientError> {
         let request = v1::ReadKeyObjectsRequest { site: site.0 };
-        let send = |to: Connection| async move { to.sites().read_key_objects(request).await };
-        self.router().call_within(TimeoutClass::Long, "read the repository's keys", send).await
+        call!(self, "read the repository's keys", sites.read_key_objects(request), Long).await
     }
 
     /// Records that a site's recovery kit was exported.
     pub async fn kit_exported(&self, site: SiteId) -> Result<(), ClientError> {
         let request = v1::KitExportedRequest { site: site.0 };
-        let send = |to: Connection| async move { to.sites().kit_exported(request).await };
-        self.router().call("record the export of the recovery kit", send).await.map(drop)
+        call!(self, "record the export of the recovery kit", sites.kit_exported(request)).await.map(drop)
     }
 
     /// Starts a backup. A `full` one uploads everything again and depends on no earlier backup.
@@ -246,21 +204,19 @@ impl Client {
     pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage, full: bool) -> Result<Job, ClientError> {
         let action = "start the backup";
         let accept_shrunk = shrinkage == Shrinkage::Accept;
-        let request = &v1::RunBackupRequest { policy: policy.0, accept_shrunk, full, ..Default::default() };
-        let send = |to: Connection| async move { to.backups().run(request.clone()).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk, full, ..Default::default() };
+        checked(action, call!(self, action, backups.run(request)).await?.try_into())
     }
 
     /// Lists the newest page of backup jobs, optionally of one policy only.
     pub async fn backup_jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
         let action = "list the jobs";
-        let request = &v1::ListBackupsRequest {
+        let request = v1::ListBackupsRequest {
             policy: policy.map(PolicyId::get),
             page_size: wire::PAGE_SIZE_MAX,
             ..Default::default()
         };
-        let send = |to: Connection| async move { to.backups().list(request.clone()).await };
-        checked(action, each(self.router().call(action, send).await?.jobs))
+        checked(action, each(call!(self, action, backups.list(request)).await?.jobs))
     }
 }
 

@@ -1,25 +1,16 @@
 //! Nodes and their volumes.
 
-use wire::{Connection, v1};
-
-use super::access::rpc;
-use crate::{Client, ClientError};
+use crate::Client;
 
 impl Client {
-    rpc! {
+    rpcs! {
         /// Starts to drain or remove a node, puts it into maintenance, or returns it to service.
-        set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node's mode"
-    }
-    rpc! {
+        set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node's mode";
         /// Reports what still depends on a node or volume.
-        drain_progress(DrainProgressRequest) -> DrainProgress = nodes.progress, "follow the drain"
-    }
-    rpc! {
+        drain_progress(DrainProgressRequest) -> DrainProgress = nodes.progress, "follow the drain";
         /// Adds a volume to the node at the other end of the admin socket.
-        add_volume(AddVolumeRequest) -> AddVolumeResponse = nodes.add_volume, "add the disk"
-    }
-    rpc! {
+        add_volume(AddVolumeRequest) -> AddVolumeResponse = nodes.add_volume, "add the disk";
         /// Starts to move all replicas off a volume, which is then removed.
-        retire_volume(RetireVolumeRequest) -> RetireVolumeResponse = nodes.retire_volume, "retire the disk"
+        retire_volume(RetireVolumeRequest) -> RetireVolumeResponse = nodes.retire_volume, "retire the disk";
     }
 }

@@ -3,7 +3,6 @@
 use types::{Constraint, Lin, NodeId, SnapshotId};
 use wire::{Connection, v1};
 
-use super::all_pages;
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
@@ -13,9 +12,8 @@ impl Client {
     /// # Errors
     /// `NotFound` if the node does not exist.
     pub async fn set_labels(&self, node: NodeId, labels: v1::NodeLabels) -> Result<v1::NodeLabels, ClientError> {
-        let request = &v1::SetLabelsRequest { node: node.0, labels: Some(labels) };
-        let send = |to: Connection| async move { to.placement().set_labels(request.clone()).await };
-        self.router().call("set the labels", send).await
+        let request = v1::SetLabelsRequest { node: node.0, labels: Some(labels) };
+        call!(self, "set the labels", placement.set_labels(request)).await
     }
 
     /// Sets or replaces a directory's placement rule. Existing data moves in the background.
@@ -23,9 +21,8 @@ impl Client {
     /// # Errors
     /// `Conflict` if the nodes cannot meet the rule.
     pub async fn set_rule(&self, directory: Lin, constraint: Constraint) -> Result<v1::PlacementRule, ClientError> {
-        let request = &v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()) };
-        let send = |to: Connection| async move { to.placement().set_rule(request.clone()).await };
-        self.router().call("set the placement rule", send).await
+        let request = v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()) };
+        call!(self, "set the placement rule", placement.set_rule(request)).await
     }
 
     /// Removes a directory's own placement rule.
@@ -34,8 +31,7 @@ impl Client {
     /// `NotFound` if it has none.
     pub async fn unset_rule(&self, directory: Lin) -> Result<(), ClientError> {
         let request = v1::UnsetRuleRequest { directory: directory.0 };
-        let send = |to: Connection| async move { to.placement().unset_rule(request).await };
-        self.router().call("remove the placement rule", send).await.map(drop)
+        call!(self, "remove the placement rule", placement.unset_rule(request)).await.map(drop)
     }
 
     /// Lists the placement rules by path.
@@ -52,8 +48,7 @@ impl Client {
     /// `NotFound` if the inode does not exist; `Denied` for a user in the client role.
     pub async fn explain(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::Explanation, ClientError> {
         let request = v1::ExplainRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
-        let send = |to: Connection| async move { to.placement().explain(request).await };
-        self.router().call("explain the placement", send).await
+        call!(self, "explain the placement", placement.explain(request)).await
     }
 
     /// Has peers measure a member, by default the connected one.

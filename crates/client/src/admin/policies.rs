@@ -1,25 +1,23 @@
 //! Calls of the `Policies` service.
 
 use types::{Policy, PolicyId, PolicySpec, Revision};
-use wire::{Connection, each, v1};
+use wire::{each, v1};
 
-use super::{all_pages, checked};
+use super::checked;
 use crate::{Client, ClientError};
 
 impl Client {
     /// Creates a policy. Fails with `AlreadyExists` if the name is in use.
     pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
         let action = "create the policy";
-        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
-        let send = |to: Connection| async move { to.policies().create(request.clone()).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        let request = v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
+        checked(action, call!(self, action, policies.create(request)).await?.try_into())
     }
 
     /// Returns a policy by name.
     pub async fn policy(&self, name: &str) -> Result<Policy, ClientError> {
         let action = "get the policy";
-        let send = |to: Connection| async move { to.policies().get(v1::GetPolicyRequest { name: name.into() }).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        checked(action, call!(self, action, policies.get(v1::GetPolicyRequest { name: name.into() })).await?.try_into())
     }
 
     /// Lists all policies in order of creation.
@@ -46,16 +44,13 @@ impl Client {
 
     async fn update_policy_fields(&self, spec: PolicySpec, path: &str, etag: String) -> Result<Policy, ClientError> {
         let action = "update the policy";
-        let request =
-            &v1::UpdatePolicyRequest { spec: Some(spec.into()), update_mask: Some(wire::mask(&[path])), etag };
-        let send = |to: Connection| async move { to.policies().update(request.clone()).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        let request = v1::UpdatePolicyRequest { spec: Some(spec.into()), update_mask: Some(wire::mask(&[path])), etag };
+        checked(action, call!(self, action, policies.update(request)).await?.try_into())
     }
 
     /// Deletes a policy and keeps its backups. Fails with `Conflict` if it has a running job.
     pub async fn delete_policy(&self, policy: PolicyId) -> Result<(), ClientError> {
         let request = v1::DeletePolicyRequest { policy: policy.0 };
-        let send = |to: Connection| async move { to.policies().delete(request).await };
-        self.router().call("delete the policy", send).await.map(drop)
+        call!(self, "delete the policy", policies.delete(request)).await.map(drop)
     }
 }

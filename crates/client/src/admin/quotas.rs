@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use types::{Account, Limits, Quota};
-use wire::{Connection, InvalidMessage, v1};
+use wire::v1;
 
-use super::all_pages;
 use crate::{Client, ClientError};
 
 /// A quota and the path of its directory.
@@ -24,8 +23,7 @@ impl Client {
     pub async fn set_quota(&self, account: Account, limits: Limits) -> Result<NamedQuota, ClientError> {
         let action = "set the quota";
         let request = v1::SetQuotaRequest { account: Some(account.into()), limits: Some(limits.into()) };
-        let send = |to: Connection| async move { to.quotas().set(request).await };
-        named(action, self.router().call(action, send).await?)
+        named(action, call!(self, action, quotas.set(request)).await?)
     }
 
     /// Returns a quota and its usage.
@@ -35,8 +33,7 @@ impl Client {
     pub async fn quota(&self, account: Account) -> Result<NamedQuota, ClientError> {
         let action = "get the quota";
         let request = v1::GetQuotaRequest { account: Some(account.into()) };
-        let send = |to: Connection| async move { to.quotas().get(request).await };
-        named(action, self.router().call(action, send).await?)
+        named(action, call!(self, action, quotas.get(request)).await?)
     }
 
     /// Lists directory quotas by LIN, then user quotas by UID.
@@ -52,14 +49,11 @@ impl Client {
     /// `NotFound` if the account has no quota.
     pub async fn remove_quota(&self, account: Account) -> Result<(), ClientError> {
         let request = v1::DeleteQuotaRequest { account: Some(account.into()) };
-        let send = |to: Connection| async move { to.quotas().delete(request).await };
-        self.router().call("delete the quota", send).await.map(drop)
+        call!(self, "delete the quota", quotas.delete(request)).await.map(drop)
     }
 }
 
 fn named(action: &'static str, mut quota: v1::Quota) -> Result<NamedQuota, ClientError> {
     let path = std::mem::take(&mut quota.path);
-    let quota =
-        Quota::try_from(quota).map_err(|source: InvalidMessage| ClientError::InvalidResponse { action, source })?;
-    Ok(NamedQuota { quota, path })
+    Ok(NamedQuota { quota: super::checked(action, quota.try_into())?, path })
 }

@@ -1,9 +1,8 @@
 //! Jobs that restore from a repository or a snapshot into the cluster.
 
 use types::SnapshotId;
-use wire::{Connection, v1};
+use wire::v1;
 
-use crate::connection::router::TimeoutClass;
 use crate::file::restore_paths::check_destination;
 use crate::{Client, ClientError, FilePath};
 
@@ -13,11 +12,7 @@ impl Client {
     /// # Errors
     /// `Conflict` if a recovery's cluster is not empty; `AlreadyExists` if the destination of a path exists.
     pub async fn start_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::Job, ClientError> {
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.restores().start(request).await }
-        };
-        self.router().call_within(TimeoutClass::Long, "start the restore", send).await
+        call!(self, "start the restore", restores.start(request), Long).await
     }
 
     /// Starts a job that restores `source` of a snapshot as `destination`.
@@ -33,12 +28,11 @@ impl Client {
         // The job checks again, but a mistyped path should not leave a failed job behind.
         self.find_in_snapshot(source, snapshot).await?;
         check_destination(self, destination).await?;
-        let request = &v1::StartFromSnapshotRequest {
+        let request = v1::StartFromSnapshotRequest {
             snapshot: snapshot.0,
             path: source.as_bytes().to_vec().into(),
             destination: destination.as_bytes().to_vec().into(),
         };
-        let send = |to: Connection| async move { to.restores().start_from_snapshot(request.clone()).await };
-        self.router().call("start the restore", send).await
+        call!(self, "start the restore", restores.start_from_snapshot(request)).await
     }
 }

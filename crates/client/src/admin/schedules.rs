@@ -1,9 +1,9 @@
 //! Calls of the `Schedules` service.
 
 use types::SnapshotSchedule;
-use wire::{Connection, v1};
+use wire::v1;
 
-use super::{all_pages, checked};
+use super::checked;
 use crate::{Client, ClientError};
 
 impl Client {
@@ -12,17 +12,17 @@ impl Client {
     /// # Errors
     /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression, time zone or webhook.
     pub async fn create_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
-        let request = &v1::CreateScheduleRequest { schedule: Some(schedule.into()), ..Default::default() };
-        let send = |to: Connection| async move { to.schedules().create(request.clone()).await };
-        self.router().call("create the snapshot schedule", send).await.map(drop)
+        let request = v1::CreateScheduleRequest { schedule: Some(schedule.into()), ..Default::default() };
+        call!(self, "create the snapshot schedule", schedules.create(request)).await.map(drop)
     }
 
     /// Returns a snapshot schedule by name.
     pub async fn snapshot_schedule(&self, name: &str) -> Result<SnapshotSchedule, ClientError> {
         let action = "get the snapshot schedule";
-        let send =
-            |to: Connection| async move { to.schedules().get(v1::GetScheduleRequest { name: name.into() }).await };
-        checked(action, self.router().call(action, send).await?.try_into())
+        checked(
+            action,
+            call!(self, action, schedules.get(v1::GetScheduleRequest { name: name.into() })).await?.try_into(),
+        )
     }
 
     /// Replaces all settings of the snapshot schedule with the same name.
@@ -31,9 +31,8 @@ impl Client {
     /// `Conflict` if it has been changed since [`SnapshotSchedule::modified`].
     pub async fn update_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
         let request =
-            &v1::UpdateScheduleRequest { schedule: Some(schedule.into()), update_mask: Some(wire::mask(&["*"])) };
-        let send = |to: Connection| async move { to.schedules().update(request.clone()).await };
-        self.router().call("update the snapshot schedule", send).await.map(drop)
+            v1::UpdateScheduleRequest { schedule: Some(schedule.into()), update_mask: Some(wire::mask(&["*"])) };
+        call!(self, "update the snapshot schedule", schedules.update(request)).await.map(drop)
     }
 
     /// Lists the snapshot schedules by name.
@@ -48,14 +47,12 @@ impl Client {
     /// # Errors
     /// `NotFound` if there is no such schedule.
     pub async fn delete_snapshot_schedule(&self, name: String) -> Result<(), ClientError> {
-        let request = &v1::DeleteScheduleRequest { name };
-        let send = |to: Connection| async move { to.schedules().delete(request.clone()).await };
-        self.router().call("delete the snapshot schedule", send).await.map(drop)
+        let request = v1::DeleteScheduleRequest { name };
+        call!(self, "delete the snapshot schedule", schedules.delete(request)).await.map(drop)
     }
 
     /// Returns the health, last success and next run of every policy and snapshot schedule.
     pub async fn schedule_status(&self) -> Result<v1::ScheduleStatusResponse, ClientError> {
-        let send = |to: Connection| async move { to.schedules().status(v1::ScheduleStatusRequest {}).await };
-        self.router().call("read the status of schedules", send).await
+        call!(self, "read the status of schedules", schedules.status(v1::ScheduleStatusRequest {})).await
     }
 }

@@ -1,9 +1,7 @@
 //! Share links and sponsor slots.
 
-use wire::{Connection, v1};
+use wire::v1;
 
-use super::access::rpc;
-use super::all_pages;
 use crate::{Client, ClientError};
 
 impl Client {
@@ -19,32 +17,20 @@ impl Client {
         Ok(list)
     }
 
-    rpc! {
+    rpcs! {
         /// Publishes a file or directory, and returns the secret link.
-        create_share(CreateShareRequest) -> CreateShareResponse = shares.create, "share the path"
-    }
-    rpc! {
+        create_share(CreateShareRequest) -> CreateShareResponse = shares.create, "share the path";
         /// Returns a share link with its figures by content and region.
-        share(ShareRequest) -> Share = shares.get, "show the share link"
-    }
-    rpc! {
+        share(ShareRequest) -> Share = shares.get, "show the share link";
         /// Revokes a share link.
-        revoke_share(ShareRequest) -> Share = shares.revoke, "revoke the share link"
-    }
-    rpc! {
+        revoke_share(ShareRequest) -> Share = shares.revoke, "revoke the share link";
         /// Offers the sponsor slot of a link, or changes the offer.
-        offer_slot(OfferSlotRequest) -> Slot = shares.offer_slot, "offer the slot"
-    }
-    rpc! {
+        offer_slot(OfferSlotRequest) -> Slot = shares.offer_slot, "offer the slot";
         /// Withdraws the offer of a sponsor slot.
-        withdraw_slot(ShareRequest) -> Slot = shares.withdraw_slot, "withdraw the slot"
-    }
-    rpc! {
+        withdraw_slot(ShareRequest) -> Slot = shares.withdraw_slot, "withdraw the slot";
         /// Books a sponsor slot.
-        book_slot(BookSlotRequest) -> Booking = shares.book_slot, "book the slot"
-    }
-    rpc! {
+        book_slot(BookSlotRequest) -> Booking = shares.book_slot, "book the slot";
         /// Cancels a booking.
-        cancel_booking(CancelBookingRequest) -> Booking = shares.cancel_booking, "cancel the booking"
+        cancel_booking(CancelBookingRequest) -> Booking = shares.cancel_booking, "cancel the booking";
     }
 }

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use tonic::Streaming;
 use types::Extent;
-use wire::{Connection, InvalidMessage, v1};
+use wire::{InvalidMessage, v1};
 
-use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 const FIND: &str = "find lost blocks";
@@ -27,28 +26,11 @@ impl LostBlocks {
 }
 
 impl Client {
-    /// Starts a job that verifies and heals a site's repository.
-    pub async fn verify(&self, request: v1::VerifyRequest) -> Result<v1::Job, ClientError> {
-        let send = |to: Connection| async move { to.verification().verify(request).await };
-        self.router().call("start the verification", send).await
-    }
-
-    /// Changes the schedule of a site's verification.
-    ///
-    /// # Errors
-    /// `NotFound` if the site does not exist.
-    pub async fn schedule_verification(
-        &self,
-        request: v1::ScheduleVerificationRequest,
-    ) -> Result<v1::SiteVerification, ClientError> {
-        let send = |to: Connection| async move { to.verification().schedule(request).await };
-        self.router().call("schedule the verification", send).await
-    }
-
     /// Returns what is known about the repository of each site.
     pub async fn verification_status(&self) -> Result<Vec<v1::SiteVerification>, ClientError> {
-        let send = |to: Connection| async move { to.verification().status(v1::VerificationStatusRequest {}).await };
-        Ok(self.router().call("read the status of repositories", send).await?.sites)
+        Ok(call!(self, "read the status of repositories", verification.status(v1::VerificationStatusRequest {}))
+            .await?
+            .sites)
     }
 
     /// Returns how the policies protect an absolute path.
@@ -56,9 +38,8 @@ impl Client {
     /// # Errors
     /// `InvalidRequest` if the path contains `.` or `..`.
     pub async fn path_protection(&self, path: Bytes) -> Result<v1::DescribePathResponse, ClientError> {
-        let request = &v1::DescribePathRequest { path };
-        let send = |to: Connection| async move { to.verification().describe_path(request.clone()).await };
-        self.router().call_within(TimeoutClass::Long, "read the status of the path", send).await
+        let request = v1::DescribePathRequest { path };
+        call!(self, "read the status of the path", verification.describe_path(request), Long).await
     }
 
     /// Starts a search for blocks that no replica can return.
@@ -66,8 +47,7 @@ impl Client {
     /// # Errors
     /// `NotFound` if the path or the snapshot does not exist.
     pub async fn lost_blocks(&self, request: &v1::FindLostBlocksRequest) -> Result<LostBlocks, ClientError> {
-        let send = |to: Connection| async move { to.verification().find_lost_blocks(request.clone()).await };
-        self.router().call(FIND, send).await.map(LostBlocks)
+        call!(self, FIND, verification.find_lost_blocks(request.clone())).await.map(LostBlocks)
     }
 
     /// Writes the block of an extent to its replicas again, given the uncompressed data.
@@ -75,8 +55,17 @@ impl Client {
     /// # Errors
     /// `InvalidRequest` if the data does not match the digest; `Unavailable` without a write quorum.
     pub async fn restore_block(&self, extent: Extent, data: Bytes) -> Result<(), ClientError> {
-        let request = &v1::RestoreBlockRequest { extent: Some(extent.into()), data };
-        let send = |to: Connection| async move { to.verification().restore_block(request.clone()).await };
-        self.router().call_within(TimeoutClass::Transfer, "restore the block", send).await.map(drop)
+        let request = v1::RestoreBlockRequest { extent: Some(extent.into()), data };
+        call!(self, "restore the block", verification.restore_block(request), Transfer).await.map(drop)
+    }
+
+    rpcs! {
+        /// Starts a job that verifies and heals a site's repository.
+        verify(VerifyRequest) -> Job = verification.verify, "start the verification";
+        /// Changes the schedule of a site's verification.
+        ///
+        /// # Errors
+        /// `NotFound` if the site does not exist.
+        schedule_verification(ScheduleVerificationRequest) -> SiteVerification = verification.schedule, "schedule the verification";
     }
 }

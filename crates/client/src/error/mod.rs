@@ -146,6 +146,11 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns the error for a response that lacks a valid `field`.
+    pub const fn missing(action: &'static str, field: &'static str) -> Self {
+        Self::InvalidResponse { action, source: InvalidMessage::Missing { field } }
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -78,7 +78,7 @@ impl Session {
 
 /// Extracts the offset to flush from a `tail_full` error.
 fn first_tail(full: &Failure) -> Result<u64, ClientError> {
-    let missing = ClientError::InvalidResponse { action: APPEND, source: InvalidMessage::Missing { field: "from" } };
+    let missing = ClientError::missing(APPEND, "from");
     full.fields.get("from").and_then(|from| from.parse().ok()).ok_or(missing)
 }
 

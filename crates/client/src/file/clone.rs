@@ -9,7 +9,7 @@ use types::{
     Append, Attributes, Change, CloneRange, Content, Create, ErrorKind, FileKind, Lin, Outcome, SnapshotId,
     TAIL_LENGTH_MAX,
 };
-use wire::{InvalidMessage, code};
+use wire::code;
 
 use crate::file::temporary::TemporaryFile;
 use crate::{ClientError, ExtentPage, Parts, Session};
@@ -31,10 +31,7 @@ impl Session {
         while clone.length > 0 {
             let done = match self.execute_one(CLONE, Change::Clone(clone.clone())).await {
                 Ok(Outcome::Remaining(remaining)) if remaining < clone.length => clone.length - remaining,
-                Ok(_) => {
-                    let source = InvalidMessage::Missing { field: "remaining" };
-                    return Err(ClientError::InvalidResponse { action: CLONE, source });
-                }
+                Ok(_) => return Err(ClientError::missing(CLONE, "remaining")),
                 Err(ClientError::Rejected { failure, .. }) if failure.code == code::NOT_IN_BLOCKS => {
                     self.copy_prefix(&clone).await?
                 }

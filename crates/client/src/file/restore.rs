@@ -11,7 +11,6 @@ use types::{
     AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome, Removal,
     SnapshotId,
 };
-use wire::InvalidMessage;
 
 use super::restore_paths::{create_parents, entry, split_destination};
 use super::temporary::TEMPORARY_PREFIX;
@@ -200,7 +199,7 @@ impl SnapshotRestore {
             if item.has_blocks {
                 return Ok(self.session.clone_file(item.source.lin, Some(self.snapshot), create).await?.lin);
             }
-            created(Ok(self.session.execute_one(RESTORE, Change::Create(create)).await?))
+            Ok(self.session.execute_on_inode(RESTORE, Change::Create(create)).await?.lin)
         })
     }
 
@@ -293,9 +292,9 @@ impl SnapshotRestore {
     }
 }
 
-pub(super) fn created(result: ChangeResult) -> Result<Lin, ClientError> {
+fn created(result: ChangeResult) -> Result<Lin, ClientError> {
     match result.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })? {
         Outcome::Inode(attributes) => Ok(attributes.lin),
-        _ => Err(ClientError::InvalidResponse { action: RESTORE, source: InvalidMessage::Missing { field: "inode" } }),
+        _ => Err(ClientError::missing(RESTORE, "inode")),
     }
 }

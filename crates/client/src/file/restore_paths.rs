@@ -6,7 +6,6 @@
 use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, SnapshotId};
 use wire::Failure;
 
-use super::restore::created;
 use crate::{Client, ClientError, FilePath, Inode, Parts, PathError, Session};
 
 /// A real entry of this name would hide the directory's snapshots from mounts.
@@ -78,7 +77,7 @@ pub(super) async fn create_parents(
             continue;
         }
         let create = Create::new(parent, name.clone(), new_directory(client, saved, snapshot).await?);
-        parent = created(Ok(session.execute_one("create the directory", Change::Create(create)).await?))?;
+        parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
     }
     Ok(parent)
 }

@@ -2,7 +2,7 @@
 
 use types::{AttributeChanges, Change, Clearing, Lin, Outcome, Seek, SnapshotId};
 use wire::v1::seek_file_response::Found;
-use wire::{InvalidMessage, Numbered as _, v1};
+use wire::{Numbered as _, v1};
 
 use crate::{Client, ClientError, Session};
 
@@ -22,15 +22,11 @@ impl Client {
         let snapshot = snapshot.map(SnapshotId::get);
         loop {
             let request = v1::SeekFileRequest { lin: lin.0, offset, what: what.number(), snapshot };
-            let send = |to: wire::Connection| async move { to.namespace().seek_file(request).await };
-            match self.router().call(action, send).await?.found {
+            match call!(self, action, namespace.seek_file(request)).await?.found {
                 Some(Found::At(found)) => return Ok(Some(found)),
                 Some(Found::NotFound(_)) => return Ok(None),
                 Some(Found::ResumeAt(next)) if next > offset => offset = next,
-                _ => {
-                    let source = InvalidMessage::Missing { field: "found" };
-                    return Err(ClientError::InvalidResponse { action, source });
-                }
+                _ => return Err(ClientError::missing(action, "found")),
             }
         }
     }
@@ -51,10 +47,7 @@ impl Session {
             match self.execute_one(action, clear).await? {
                 Outcome::Remaining(0) => break,
                 Outcome::Remaining(now) if now < remaining => remaining = now,
-                _ => {
-                    let source = InvalidMessage::Missing { field: "remaining" };
-                    return Err(ClientError::InvalidResponse { action, source });
-                }
+                _ => return Err(ClientError::missing(action, "remaining")),
             }
         }
         self.merge_around(lin, offset..end).await;

@@ -30,7 +30,7 @@ impl TemporaryFile {
         let name = temporary_name(session)?;
         let inode = NewInode { mode: 0o600, content: Content::Empty, size: 0, ..target.inode.clone() };
         let create = Create::new(target.parent, name.clone(), inode);
-        let created = attributes(session.execute_one(CREATE, Change::Create(create)).await?)?;
+        let created = session.execute_on_inode(CREATE, Change::Create(create)).await?;
         Ok(Self { session: session.clone(), target: target.clone(), lin: created.lin, name })
     }
 
@@ -55,12 +55,12 @@ impl TemporaryFile {
         let rename = Rename { from_parent: *parent, from_name, to_parent: *parent, to_name, mode };
         let mut steps = vec![Change::SetAttributes { lin: self.lin, changes }];
         steps.extend(self.capabilities());
-        let expected = steps.len();
         let results = self.session.execute(steps).await?;
         let outcomes = results.into_iter().collect::<Result<Vec<_>, Failure>>();
         let outcomes = outcomes.map_err(|failure| ClientError::Rejected { action: CREATE, failure })?;
-        let first = outcomes.into_iter().next();
-        let created = attributes(first.ok_or(ClientError::ResponseCount { action: CREATE, found: 0, expected })?)?;
+        let Some(Outcome::Inode(created)) = outcomes.into_iter().next() else {
+            return Err(ClientError::missing(CREATE, "inode"));
+        };
         self.session.execute_one(CREATE, Change::Rename(rename)).await?;
         Ok(created)
     }
@@ -107,17 +107,8 @@ impl Session {
 /// Returns a unique temporary name.
 fn temporary_name(session: &Session) -> Result<Name, ClientError> {
     let unique = session.block_ids().reserve().id();
-    Name::new(format!("{TEMPORARY_PREFIX}{unique}"))
-        .map_err(|source| bad_answer(InvalidMessage::Name { field: "name", source }))
-}
-
-fn attributes(outcome: Outcome) -> Result<Attributes, ClientError> {
-    match outcome {
-        Outcome::Inode(attributes) => Ok(attributes),
-        _ => Err(bad_answer(InvalidMessage::Missing { field: "inode" })),
-    }
-}
-
-const fn bad_answer(source: InvalidMessage) -> ClientError {
-    ClientError::InvalidResponse { action: CREATE, source }
+    Name::new(format!("{TEMPORARY_PREFIX}{unique}")).map_err(|source| ClientError::InvalidResponse {
+        action: CREATE,
+        source: InvalidMessage::Name { field: "name", source },
+    })
 }

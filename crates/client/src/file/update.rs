@@ -12,7 +12,7 @@ use types::{
     AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Tail,
     Timestamp,
 };
-use wire::{Failure, InvalidMessage, code};
+use wire::{Failure, code};
 
 use crate::blocks::pack::{Layout, chunk_pieces, pack};
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
@@ -141,23 +141,6 @@ fn new_extents(blocks: &[Unpublished], layout: &Layout) -> Vec<NewExtent> {
 }
 
 impl Session {
-    /// Writes ranges of a file atomically and durably, then defragments them.
-    ///
-    /// # Errors
-    /// `NotFound`, `OverQuota` or `NoSpace`; no data is written then.
-    pub async fn update_file(&self, update: FileUpdate) -> Result<(), ClientError> {
-        let lin = update.lin;
-        let is_new = update.created_in.is_some();
-        let written = update.ranges.iter().map(Piece::range).collect();
-        for staged in self.stage(vec![update]).await? {
-            self.publish_update(staged).await?;
-        }
-        if !is_new {
-            self.defragment(lin, written).await;
-        }
-        Ok(())
-    }
-
     /// Stores the blocks of updates, with about one request for each placement group. Returns the updates in order.
     ///
     /// # Errors
@@ -272,10 +255,7 @@ impl Session {
             let outcomes: Result<Vec<_>, _> = results.into_iter().collect();
             return match outcomes.map_err(|failure| ClientError::Rejected { action: WRITE, failure })?.pop() {
                 Some(Outcome::Inode(attributes)) => Ok(Published { attributes, extents: staged.extents() }),
-                _ => {
-                    let source = InvalidMessage::Missing { field: "inode" };
-                    Err(ClientError::InvalidResponse { action: WRITE, source })
-                }
+                _ => Err(ClientError::missing(WRITE, "inode")),
             };
         }
     }

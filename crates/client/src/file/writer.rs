@@ -13,7 +13,6 @@ use std::mem;
 use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
 use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX, NewExtent, Outcome};
-use wire::InvalidMessage;
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::PlainBlock;
@@ -254,9 +253,6 @@ fn new_chunker(session: &Session) -> Box<Chunker> {
 fn attributes(outcome: Outcome) -> Result<Attributes, ClientError> {
     match outcome {
         Outcome::Inode(attributes) => Ok(attributes),
-        _ => {
-            let source = InvalidMessage::Missing { field: "inode" };
-            Err(ClientError::InvalidResponse { action: WRITE, source })
-        }
+        _ => Err(ClientError::missing(WRITE, "inode")),
     }
 }

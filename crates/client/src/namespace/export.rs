@@ -1,7 +1,7 @@
 //! Working inside an export.
 
 use types::{Credentials, Lin, Snapshot};
-use wire::{Connection, InvalidMessage, Requester, each, v1};
+use wire::{Requester, each, v1};
 
 use crate::{Client, ClientError};
 
@@ -76,17 +76,15 @@ impl Client {
     /// Lists the snapshots that clients of an export may read.
     pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
         let action = "list the snapshots";
-        let send = |to: Connection| async move { to.exports().visible_snapshots(v1::VisibleSnapshotsRequest {}).await };
-        let snapshots = self.router().call(action, send).await?.snapshots;
+        let snapshots = call!(self, action, exports.visible_snapshots(v1::VisibleSnapshotsRequest {})).await?.snapshots;
         each(snapshots).map_err(|source| ClientError::InvalidResponse { action, source })
     }
 
     async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
         let action = "access the export";
-        let send = |to: Connection| async move { to.exports().attach(v1::AttachRequest {}).await };
         let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses } =
-            self.router().call(action, send).await?;
-        let invalid = |_| ClientError::InvalidResponse { action, source: InvalidMessage::Missing { field: "run_as" } };
+            call!(self, action, exports.attach(v1::AttachRequest {})).await?;
+        let invalid = |_| ClientError::missing(action, "run_as");
         let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;
         Ok(Attachment { name: name.to_owned(), root: Lin(root), read_only, cluster, addresses, root_squash, run_as })
     }

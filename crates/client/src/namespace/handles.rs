@@ -1,7 +1,6 @@
 //! Open handles, which keep unlinked inodes alive.
 
-use types::{Attributes, Change, Create, Lin, Outcome};
-use wire::InvalidMessage;
+use types::{Attributes, Change, Create, Lin};
 
 use crate::{ClientError, Session};
 
@@ -12,7 +11,7 @@ impl Session {
     /// `AlreadyExists` if the name is in use and `replace` is not set; `Conflict` if the session has too many handles;
     /// or any other error of a create.
     pub async fn create_and_open(&self, create: Create) -> Result<Attributes, ClientError> {
-        self.execute_open("create the file", Change::Create(Create { open: true, ..create })).await
+        self.execute_on_inode("create the file", Change::Create(Create { open: true, ..create })).await
     }
 
     /// Opens a handle on an inode, which stays accessible by LIN after it is unlinked, until the handle is closed or
@@ -23,14 +22,7 @@ impl Session {
     /// # Errors
     /// `NotFound` if the inode does not exist; `Conflict` if the session has too many handles.
     pub async fn open_handle(&self, lin: Lin) -> Result<Attributes, ClientError> {
-        self.execute_open("open the file", Change::OpenHandle { lin }).await
-    }
-
-    async fn execute_open(&self, action: &'static str, change: Change) -> Result<Attributes, ClientError> {
-        match self.execute_one(action, change).await? {
-            Outcome::Inode(attributes) => Ok(attributes),
-            _ => Err(ClientError::InvalidResponse { action, source: InvalidMessage::Missing { field: "inode" } }),
-        }
+        self.execute_on_inode("open the file", Change::OpenHandle { lin }).await
     }
 
     /// Closes the session's handle. An unlinked inode is deleted with its last handle.

@@ -1,7 +1,7 @@
 //! Advisory locks on files.
 
 use types::{Change, HeldLock, Lin, Lock, LockKind, LockRange};
-use wire::{Connection, InvalidMessage, v1};
+use wire::{InvalidMessage, v1};
 
 use crate::{Client, ClientError, Session};
 
@@ -42,8 +42,7 @@ impl Session {
     pub async fn conflicting_lock(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>, ClientError> {
         let action = "test the lock";
         let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()) };
-        let send = |to: Connection| async move { to.namespace().test_lock(request).await };
-        let held = self.client().router().call(action, send).await?.conflict;
+        let held = call!(self.client(), action, namespace.test_lock(request)).await?.conflict;
         let held: Result<_, InvalidMessage> = held.map(HeldLock::try_from).transpose();
         held.map_err(|source| ClientError::InvalidResponse { action, source })
     }
@@ -57,8 +56,7 @@ impl Client {
     pub async fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, ClientError> {
         let action = "list the locks";
         let request = v1::ListLocksRequest { lin: lin.0 };
-        let send = |to: Connection| async move { to.namespace().list_locks(request).await };
-        let locks = self.router().call(action, send).await?.locks.into_iter().map(named);
+        let locks = call!(self, action, namespace.list_locks(request)).await?.locks.into_iter().map(named);
         let locks: Result<_, InvalidMessage> = locks.collect();
         locks.map_err(|source| ClientError::InvalidResponse { action, source })
     }

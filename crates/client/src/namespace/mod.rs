@@ -49,11 +49,7 @@ impl Client {
             names: names.iter().map(Name::to_bytes).collect(),
             snapshot: snapshot.map(SnapshotId::get),
         };
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.namespace().lookup(request).await }
-        };
-        let steps = self.router().call(action, send).await?.steps;
+        let steps = call!(self, action, namespace.lookup(request)).await?.steps;
         each(steps).map_err(|source| ClientError::InvalidResponse { action, source })
     }
 
@@ -106,11 +102,7 @@ impl Client {
         request: v1::DescribeRequest,
     ) -> Result<Vec<Result<Described, wire::Failure>>, ClientError> {
         let action = "stat";
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.namespace().describe(request).await }
-        };
-        let response = self.router().call(action, send).await?;
+        let response = call!(self, action, namespace.describe(request.clone())).await?;
         check_count(action, response.results.len(), served(action, &request.lins, response.remaining)?.len())?;
         let described = response.results.into_iter().map(described).collect::<Result<Vec<_>, InvalidMessage>>();
         described.map_err(|source| ClientError::InvalidResponse { action, source })
@@ -176,11 +168,7 @@ impl Client {
             snapshot: snapshot.map(SnapshotId::get),
             with_attributes: true,
         };
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.namespace().read_directory(request).await }
-        };
-        let page = self.router().call(action, send).await?;
+        let page = call!(self, action, namespace.read_directory(request)).await?;
         if page.more && page.entries.is_empty() {
             return Err(ClientError::ResponseCount { action, found: 0, expected: limit as usize });
         }
@@ -214,8 +202,7 @@ impl Client {
     ) -> Result<ExtentPage, ClientError> {
         let action = "list the extents";
         let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
-        let send = |to: wire::Connection| async move { to.namespace().list_extents(request).await };
-        let page = self.router().call(action, send).await?;
+        let page = call!(self, action, namespace.list_extents(request)).await?;
         let extents = each(page.extents).map_err(|source| ClientError::InvalidResponse { action, source })?;
         Ok(ExtentPage {
             extents,
@@ -232,8 +219,7 @@ impl Client {
     /// `NotFound` if the inode does not exist.
     pub async fn parents(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<Lin>, ClientError> {
         let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
-        let send = |to: wire::Connection| async move { to.namespace().list_links(request).await };
-        let links = self.router().call("list the links", send).await?.links;
+        let links = call!(self, "list the links", namespace.list_links(request)).await?.links;
         Ok(links.into_iter().map(|link| Lin(link.parent)).collect())
     }
 
@@ -243,8 +229,7 @@ impl Client {
     /// Fails if the RPC fails or the inode is not a directory.
     pub async fn stat_fs(&self, directory: Option<Lin>) -> Result<StatFs, ClientError> {
         let request = v1::StatFsRequest { directory: directory.map(Lin::get) };
-        let send = |to: wire::Connection| async move { to.namespace().stat_fs(request).await };
-        let response = self.router().call("get file system usage", send).await?;
+        let response = call!(self, "get file system usage", namespace.stat_fs(request)).await?;
         Ok(StatFs {
             capacity_bytes: response.capacity_bytes,
             available_bytes: response.available_bytes,

@@ -98,11 +98,6 @@ impl FilePath {
         }
     }
 
-    /// Returns whether the path contains `..`, in which case it cannot be compared lexically.
-    pub fn has_parent_component(&self) -> bool {
-        self.steps.contains(&Step::Up)
-    }
-
     /// Returns the final name, or `None` if the path is the root or ends in `..`.
     pub fn last(&self) -> Option<&Name> {
         match self.components().last() {
@@ -449,12 +444,6 @@ mod tests {
             ["/a", "/a/b", "/a/b/..", "/a/b/../c"]
         );
         assert!(FilePath::new("/").unwrap().prefixes().is_empty());
-    }
-
-    #[test]
-    fn only_dot_dot_is_a_parent_component() {
-        assert!(FilePath::new("/data/../srv").unwrap().has_parent_component());
-        assert!(!FilePath::new("/data/./..srv/srv..").unwrap().has_parent_component());
     }
 
     #[test]

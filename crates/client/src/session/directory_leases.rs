@@ -68,8 +68,7 @@ impl Session {
     /// Fails if the session has expired or no node responds.
     pub async fn reset_leases(&self, epoch: u64) -> Result<u64, ClientError> {
         let request = v1::ResetLeasesRequest { session: self.id().0, epoch };
-        let send = |to: Connection| async move { to.leases().reset(request).await };
-        let response = self.client().router().call("give up the leases", send).await;
+        let response = call!(self.client(), "give up the leases", leases.reset(request)).await;
         Ok(response.map_err(|error| self.or_expired(error))?.epoch)
     }
 
@@ -79,8 +78,7 @@ impl Session {
     /// Fails if the session has expired or no node responds.
     pub async fn poll_recalls(&self) -> Result<Recalls, ClientError> {
         let request = v1::PollRecallsRequest { session: self.id().0 };
-        let send = |to: Connection| async move { to.leases().poll_recalls(request).await };
-        let response = self.client().router().call("poll for recalls", send).await;
+        let response = call!(self.client(), "poll for recalls", leases.poll_recalls(request)).await;
         let v1::PollRecallsResponse { epoch, recalls } = response.map_err(|error| self.or_expired(error))?;
         Ok(Recalls { epoch, recalls: recalls.into_iter().map(Into::into).collect() })
     }
@@ -108,8 +106,8 @@ impl Client {
     /// `NotFound` if the inode does not exist.
     pub async fn headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, ClientError> {
         let request = v1::HeadroomRequest { lin: lin.0, uid };
-        let send = |to: Connection| async move { to.leases().headroom(request).await };
-        let v1::HeadroomResponse { bytes, inodes } = self.router().call("get the free space", send).await?;
+        let v1::HeadroomResponse { bytes, inodes } =
+            call!(self, "get the free space", leases.headroom(request)).await?;
         Ok(Headroom { bytes, inodes })
     }
 
@@ -121,8 +119,7 @@ impl Client {
         let mut leases: Vec<v1::Lease> = Vec::new();
         loop {
             let request = v1::ListLeasesRequest { after: leases.last().map_or(0, |lease| lease.directory) };
-            let send = |to: Connection| async move { to.leases().list(request).await };
-            let page = self.router().call("list the leases", send).await?.leases;
+            let page = call!(self, "list the leases", leases.list(request)).await?.leases;
             if page.last().is_none_or(|lease| lease.directory <= request.after) {
                 return Ok(leases);
             }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use runtime::{OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
-use types::{Change, Outcome, SessionId};
+use types::{Attributes, Change, Outcome, SessionId};
 use wire::{Failure, InvalidMessage, code, v1};
 
 use crate::error::check_count;
@@ -117,9 +117,8 @@ impl Shared {
     /// Reports a block mark, which also renews the lease.
     async fn report_block_mark(&self, mark: u64) -> Result<(), ClientError> {
         let request = v1::RaiseBlockMarkRequest { session: self.id.0, mark };
-        let send = |to: wire::Connection| async move { to.namespace().raise_block_mark(request).await };
         let sent = self.lease.now();
-        self.client.router().call("renew the session", send).await?;
+        call!(self.client, "renew the session", namespace.raise_block_mark(request)).await?;
         self.blocks.reported(mark);
         self.lease.renew(sent);
         Ok(())
@@ -139,11 +138,7 @@ impl Client {
     /// Fails if no node responds or the cluster is still bootstrapping.
     pub async fn open_session(&self, label: &str) -> Result<Session, ClientError> {
         let request = v1::OpenSessionRequest { label: label.to_owned() };
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.namespace().open_session(request).await }
-        };
-        let opened = self.router().call("open a session", send).await?;
+        let opened = call!(self, "open a session", namespace.open_session(request)).await?;
         let lease = opened.lease.and_then(|lease| Duration::try_from(lease).ok()).unwrap_or_default();
         let shared = Shared {
             client: self.clone(),
@@ -222,17 +217,12 @@ impl Session {
         result.map_err(|failure| ClientError::Rejected { action, failure })
     }
 
-    /// Applies changes in one request, each independently of the others. Returns the outcome of the first.
-    ///
-    /// # Errors
-    /// As for [`Session::execute`], and if any change is rejected.
-    pub async fn execute_all(
-        &self,
-        action: &'static str,
-        changes: Vec<Change>,
-    ) -> Result<Option<Outcome>, ClientError> {
-        let outcomes: Result<Vec<_>, _> = self.execute(changes).await?.into_iter().collect();
-        Ok(outcomes.map_err(|failure| ClientError::Rejected { action, failure })?.into_iter().next())
+    /// Like [`Session::execute_one`], for a change that returns the attributes of an inode.
+    pub async fn execute_on_inode(&self, action: &'static str, change: Change) -> Result<Attributes, ClientError> {
+        match self.execute_one(action, change).await? {
+            Outcome::Inode(attributes) => Ok(attributes),
+            _ => Err(ClientError::missing(action, "inode")),
+        }
     }
 
     async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>, ClientError> {
@@ -266,10 +256,9 @@ impl Session {
     pub async fn close(self) -> Result<(), ClientError> {
         let session = self.shared.id.0;
         self.shared.ended.cancel();
-        let send = |to: wire::Connection| async move {
-            to.namespace().close_session(v1::CloseSessionRequest { session }).await
-        };
-        self.shared.client.router().call("close the session", send).await.map(drop)
+        call!(self.shared.client, "close the session", namespace.close_session(v1::CloseSessionRequest { session }))
+            .await
+            .map(drop)
     }
 }
 

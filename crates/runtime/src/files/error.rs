@@ -80,11 +80,6 @@ impl FileError {
         self.io_kind() == io::ErrorKind::NotFound
     }
 
-    /// Returns whether the path already exists.
-    pub fn is_already_exists(&self) -> bool {
-        self.io_kind() == io::ErrorKind::AlreadyExists
-    }
-
     /// Returns whether the disk is full or a quota is exceeded.
     pub fn is_no_space(&self) -> bool {
         matches!(self.io_kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

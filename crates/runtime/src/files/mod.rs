@@ -156,7 +156,7 @@ impl Files {
     /// Creates a new file with mode 0600 and opens it for reading and writing.
     ///
     /// # Errors
-    /// Returns the OS error with the path and operation. See also [`FileError::is_already_exists`].
+    /// Returns the OS error with the path and operation.
     pub fn create(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
     }

@@ -119,7 +119,7 @@ fn create_is_exclusive_and_remove_is_idempotent() {
     files.create_dirs(&deep).unwrap();
     assert_eq!(files.mode(&deep).unwrap(), 0o700);
     drop(files.create(&deep.join("file")).unwrap());
-    assert!(files.create(&deep.join("file")).unwrap_err().is_already_exists());
+    assert_eq!(files.create(&deep.join("file")).unwrap_err().io_kind(), io::ErrorKind::AlreadyExists);
     assert!(files.open_update(&deep.join("other")).unwrap_err().is_not_found());
     files.remove_dir_all(&dir.path().join("b")).unwrap();
     assert!(!files.exists(&deep).unwrap());

@@ -51,14 +51,6 @@ fn since(input: &str) -> Result<Timestamp, String> {
     Ok(Timestamp { seconds: now.seconds.saturating_sub(ago.as_secs()), nanoseconds: now.nanoseconds })
 }
 
-fn principal_name(record: &v1::AuditRecord, names: &NodeNames) -> String {
-    record.principal_name(|node| names.name(node))
-}
-
-fn time(record: &v1::AuditRecord) -> Option<Timestamp> {
-    record.at?.try_into().ok()
-}
-
 fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
     let result = match &record.error {
@@ -67,8 +59,8 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     };
     vec![
         record.revision.to_string(),
-        time(record).map_or_else(|| "-".to_owned(), text::time),
-        escape(&principal_name(record, names)),
+        text::time_of(record.at).map_or_else(|| "-".to_owned(), text::time),
+        escape(&record.principal_name(|node| names.name(node))),
         names.name(record.node),
         record.action.clone(),
         escape(&record.resource),
@@ -90,7 +82,7 @@ fn value(record: &v1::AuditRecord) -> Value {
     let error = record.error.as_ref();
     json!({
         "revision": record.revision,
-        "time": time(record).map(text::exact_time),
+        "time": text::time_of(record.at).map(text::exact_time),
         "principal": principal,
         "node": record.node,
         "request_id": record.request_id,
@@ -137,9 +129,7 @@ mod tests {
         let value = value(&record);
         assert_eq!((&value["principal"]["admin"], &value["error"]["code"]), (&json!("ada"), &json!("in_use")));
         let accepted = v1::AuditRecord { error: None, principal: principal_of(Principal::User(0)), ..record };
-        assert_eq!(
-            (principal_name(&accepted, &names), self::value(&accepted)["error"].is_null()),
-            ("user 0".to_owned(), true)
-        );
+        assert_eq!(self::cells(&accepted, &names)[2], "user 0");
+        assert!(self::value(&accepted)["error"].is_null());
     }
 }

@@ -204,13 +204,10 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     if invocation.output.format() == Format::Json {
         return invocation.output.result("", &value(status));
     }
-    invocation.output.result(summary(status), &Value::Null)?;
+    invocation.output.line(summary(status))?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
     invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
-    health::lines(status)
-        .into_iter()
-        .chain(clock_jump_hint(status))
-        .try_for_each(|line| invocation.output.result(line, &Value::Null))
+    health::lines(status).into_iter().chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.line(line))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.

@@ -69,7 +69,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 down_timeout: settings.down_timeout.map(wire::duration_message),
                 recovery_share_percent: settings.recovery_share,
             };
-            let all = client.update_pool(&request).await?;
+            let all = client.update_pool(request.clone()).await?;
             if request.replicas.is_some() {
                 warn_of_unmet_rules(&client, output.format()).await;
             }
@@ -95,10 +95,8 @@ fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<(), CliError
     };
     let rows: Vec<_> = all.pools.iter().map(row).collect();
     output.table(&["POOL", "REPLICAS", "GROUPS", "DATA", "UNDER-REPLICATED", "AVAILABLE", "NODES"], &rows)?;
-    if output.format() == Format::Text {
-        for pool in all.pools.iter().filter(|pool| !pool.problem.is_empty()) {
-            output.result(format!("! {}", pool.problem), &Value::Null)?;
-        }
+    for pool in all.pools.iter().filter(|pool| !pool.problem.is_empty()) {
+        output.line(format!("! {}", pool.problem))?;
     }
     Ok(())
 }
@@ -113,7 +111,7 @@ fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<
         [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes, pool.capacity_bytes].map(text::bytes);
     let groups = text::count(pool.placement_groups.into(), "placement group", "placement groups");
     let usage = format!("{data} in {groups}, {missing} under-replicated; {available} of {capacity} available");
-    output.result(usage, &Value::Null)?;
+    output.line(usage)?;
     let row = |volume: &v1::PoolVolume| {
         let groups = volume.placement_groups.to_string();
         let data = text::bytes(volume.data_bytes);

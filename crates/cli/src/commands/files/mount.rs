@@ -1,6 +1,6 @@
 //! `holdfast mount`: serves the file system through FUSE until it is unmounted.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use wire::Endpoint;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::Output;
 
 /// How often a mount asks for the addresses of the nodes.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,34 +61,23 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout } = arguments;
     let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
-    let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
-    let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
+    let mut signals = StopSignals::watch()?;
     let (vfs, is_export_read_only) = tokio::select! {
         connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
-        () = any(&mut signals) => return Ok(()),
+        () = signals.recv() => return Ok(()),
     };
     let read_only = read_only || is_export_read_only;
     let allow_other = allow_other || rustix::process::geteuid().is_root();
     // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
     let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
     let options = MountOptions { source, read_only, allow_other, suid, dev };
-    let served = async {
-        let mut mount = Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks)?;
-        // A closed standard output is no reason to unmount.
-        let _ = invocation
-            .output
-            .summary(format_args!("mounted {}", path.display()), &json!({ "mounted": path.to_string_lossy() }));
-        let _ = invocation.output.flush();
-        tokio::select! {
-            result = mount.unmounted() => result?,
-            () = any(&mut signals) => mount.detach(),
-        }
-        Ok::<_, CliError>(())
+    let served = match Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks) {
+        Ok(mount) => serve(mount, &path, &mut signals, &mut invocation.output).await,
+        Err(error) => Err(error.into()),
     };
-    let served = served.await;
     let flushed = tokio::select! {
         result = Box::pin(vfs.shutdown()) => result.map_err(|error| std::io::Error::from(error.0)),
-        () = any(&mut signals) => Err(std::io::ErrorKind::Interrupted.into()),
+        () = signals.recv() => Err(std::io::ErrorKind::Interrupted.into()),
     };
     served.and(flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)))
 }
@@ -138,11 +128,34 @@ async fn discover_nodes(client: &Client, context: &ClusterOptions) -> Result<(),
     Ok(())
 }
 
-pub async fn any([first, second, third]: &mut [Signal; 3]) {
+/// Announces a mount, and waits until it is unmounted or a signal arrives.
+pub async fn serve(
+    mut mount: Mount,
+    path: &Path,
+    signals: &mut StopSignals,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    // A closed standard output is no reason to unmount.
+    let _ = output.summary(format_args!("mounted {}", path.display()), &json!({ "mounted": path.to_string_lossy() }));
+    let _ = output.flush();
     tokio::select! {
-        _ = first.recv() => {}
-        _ = second.recv() => {}
-        _ = third.recv() => {}
+        result = mount.unmounted() => result?,
+        () = signals.recv() => mount.detach(),
+    }
+    Ok(())
+}
+
+/// The signals that end a mount.
+pub struct StopSignals([Signal; 3]);
+
+impl StopSignals {
+    pub fn watch() -> Result<Self, CliError> {
+        let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
+        Ok(Self([watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?]))
+    }
+
+    pub async fn recv(&mut self) {
+        futures::future::select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
 }
 

@@ -89,7 +89,7 @@ impl Target {
                 Ok(Account::Directory(client.resolve(&path, LastLink::Follow, None).await?.lin))
             }
             (None, Some(uid)) => Ok(Account::User(uid)),
-            (None, None) => Err(CliError::Usage { message: "specify a directory or --user".to_owned() }),
+            (None, None) => Err(CliError::usage("specify a directory or --user")),
         }
     }
 }
@@ -116,23 +116,18 @@ fn cells(NamedQuota { quota, path }: &NamedQuota) -> Vec<String> {
 }
 
 fn value(NamedQuota { quota, path }: &NamedQuota) -> Value {
-    let mut value = json!({
+    let usage = json!({
         "bytes_used": quota.used_bytes,
         "bytes_limit": quota.limits.bytes,
         "inodes_used": quota.used_inodes,
         "inodes_limit": quota.limits.inodes,
         "state": state(quota.state),
     });
-    if let Some(object) = value.as_object_mut() {
-        match quota.account {
-            Account::User(uid) => object.insert("user".to_owned(), uid.into()),
-            Account::Directory(lin) => {
-                object.insert("path".to_owned(), text::name(path));
-                object.insert("directory".to_owned(), json!(lin))
-            }
-        };
-    }
-    value
+    let target = match quota.account {
+        Account::User(uid) => json!({ "user": uid }),
+        Account::Directory(lin) => json!({ "path": text::name(path), "directory": lin }),
+    };
+    text::merged(usage, target)
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use types::{Policy, PolicySpec, Site, SiteId};
 
 use crate::commands::cluster::status;
+use crate::commands::examples;
 use crate::commands::protection::read_key::ReadKeyOptions;
 use crate::commands::protection::settings;
-use crate::commands::{examples, find_site};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};
@@ -152,7 +152,7 @@ pub async fn check_root(client: &Client, path: &str) -> Result<(), CliError> {
 fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
     let text = std::fs::read_to_string(file).map_err(|source| CliError::local("read", file, source))?;
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
-    let invalid = |number: u64, reason| CliError::Usage { message: format!("{}:{number}: {reason}", file.display()) };
+    let invalid = |number: u64, reason| CliError::usage(format!("{}:{number}: {reason}", file.display()));
     lines.map(|(number, line)| line.parse().map_err(|reason| invalid(number, reason))).collect()
 }
 
@@ -160,7 +160,7 @@ fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
 pub async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<SiteId>, CliError> {
     let mut ids = Vec::new();
     for name in names {
-        ids.push(find_site(client, name).await?.id);
+        ids.push(client.get_site(name).await?.id);
     }
     Ok(ids)
 }

@@ -82,13 +82,13 @@ impl ReadKeyOptions {
             }
         }
         if !self.kit.is_empty() {
-            return Err(CliError::Usage { message: "no --kit is for its repository".to_owned() });
+            return Err(CliError::usage("no --kit is for its repository"));
         }
         let objects = key_objects(client, site).await?;
         inform(format, &format!("unlocking the read key of site {} for tiering", site.name));
         let unlock = Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?);
         let repository = open_registered(site, &objects, unlock).await?;
-        let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
+        let missing = || CliError::usage("the repository was opened without its private key");
         repository.private_key().cloned().ok_or_else(missing)
     }
 }

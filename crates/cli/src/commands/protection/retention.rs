@@ -6,7 +6,6 @@ use serde_json::json;
 use types::{Epoch, Site};
 use wire::v1::edit_backup_request::Edit;
 
-use crate::commands::find_site;
 use crate::error::CliError;
 use crate::ui::output::Output;
 
@@ -39,9 +38,9 @@ impl Selection {
 
     async fn site(&self, client: &Client) -> Result<Site, CliError> {
         if let Some(name) = &self.site {
-            return find_site(client, name).await;
+            return Ok(client.get_site(name).await?);
         }
-        let usage = |_| CliError::Usage { message: "choose the site with --site".to_owned() };
+        let usage = |_| CliError::usage("choose the site with --site");
         <[Site; 1]>::try_from(client.sites().await?).map(|[site]| site).map_err(usage)
     }
 }

@@ -72,5 +72,5 @@ pub fn clear<S>(settings: &[Setting<S>], flags: &[String], spec: &mut S) -> Resu
         flags.iter().any(|flag| flag.replace('-', "_") == key || flag == RETENTION && RETENTION_RULES.contains(&key))
     };
     let mut named = settings.iter().filter(|setting| is_named(setting.key));
-    named.try_for_each(|setting| (setting.set)(spec, "")).map_err(|message| CliError::Usage { message })
+    named.try_for_each(|setting| (setting.set)(spec, "")).map_err(CliError::usage)
 }

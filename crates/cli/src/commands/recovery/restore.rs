@@ -22,7 +22,7 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, notify, warn};
 use crate::ui::progress::Progress;
-use crate::ui::summary::{add_warnings, counts_line, counts_value};
+use crate::ui::summary::{add_warnings, counts_line};
 use crate::ui::text;
 use restore::Spool;
 
@@ -131,7 +131,7 @@ async fn restore(
     spool: &Spool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
-    let site = arguments.source.site().await?;
+    let site = arguments.source.repository.site().await?;
     let counter = Arc::new(Recording::new(site.backend()));
     let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
     let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
@@ -274,7 +274,6 @@ fn show_report(
     output: &mut Output,
 ) -> Result<(), CliError> {
     let mut line = format!("restored {}", counts_line(report.restored));
-    let mut value = counts_value(report.restored);
     let epoch = backup.info().epoch;
     let time = text::exact_time(backup.info().snapshot_time);
     let interval = backup.interval().map(|interval| interval.number);
@@ -282,8 +281,6 @@ fn show_report(
         let journal = interval.map(|number| format!("interval {number} after ")).unwrap_or_default();
         line.push_str(&format!(" as of {time} ({journal}backup {epoch})"));
     }
-    let point = [("backup", json!(epoch)), ("interval", json!(interval)), ("time", json!(time))];
-    value.extend(point.map(|(name, field)| (name.to_owned(), field)));
     if report.files_kept > 0 {
         let files = text::count(report.files_kept, "file", "files");
         line.push_str(&format!("; already up to date: {files}, {}", text::bytes(report.bytes_kept)));
@@ -291,20 +288,22 @@ fn show_report(
     if report.extents_recovered > 0 {
         line.push_str(&format!("; {} from other sites", text::count(report.extents_recovered, "extent", "extents")));
     }
+    let mut value = json!({
+        "backup": epoch,
+        "interval": interval,
+        "time": time,
+        "files_kept": report.files_kept,
+        "bytes_kept": report.bytes_kept,
+        "requests": report.requests,
+        "bytes_fetched": report.bytes_fetched,
+        "total_requests": total.total(),
+        "total_bytes_fetched": total.bytes_down,
+        "extents_from_other_sites": report.extents_recovered,
+        "failed": report.failed + report.archived,
+        "archived_objects": report.archived_objects,
+    });
     add_warnings(&report.warnings, &mut line, &mut value);
-    let counts = [
-        ("files_kept", report.files_kept),
-        ("bytes_kept", report.bytes_kept),
-        ("requests", report.requests),
-        ("bytes_fetched", report.bytes_fetched),
-        ("total_requests", total.total()),
-        ("total_bytes_fetched", total.bytes_down),
-        ("extents_from_other_sites", report.extents_recovered),
-        ("failed", report.failed + report.archived),
-    ];
-    value.extend(counts.map(|(name, count)| (name.to_owned(), count.into())));
-    value.insert("archived_objects".to_owned(), json!(report.archived_objects));
-    output.summary(line, &value.into())
+    output.summary(line, &text::merged(json!(report.restored), value))
 }
 
 #[cfg(test)]

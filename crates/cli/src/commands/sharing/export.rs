@@ -104,9 +104,7 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
     let path = FilePath::new(path)?.absolute();
     let directory = client.resolve(&path, LastLink::Follow, None).await?;
     if directory.kind != FileKind::Directory {
-        return Err(CliError::Usage {
-            message: format!("{path} is not a directory: only directories can be exported"),
-        });
+        return Err(CliError::usage(format!("{path} is not a directory: only directories can be exported")));
     }
     let root = directory.lin.get();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
@@ -152,10 +150,7 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
         lines
             .push("Its directory has been removed, so it cannot be mounted: delete it and create it again.".to_owned());
     }
-    let mut value = value(export);
-    if let Some(object) = value.as_object_mut() {
-        object.extend([("nfs_mount_commands".to_owned(), json!(nfs)), ("mount_command".to_owned(), json!(fuse))]);
-    }
+    let value = text::merged(value(export), json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)
 }
 

@@ -6,7 +6,7 @@ use auth::{NodeKey, SecretText};
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Value, json};
-use types::{Credentials, Timestamp, UserRole};
+use types::{Credentials, UserRole};
 use wire::{Numbered as _, v1};
 
 use crate::commands::examples;
@@ -115,7 +115,7 @@ async fn renew(
         (Some(name), _) => Target::named(name, output, invocation)?,
         (None, Some((context, _))) => Target { options: invocation.cluster.clone(), context, export: None },
         (None, None) => {
-            return Err(CliError::Usage { message: "the admin socket has no certificate: name a user".into() });
+            return Err(CliError::usage("the admin socket has no certificate: name a user"));
         }
     };
     // With the key unchanged, replacing the certificate is one atomic step.
@@ -163,32 +163,26 @@ impl Target {
             "issued a certificate for {} {}, valid until {}\nsaved it as context {:?} in {}; use it with `holdfast {selection}`",
             user.role().name(),
             user.name,
-            expires(&user).map(text::time).unwrap_or_default(),
+            text::time_of(user.expires).map(text::time).unwrap_or_default(),
             self.context,
             file.display(),
         );
-        let mut value = value(&user);
-        if let Some(object) = value.as_object_mut() {
-            let config = json!(file.to_string_lossy());
-            object.extend([("context".to_owned(), json!(self.context)), ("config".to_owned(), config)]);
-        }
+        let value = text::merged(value(&user), json!({ "context": self.context, "config": file.to_string_lossy() }));
         invocation.output.result(line, &value)
     }
 }
 
 fn seconds(input: &str) -> Result<u64, String> {
-    let days = jiff::SpanRelativeTo::days_are_24_hours();
-    let duration = input.parse::<jiff::Span>().and_then(|span| span.to_duration(days)).ok();
-    let seconds = duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()).filter(|seconds| *seconds > 0);
+    let seconds = text::parse_duration(input).ok().map(|duration| duration.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "expected a duration such as 90d or 12h".to_owned())
 }
 
-fn expires(user: &v1::User) -> Option<Timestamp> {
-    user.expires?.try_into().ok()
-}
-
 fn cells(user: &v1::User) -> Vec<String> {
-    let expires = if user.revoked { "revoked".to_owned() } else { expires(user).map(text::time).unwrap_or_default() };
+    let expires = if user.revoked {
+        "revoked".to_owned()
+    } else {
+        text::time_of(user.expires).map(text::time).unwrap_or_default()
+    };
     let name = client::printable(user.name.as_bytes());
     let run_as = user.run_as.clone().unwrap_or_default();
     let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
@@ -201,7 +195,7 @@ fn value(user: &v1::User) -> Value {
         "role": user.role().name(),
         "exports": user.exports,
         "run_as": user.run_as,
-        "expires": expires(user).map(text::exact_time),
+        "expires": text::time_of(user.expires).map(text::exact_time),
         "revoked": user.revoked,
     })
 }

@@ -100,7 +100,7 @@ impl Source {
     pub fn error(&self, span: Range<usize>, reason: impl Display) -> CliError {
         let lines = self.text.get(..span.start).unwrap_or(&self.text).split('\n');
         let (line, column) = lines.fold((0, 0), |(line, _), text| (line + 1, text.chars().count() + 1));
-        CliError::Usage { message: format!("{}:{line}:{column}: {reason}", self.path.display()) }
+        CliError::usage(format!("{}:{line}:{column}: {reason}", self.path.display()))
     }
 }
 

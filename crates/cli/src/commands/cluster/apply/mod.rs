@@ -15,7 +15,6 @@ use types::{PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
 
 use self::diff::{Action, Diff};
 use self::file::{Declarations, SiteEntry, Source};
-use crate::commands::find_site;
 use crate::commands::protection::policy;
 use crate::commands::protection::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
 use crate::commands::protection::site::{self, SiteSpec};
@@ -170,9 +169,9 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
         }
     };
     if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
-        return Err(CliError::Usage {
-            message: format!("site {name} is at {url}, and its URL cannot change: declare another site"),
-        });
+        return Err(CliError::usage(format!(
+            "site {name} is at {url}, and its URL cannot change: declare another site"
+        )));
     }
     if current.is_none() || options.specifies_credentials() {
         options.credentials(&spec.url.parse()?)?;
@@ -235,13 +234,13 @@ async fn execute(
             } else if action == Action::Update || entry.options.specifies_credentials() || entry.options.proxy.is_some()
             {
                 // Only the nodes can detect whether the credentials have changed.
-                let current = find_site(client, name).await?;
+                let current = client.get_site(name).await?;
                 if site::update(client, &current, spec, &entry.options).await?.credentials != current.credentials {
                     notify(format, &format!("site {name}: credentials rotated"));
                 }
             }
             match entry.kit {
-                _ if find_site(client, name).await?.state.kit_exported => {}
+                _ if client.get_site(name).await?.state.kit_exported => {}
                 Some(kit) => repo::kit::export(name, &kit, &passphrase, invocation).await?,
                 None => warn(
                     format,

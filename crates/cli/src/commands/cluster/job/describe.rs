@@ -1,8 +1,8 @@
 //! Jobs as text and JSON.
 
 use client::printable;
-use serde_json::{Map, Value, json};
-use types::{Site, Timestamp};
+use serde_json::{Value, json};
+use types::Site;
 use wire::v1;
 use wire::v1::job_progress::Unit;
 
@@ -16,12 +16,13 @@ use crate::ui::text;
 pub const HEADINGS: [&str; 6] = ["JOB", "SUBJECT", "STATE", "STARTED", "DURATION", "DETAILS"];
 
 pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
-    let details: Vec<_> = job.progress.iter().map(progress).chain(counts(job, sites)).collect();
+    let error = job.error.as_ref().map(|error| printable(error.message.as_bytes()));
+    let details: Vec<_> = job.progress.iter().map(progress).chain(counts(job, sites)).chain(error).collect();
     vec![
         job.name.clone(),
         printable(job.subject.as_bytes()),
         job.state_name().to_owned(),
-        time(job.start_time).map(text::time).unwrap_or_default(),
+        text::time_of(job.start_time).map(text::time).unwrap_or_default(),
         duration(job).unwrap_or_else(|| "-".to_owned()),
         details.join("; "),
     ]
@@ -40,7 +41,7 @@ pub fn status_line(job: &v1::Job) -> String {
 /// Describes a job in full.
 pub fn details(job: &v1::Job, sites: &[Site], nodes: &NodeNames) -> String {
     let node = job.node.filter(|_| !job.has_ended()).map(|node| format!(", on node {}", nodes.name(node)));
-    let started = time(job.start_time).map(text::time).unwrap_or_default();
+    let started = text::time_of(job.start_time).map(text::time).unwrap_or_default();
     let mut lines = vec![status_line(job), format!("started {started}{}", node.unwrap_or_default())];
     lines.extend(counts(job, sites));
     let mut notes = job.problems.clone();
@@ -73,15 +74,14 @@ pub fn value(job: &v1::Job, sites: &[Site]) -> Value {
         "phase": job.progress.as_ref().map_or(job.state_name(), |progress| progress.phase.as_str()),
         "progress": progress,
         "node": job.node,
-        "started": time(job.start_time).map(text::exact_time),
-        "finished": time(job.end_time).map(text::exact_time),
+        "started": text::time_of(job.start_time).map(text::exact_time),
+        "finished": text::time_of(job.end_time).map(text::exact_time),
         "reason": job.error.as_ref().map(|error| &error.message),
         "problems": job.problems,
     });
     let of_backup = backup::details(job).map(|backup| backup::value(&backup, &job.subject, sites));
     let own = of_backup.or_else(|| job.unpack().as_ref().map(import::value));
-    let objects = own.iter().chain([&common]).filter_map(Value::as_object);
-    objects.flat_map(Map::clone).collect()
+    text::merged(own.unwrap_or_else(|| json!({})), common)
 }
 
 fn progress(progress: &v1::JobProgress) -> String {
@@ -102,16 +102,12 @@ fn counts(job: &v1::Job, sites: &[Site]) -> Option<String> {
 }
 
 fn duration(job: &v1::Job) -> Option<String> {
-    Some(text::between(time(job.start_time)?, time(job.end_time)?))
-}
-
-fn time(time: Option<v1::Timestamp>) -> Option<Timestamp> {
-    time?.try_into().ok()
+    Some(text::between(text::time_of(job.start_time)?, text::time_of(job.end_time)?))
 }
 
 #[cfg(test)]
 mod tests {
-    use types::ErrorKind;
+    use types::{ErrorKind, Timestamp};
     use wire::Failure;
     use wire::v1::JobState;
 
@@ -145,5 +141,13 @@ mod tests {
             details(&failed, &[], &nodes),
             "job prune-3 (cloud): failed after 5.0 s\n  started 1970-01-01T00:00:00Z\n  the mount is gone"
         );
+    }
+
+    #[test]
+    fn list_shows_why_a_job_has_failed() {
+        let error = Some(Failure::new(ErrorKind::NotFound, "site", "the mount\nis gone").into());
+        let failed =
+            v1::Job { name: "prune-3".to_owned(), state: JobState::Failed.into(), error, ..v1::Job::default() };
+        assert_eq!(cells(&failed, &[]).last().unwrap(), r"the mount\nis gone");
     }
 }

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use client::{Client, ClientError};
 use types::ErrorKind;
 use wire::v1::{self, JobState};
-use wire::{Failure, InvalidMessage, JobName};
+use wire::{Failure, JobName};
 
 pub use self::describe::{status_line, value};
 use crate::commands::cluster::node_names::NodeNames;
@@ -169,19 +169,14 @@ pub fn check_outcome(job: &v1::Job) -> Result<(), CliError> {
     Err(CliError::Job { job: job.name.clone(), outcome, kind })
 }
 
-/// Returns the error for a job that lacks a valid `field`.
-fn malformed(field: &'static str) -> CliError {
-    ClientError::InvalidResponse { action: "read the job", source: InvalidMessage::Missing { field } }.into()
-}
-
 pub fn name(job: &v1::Job) -> Result<JobName, CliError> {
-    job.name.parse().map_err(|_| malformed("name"))
+    job.name.parse().map_err(|_| ClientError::missing("read the job", "name").into())
 }
 
 async fn or_newest(id: Option<JobName>, client: &Client) -> Result<JobName, CliError> {
     if let Some(id) = id {
         return Ok(id);
     }
-    let page = client.jobs_page(&v1::ListJobsRequest { page_size: 1, ..v1::ListJobsRequest::default() }).await?;
+    let page = client.jobs_page(v1::ListJobsRequest { page_size: 1, ..v1::ListJobsRequest::default() }).await?;
     name(page.jobs.first().ok_or_else(|| CliError::NoMatch { what: "jobs yet".to_owned() })?)
 }

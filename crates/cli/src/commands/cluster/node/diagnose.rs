@@ -42,7 +42,7 @@ pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut 
     }
     let rows: Vec<_> = report.criteria.iter().map(|criterion| (cells(criterion), Value::Null)).collect();
     invocation.output.table(&["CRITERION", "VALUE", "RANK"], &rows)?;
-    invocation.output.result(conclusion(&report, is_candidate), &Value::Null)
+    invocation.output.line(conclusion(&report, is_candidate))
 }
 
 fn rank(number: i32) -> Option<Rank> {

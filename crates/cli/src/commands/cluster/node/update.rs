@@ -22,7 +22,7 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let changes = v1::NodeLabels::from(arguments.labels);
     if changes == v1::NodeLabels::default() {
-        return Err(CliError::Usage { message: "specify a label to change, such as --location or --rank".to_owned() });
+        return Err(CliError::usage("specify a label to change, such as --location or --rank"));
     }
     let client = invocation.connect().await?;
     let names = NodeNames::fetch(&client).await?;

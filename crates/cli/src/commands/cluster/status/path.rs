@@ -11,7 +11,7 @@ use crate::invocation::Invocation;
 use crate::ui::text;
 
 pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliError> {
-    let path = FilePath::new(path).map_err(|error| CliError::Usage { message: error.to_string() })?.absolute();
+    let path = FilePath::new(path).map_err(CliError::usage)?.absolute();
     let name = printable(path.as_bytes());
     let path = path.as_bytes();
     let v1::DescribePathResponse { exists, policies } =

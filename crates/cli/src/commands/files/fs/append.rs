@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::{ClientError, FilePath, LastLink, Session};
 use serde_json::json;
-use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin, Outcome};
-use wire::InvalidMessage;
+use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin};
 
 use super::destination::Location;
 use super::{new_inode, path};
@@ -13,8 +12,6 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::transfer::read_stream;
 use crate::ui::text;
-
-const CREATE: &str = "create the file";
 
 /// Arguments of `fs append`.
 #[derive(Debug, Args)]
@@ -58,8 +55,5 @@ async fn create_file(session: &Session, path: &FilePath) -> Result<Lin, ClientEr
     path.check_new(FileKind::File)?;
     let Location { parent, name } = Location::find(session.client(), path).await?;
     let create = Create::new(parent, name, new_inode(FileKind::File, 0o644));
-    match session.execute_one(CREATE, Change::Create(create)).await? {
-        Outcome::Inode(created) => Ok(created.lin),
-        _ => Err(ClientError::InvalidResponse { action: CREATE, source: InvalidMessage::Missing { field: "inode" } }),
-    }
+    Ok(session.execute_on_inode("create the file", Change::Create(create)).await?.lin)
 }

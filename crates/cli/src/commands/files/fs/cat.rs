@@ -40,7 +40,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let path = path(text)?;
         let found = client.resolve(&path, LastLink::Follow, snapshot).await?;
         if found.kind == FileKind::Directory {
-            return Err(CliError::Usage { message: format!("{path} is a directory") });
+            return Err(CliError::usage(format!("{path} is a directory")));
         }
         let reader = client.read_file(found.lin, snapshot).await.map_err(CliError::at(&path))?;
         print(reader.within(start..start.saturating_add(length)), start, output).await.map_err(CliError::at(&path))

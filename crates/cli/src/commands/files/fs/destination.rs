@@ -41,12 +41,10 @@ impl Destination {
                 Ok(location.clone())
             }
             Self::Into(parent) => {
-                let missing = || CliError::Usage {
-                    message: "the source has no name: specify the full destination path".to_owned(),
-                };
+                let missing = || CliError::usage("the source has no name: specify the full destination path");
                 let source_name = source_name.ok_or_else(missing)?;
                 let name = Name::new(Bytes::copy_from_slice(source_name));
-                let name = name.map_err(|error| CliError::Usage { message: error.to_string() })?;
+                let name = name.map_err(CliError::usage)?;
                 Ok(Location { parent: *parent, name })
             }
         }
@@ -55,9 +53,9 @@ impl Destination {
     /// Fails if there are several sources and the destination is not a directory.
     pub fn check_count(&self, sources: usize) -> Result<(), CliError> {
         match self {
-            Self::Named(location, _) if sources > 1 => Err(CliError::Usage {
-                message: format!("{} is not a directory, but several sources were given", location.name),
-            }),
+            Self::Named(location, _) if sources > 1 => {
+                Err(CliError::usage(format!("{} is not a directory, but several sources were given", location.name)))
+            }
             _ => Ok(()),
         }
     }

@@ -8,6 +8,7 @@ use clap::Args;
 use client::{Client, FilePath, LastLink};
 use restore::{Existing, LocalTarget, RelativePath};
 use runtime::Tasks;
+use serde_json::json;
 use types::{FileKind, Name, SnapshotId};
 
 use super::{At, path, try_each_path};
@@ -18,6 +19,7 @@ use crate::ui::output::Output;
 use crate::ui::progress::Progress;
 use crate::ui::summary;
 use crate::ui::summary::add_warnings;
+use crate::ui::text;
 
 /// Arguments of `fs get`.
 #[derive(Debug, Args)]
@@ -37,7 +39,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let to = Path::new(to);
     if from.len() > 1 && !to.is_dir() {
         let message = format!("{} is not a directory, but several sources were given", to.display());
-        return Err(CliError::Usage { message });
+        return Err(CliError::usage(message));
     }
     let reading = arguments.at.open("fs get", invocation).await?;
     let client = reading.client.clone();
@@ -73,7 +75,7 @@ impl Get<'_> {
         let found = self.client.resolve(&source, LastLink::Follow, self.snapshot).await?;
         let is_directory = found.kind == FileKind::Directory;
         if is_directory && !self.recursive {
-            return Err(CliError::Usage { message: format!("{source} is a directory: use --recursive") });
+            return Err(CliError::usage(format!("{source} is a directory: use --recursive")));
         }
         let (dir, relative) = local_destination(self.to, &source, is_directory)?;
         let target = LocalTarget::open(&dir, Existing::Overwrite)?;
@@ -97,9 +99,9 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
     let text = to.as_os_str().as_bytes();
     if text.ends_with(b"/") || text.ends_with(b"/.") {
         let message = format!("{} is not an existing directory: create it, or remove the trailing slash", to.display());
-        return Err(CliError::Usage { message });
+        return Err(CliError::usage(message));
     }
-    let invalid = || CliError::Usage { message: format!("{} is not a valid file name", to.display()) };
+    let invalid = || CliError::usage(format!("{} is not a valid file name", to.display()));
     let name = to.file_name().ok_or_else(invalid)?;
     let name = Name::new(Bytes::copy_from_slice(name.as_bytes())).map_err(|_| invalid())?;
     let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -110,10 +112,9 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
 
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
     let mut line = format!("downloaded {}", summary::counts_line(report.copied));
-    let mut value = summary::counts_value(report.copied);
+    let mut value = text::merged(json!(report.copied), json!({ "failed": report.failed }));
     add_warnings(&report.warnings, &mut line, &mut value);
-    value.insert("failed".to_owned(), report.failed.into());
-    output.summary(line, &value.into())
+    output.summary(line, &value)
 }
 
 #[cfg(test)]

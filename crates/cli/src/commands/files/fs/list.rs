@@ -122,7 +122,7 @@ impl Lister<'_> {
             listing::print_header(path.as_bytes(), self.output)?;
             let mut subdirectories = Vec::new();
             self.directory(&path, lin, |path, lin| subdirectories.push((path, lin))).await?;
-            listing::print_footer(self.output)?;
+            self.output.line("")?;
             subdirectories.reverse();
             stack.append(&mut subdirectories);
         }

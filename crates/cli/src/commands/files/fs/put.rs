@@ -6,6 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use client::Session;
 use runtime::Tasks;
+use serde_json::json;
 use types::{Create, FileKind};
 
 use super::destination::{Destination, Location};
@@ -87,7 +88,7 @@ impl Put {
         match (is_directory(source)?, self.recursive) {
             (true, false) => {
                 let message = format!("{} is a directory: use --recursive", source.display());
-                return Err(CliError::Usage { message });
+                return Err(CliError::usage(message));
             }
             (true, true) => put_directory(&mut self.upload, source, &self.destination).await?,
             (false, _) => {
@@ -139,11 +140,10 @@ fn is_directory(path: &Path) -> Result<bool, CliError> {
 
 fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
     let mut line = format!("uploaded {}", summary::counts_line(report.copied));
-    let mut value = summary::counts_value(report.copied);
-    value.insert("changed_while_read".to_owned(), report.changed.into());
-    value.insert("failed".to_owned(), report.failed.into());
+    let value =
+        text::merged(json!(report.copied), json!({ "changed_while_read": report.changed, "failed": report.failed }));
     if report.changed > 0 {
         line.push_str(&format!("; {} changed while being read", text::count(report.changed, "file", "files")));
     }
-    output.summary(line, &value.into())
+    output.summary(line, &value)
 }

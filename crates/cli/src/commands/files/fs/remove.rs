@@ -29,19 +29,12 @@ pub struct Arguments {
     force: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Depth {
-    One,
-    Tree,
-}
-
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let depth = if arguments.recursive { Depth::Tree } else { Depth::One };
     let session = invocation.open_session().await?;
     for_each_path(&arguments.paths, invocation.output.format(), async |text| {
         match Target::find(session.client(), text).await {
             Err(error) if arguments.force && error.exit() == ErrorKind::NotFound.into() => Ok(()),
-            target => remove(&session, &invocation.tasks, target?, depth).await,
+            target => remove(&session, &invocation.tasks, target?, arguments.recursive).await,
         }
     })
     .await?;
@@ -63,15 +56,13 @@ impl Target {
     }
 }
 
-async fn remove(session: &Session, tasks: &Tasks, target: Target, depth: Depth) -> Result<(), CliError> {
+async fn remove(session: &Session, tasks: &Tasks, target: Target, recursive: bool) -> Result<(), CliError> {
     let Target { path, location: Location { parent, name }, found } = target;
     let mut remover = Remover { session, tasks, changes: Vec::new() };
-    match (found.kind, depth) {
-        (FileKind::Directory, Depth::Tree) => {
-            remover.tree(found.lin, parent, name).await.map_err(CliError::at(&path))?
-        }
-        (FileKind::Directory, Depth::One) => {
-            return Err(CliError::Usage { message: format!("{path} is a directory: use --recursive") });
+    match found.kind {
+        FileKind::Directory if recursive => remover.tree(found.lin, parent, name).await.map_err(CliError::at(&path))?,
+        FileKind::Directory => {
+            return Err(CliError::usage(format!("{path} is a directory: use --recursive")));
         }
         _ => remover.add(Change::Remove { parent, name, expect: Removal::NotDirectory }).await?,
     }

@@ -46,7 +46,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 
 async fn exchange(paths: &[OsString], invocation: &mut Invocation) -> Result<(), CliError> {
     let [one, other] = paths else {
-        return Err(CliError::Usage { message: "--exchange requires exactly two paths".to_owned() });
+        return Err(CliError::usage("--exchange requires exactly two paths"));
     };
     let session = invocation.open_session().await?;
     let one = path(one)?;

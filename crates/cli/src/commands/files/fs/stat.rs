@@ -11,6 +11,7 @@ use super::{At, for_each_path, path};
 use crate::commands::files::placement::{explanation_lines, explanation_value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::listing::file_value;
 use crate::ui::text;
 
 /// Arguments of `fs stat`.
@@ -35,16 +36,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let mut value = value(&path, &inode);
         let tiering = client.file_tiering(found.lin, snapshot).await?;
         lines.extend(tiering_lines(&tiering));
-        if let Some(object) = value.as_object_mut() {
-            object.insert("tiered_bytes".to_owned(), tiering.tiered_bytes.into());
-            object.insert("pinned".to_owned(), tiering.pinned.into());
-        }
+        value = text::merged(value, json!({ "tiered_bytes": tiering.tiered_bytes, "pinned": tiering.pinned }));
         match client.explain(found.lin, snapshot).await {
             Ok(placement) => {
                 lines.extend(explanation_lines(&placement));
-                if let Some(object) = value.as_object_mut() {
-                    object.insert("placement".to_owned(), explanation_value(&placement));
-                }
+                value = text::merged(value, json!({ "placement": explanation_value(&placement) }));
             }
             // The clients of exports may not see the cluster's nodes.
             Err(error) if error.kind() == ErrorKind::Denied => {}
@@ -62,25 +58,11 @@ fn tiering_lines(tiering: &wire::v1::FileTiering) -> impl Iterator<Item = String
 }
 
 fn value(path: &FilePath, inode: &Inode) -> Value {
-    let mut value = text::attributes(&inode.attributes);
-    let xattr = |(name, value): &(bytes::Bytes, bytes::Bytes)| {
-        let value = BASE64_STANDARD.encode(value);
-        json!({ "name": text::name(name), "value_base64": value })
-    };
-    if let Some(object) = value.as_object_mut() {
-        object.insert("path".to_owned(), text::name(path.as_bytes()));
-        object.insert("xattrs".to_owned(), inode.xattrs.iter().map(xattr).collect());
-        if inode.attributes.kind == FileKind::Symlink {
-            object.insert("target".to_owned(), text::name(&inode.target));
-        }
-        if let Some(time) = inode.last_access {
-            object.insert("last_read".to_owned(), text::exact_time(time).into());
-        }
-        if let Some(device) = inode.device {
-            object.insert("device".to_owned(), device.to_string().into());
-        }
-    }
-    value
+    let xattr = |(name, value): &(bytes::Bytes, bytes::Bytes)| json!({ "name": text::name(name), "value_base64": BASE64_STANDARD.encode(value) });
+    let target = (inode.attributes.kind == FileKind::Symlink).then_some(&inode.target[..]);
+    let mut fields = vec![("xattrs", inode.xattrs.iter().map(xattr).collect::<Value>())];
+    fields.extend(inode.last_access.map(|time| ("last_read", text::exact_time(time).into())));
+    text::merged(file_value(path.as_bytes(), &inode.attributes, target, inode.device), Value::from_iter(fields))
 }
 
 fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use types::Timestamp;
 use wire::v1;
 
-use crate::commands::find_site;
 use crate::error::CliError;
 use crate::ui::output::{Output, notify};
 use crate::ui::text;
@@ -28,7 +27,7 @@ impl Arguments {
     /// Prints what is readable, but then fails if anything is not, so that the list is not mistaken for complete.
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
         let sites = match &self.site {
-            Some(name) => vec![find_site(client, name).await?],
+            Some(name) => vec![client.get_site(name).await?],
             // The nodes have no keys for a site until it is adopted.
             None => client.sites().await?.into_iter().filter(|site| !site.awaits_adoption()).collect(),
         };

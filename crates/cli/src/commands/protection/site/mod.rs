@@ -18,7 +18,7 @@ use wire::v1;
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
 use crate::commands::cluster::node_names::NodeNames;
-use crate::commands::{examples, find_site};
+use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -111,7 +111,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], &rows)
         }
         Command::Show { name } => {
-            let site = find_site(&invocation.connect().await?, &name).await?;
+            let site = invocation.connect().await?.get_site(&name).await?;
             invocation.output.record(&value(&site))
         }
         Command::Test { name } => test(&name, invocation).await,
@@ -161,7 +161,7 @@ pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &Site
     let url: site::Location = site.url.parse()?;
     if url != spec.url.parse()? {
         let message = format!("site {:?} is at {url}, and its URL cannot change: add another site", site.name);
-        return Err(CliError::Usage { message });
+        return Err(CliError::usage(message));
     }
     let credentials =
         if options.specifies_credentials() { options.credentials(&url)? } else { options.proxy_credentials() };
@@ -192,7 +192,7 @@ async fn send_update(
 
 async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let site = find_site(&client, name).await?;
+    let site = client.get_site(name).await?;
     let spec = options.amend(SiteSpec::from(&site))?;
     let changed = spec != SiteSpec::from(&site);
     // Tuning a site must not swap its restricted key for whatever is in the admin's shell.
@@ -201,7 +201,7 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
         if credentials.identity == Some(Identity::Ambient) {
             let message = "nothing to update: no setting changes, and the environment has no credentials (see \
                            --credentials-file and --instance-role)";
-            return Err(CliError::Usage { message: message.to_owned() });
+            return Err(CliError::usage(message));
         }
         send_update(&client, &site, spec, &credentials).await?
     } else {
@@ -235,12 +235,12 @@ fn initial_objects(repository: RepositoryId, cluster: ClusterId, keys: KeyObject
 
 async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {
     let text = client.status().await?.cluster;
-    text.parse().map_err(|_| CliError::Usage { message: "the node does not belong to a cluster yet".to_owned() })
+    text.parse().map_err(|_| CliError::usage("the node does not belong to a cluster yet"))
 }
 
 async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let site = find_site(&client, name).await?;
+    let site = client.get_site(name).await?;
     let uses = |policy: &Policy| policy.spec.sites.contains(&site.id).then(|| policy.spec.name.clone());
     let policies: Vec<_> = client.policies().await?.iter().filter_map(uses).collect();
     if !policies.is_empty() {
@@ -253,7 +253,7 @@ async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError>
 
 async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let site = find_site(&client, name).await?;
+    let site = client.get_site(name).await?;
     let tests = client.test_site(site.id).await?;
     let names = NodeNames::fetch(&client).await.unwrap_or_default();
     let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &names), test_value(test))).collect();

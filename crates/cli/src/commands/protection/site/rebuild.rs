@@ -14,7 +14,6 @@ use wire::v1;
 
 use super::SiteOptions;
 use crate::commands::cluster::job;
-use crate::commands::find_site;
 use crate::commands::recovery::repo::open::read_kit;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -59,14 +58,14 @@ pub struct Adopt {
 impl Rebuild {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
-        let started = client.rebuild_site(&self.request(&client).await?).await?;
+        let started = client.rebuild_site(self.request(&client).await?).await?;
         Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
         let name = &self.name;
-        let site = find_site(client, &self.name).await?;
-        let usage = |message| Err(CliError::Usage { message });
+        let site = client.get_site(&self.name).await?;
+        let usage = |message| Err(CliError::usage(message));
         if site.awaits_adoption() {
             return usage(format!(
                 "site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE` first"
@@ -129,14 +128,14 @@ impl Adopt {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let Self { name, kit, credentials_file, profile, instance_role } = self;
         let client = invocation.connect().await?;
-        let site = find_site(&client, &name).await?;
+        let site = client.get_site(&name).await?;
         let found = read_kit(&kit)?.repository;
         if site.repository != found {
-            return Err(CliError::Usage { message: format!("{} is not the kit of site {name}", kit.display()) });
+            return Err(CliError::usage(format!("{} is not the kit of site {name}", kit.display())));
         }
         adopt(&client, &kit, SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() })
             .await?;
-        let site = find_site(&client, &name).await?;
+        let site = client.get_site(&name).await?;
         let line = format!("this cluster owns site {name} as generation {}", site.generation);
         invocation.output.result(line, &super::value(&site))
     }

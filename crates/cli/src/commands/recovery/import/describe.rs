@@ -5,7 +5,7 @@ use restore::Counts;
 use serde_json::{Value, json};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 
-use crate::ui::summary::{counts_line, counts_value};
+use crate::ui::summary::counts_line;
 use crate::ui::text;
 
 fn destination(job: &RestoreJob) -> String {
@@ -44,7 +44,7 @@ pub fn fence_note(job: &RestoreJob) -> Option<String> {
 }
 
 fn interval(source: &v1::RestoreSource) -> Option<String> {
-    source.interval.and_then(|time| time.try_into().ok()).map(text::exact_time)
+    text::time_of(source.interval).map(text::exact_time)
 }
 
 /// Describes the result of a job, if it has restored what it could.
@@ -74,7 +74,7 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
         }
         number => format!("adopted the repository as generation {number}; the old cluster is fenced at {}", job.url),
     }];
-    let saved = job.configuration_time.and_then(|time| time.try_into().ok()).map(text::exact_time);
+    let saved = text::time_of(job.configuration_time).map(text::exact_time);
     notes.extend(saved.map(|time| {
         format!(
             "the configuration is as of {time}, and later changes are lost: review `holdfast export list`, `policy list` \
@@ -94,24 +94,21 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
 pub fn value(job: &RestoreJob) -> Value {
     let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
-    let time = |time: Option<v1::Timestamp>| time.and_then(|time| time.try_into().ok()).map(text::exact_time);
-    let mut value = counts_value(copied(job.restored));
-    let fields = [
-        ("url", json!(job.url)),
-        ("destination", json!(matches!(job.scope, Some(restore_job::Scope::Path(_))).then(|| destination(job)))),
-        ("sources", job.sources.iter().map(source).collect()),
-        ("total", counts_value(copied(job.total)).into()),
-        ("by_node", by_node.collect()),
-        ("failed", json!(job.failed)),
-        ("failures", json!(job.failures)),
-        ("warnings", json!(job.warnings)),
-        ("problem", json!(Some(&job.problem).filter(|problem| !problem.is_empty()))),
-        ("generation", json!(Some(job.generation).filter(|generation| *generation > 0))),
-        ("archived_objects", json!(job.archived_objects)),
-        ("tiered_bytes", json!(job.tiered_bytes)),
-        ("configuration_time", json!(time(job.configuration_time))),
-        ("incomplete", json!(job.incomplete)),
-    ];
-    value.extend(fields.map(|(name, field)| (name.to_owned(), field)));
-    value.into()
+    let fields = json!({
+        "url": job.url,
+        "destination": matches!(job.scope, Some(restore_job::Scope::Path(_))).then(|| destination(job)),
+        "sources": job.sources.iter().map(source).collect::<Value>(),
+        "total": copied(job.total),
+        "by_node": by_node.collect::<Value>(),
+        "failed": job.failed,
+        "failures": job.failures,
+        "warnings": job.warnings,
+        "problem": Some(&job.problem).filter(|problem| !problem.is_empty()),
+        "generation": Some(job.generation).filter(|generation| *generation > 0),
+        "archived_objects": job.archived_objects,
+        "tiered_bytes": job.tiered_bytes,
+        "configuration_time": text::time_of(job.configuration_time).map(text::exact_time),
+        "incomplete": job.incomplete,
+    });
+    text::merged(json!(copied(job.restored)), fields)
 }

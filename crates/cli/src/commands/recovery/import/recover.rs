@@ -109,8 +109,10 @@ fn renew_kit(
         check_kit_path(&target)?;
     }
     let renewed = RecoveryKit { url: to_kit_url(&request.url, &settings), ..kit };
-    Files::real().write_atomic(&target, renewed.to_text().as_bytes(), KIT_MODE).map_err(|error| CliError::Usage {
-        message: format!("cannot write a recovery kit for the new location: {error}; choose a file with --new-kit"),
+    Files::real().write_atomic(&target, renewed.to_text().as_bytes(), KIT_MODE).map_err(|error| {
+        CliError::usage(format!(
+            "cannot write a recovery kit for the new location: {error}; choose a file with --new-kit"
+        ))
     })?;
     let file = file.display();
     let target = target.display();

@@ -63,5 +63,5 @@ async fn find_file(backup: &Backup, path: &[u8]) -> Result<(Lin, u64), CliError>
         FileKind::Symlink => format!("symbolic link to {}", printable(&inode.target)),
         kind => text::kind(kind).to_owned(),
     };
-    Err(CliError::Usage { message: format!("{} is a {kind}", printable(path)) })
+    Err(CliError::usage(format!("{} is a {kind}", printable(path))))
 }

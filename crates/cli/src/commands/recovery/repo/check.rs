@@ -88,14 +88,11 @@ impl Arguments {
 }
 
 fn finding_value(finding: &Finding) -> Value {
-    let mut value = json!({ "name": finding.name(), "message": finding.reason() });
-    if let (Finding::Rows(rows), Some(object)) = (finding, value.as_object_mut()) {
-        object.insert("backups".to_owned(), json!({ "first": rows.first, "last": rows.last }));
-        object.insert("table".to_owned(), json!(rows.table.name()));
-        object.insert("lin".to_owned(), json!(rows.lin));
-        object.insert("path".to_owned(), rows.path.as_deref().map_or(Value::Null, text::name));
-    }
-    value
+    let value = json!({ "name": finding.name(), "message": finding.reason() });
+    let Finding::Rows(rows) = finding else { return value };
+    let backups = json!({ "first": rows.first, "last": rows.last });
+    let path = rows.path.as_deref().map(text::name);
+    text::merged(value, json!({ "backups": backups, "table": rows.table.name(), "lin": rows.lin, "path": path }))
 }
 
 fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -114,16 +111,15 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
         0 => "no errors".to_owned(),
         found => text::count(*found, "error", "errors"),
     };
-    let counts = [
+    // A zero count usually means that this kind of check does not read such items.
+    let mut counts = text::nonzero_counts(&[
         (*backups, "backup", "backups"),
         (*intervals, "journal interval", "journal intervals"),
         (*runs, "table file", "table files"),
         (*rows, "row", "rows"),
         (*blocks, "block", "blocks"),
-    ];
-    // A zero count usually means that this kind of check does not read such items.
-    let counts = counts.into_iter().filter(|&(count, ..)| count > 0).chain([(*objects, "object", "objects")]);
-    let counts: Vec<_> = counts.map(|(count, one, many)| text::count(count, one, many)).collect();
+    ]);
+    counts.push(text::count(*objects, "object", "objects"));
     let line = format!("checked {}: {errors}", counts.join(", "));
     invocation.output.result(line, &value)
 }

@@ -62,7 +62,7 @@ impl Arguments {
                 Some(kit) => Some(site_of_kit(session.client(), kit).await?.0),
                 None => Box::pin(options.named_site()).await?,
             };
-            let site = site.ok_or_else(|| CliError::Usage { message: "a drill needs --kit or --site".to_owned() })?;
+            let site = site.ok_or_else(|| CliError::usage("a drill needs --kit or --site"))?;
             let tasks = &invocation.tasks;
             let output = &invocation.output;
             let failures = Vec::new();

@@ -53,13 +53,9 @@ fn show(version: &FileVersion<'_>, width: usize, output: &mut Output) -> Result<
     let path = path.absolute();
     let attributes = inode.attributes(*lin);
     if output.format() == Format::Json {
-        let mut value = text::attributes(&attributes);
         let numbers: Vec<_> = backups.iter().map(|backup| backup.epoch).collect();
-        let more = [("path", text::name(&path)), ("policy", json!(last.policy)), ("backups", json!(numbers))];
-        if let Some(object) = value.as_object_mut() {
-            object.extend(more.map(|(key, value)| (key.to_owned(), value)));
-        }
-        return output.result("", &value);
+        let more = json!({ "path": text::name(&path), "policy": last.policy, "backups": numbers });
+        return output.result("", &text::merged(text::attributes(&attributes), more));
     }
     let columns =
         format!("{:width$} {:>9}  {}", last.policy, span(first, last), text::long(&attributes, inode.device()));

@@ -124,7 +124,7 @@ async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
     }
     let Some((first, _)) = old.first() else {
         let message = "a kit does not say which passphrase to change: use `repo key create` and `repo key delete`";
-        return Err(CliError::Usage { message: message.to_owned() });
+        return Err(CliError::usage(message));
     };
     new.label = new.label.take().or_else(|| first.object.label.clone());
     let id = new.add_to(&repository).await?.id;
@@ -138,7 +138,7 @@ async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
 async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> Result<(), CliError> {
     let (repository, keys) = open(options, output).await?;
     let (matching, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.id.starts_with(id));
-    let usage = |message: String| Err(CliError::Usage { message });
+    let usage = |message: String| Err(CliError::usage(message));
     match &matching[..] {
         [] => Err(CliError::NotFound { what: "passphrase", name: id.to_owned() }),
         [(_, true)] if others.iter().all(|(_, is_current)| !is_current) => {

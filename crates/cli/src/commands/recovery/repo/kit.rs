@@ -8,7 +8,6 @@ use runtime::Files;
 use serde_json::json;
 
 use super::open::{open_site, read_kit, warn_about_damage};
-use crate::commands::find_site;
 use crate::commands::protection::site::AccessOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -41,7 +40,7 @@ impl Arguments {
         match (self.verify, self.site, self.output) {
             (Some(file), ..) => verify(&file, &self.access, invocation).await,
             (None, Some(site), Some(output)) => export(&site, &output, &self.passphrase, invocation).await,
-            _ => Err(CliError::Usage { message: "specify a site and --output, or --verify".to_owned() }),
+            _ => Err(CliError::usage("specify a site and --output, or --verify")),
         }
     }
 }
@@ -63,13 +62,13 @@ pub async fn export(
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let site = find_site(&client, name).await?;
+    let site = client.get_site(name).await?;
     check_kit_path(output)?;
     let keys = key_objects(&client, &site).await?;
     let unlock = Unlock::Passphrase(passphrase.read(Prompt::Once).await?);
     let repository = open_registered(&site, &keys, unlock).await?;
     warn_about_damage(&repository, &invocation.output);
-    let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
+    let missing = || CliError::usage("the repository was opened without its private key");
     let private = repository.private_key().cloned().ok_or_else(missing)?;
     let kit = RecoveryKit {
         url: site::settings::to_kit_url(&site.url, &site.settings),

@@ -89,15 +89,13 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
             }
         }
     }
-    let usage = |message: &str| CliError::Usage { message: message.to_owned() };
     let newest = sites::newest_backup(&backups);
     let Some((best, (index, source))) = newest.and_then(|newest| backups.get(newest).zip(found.get(newest))) else {
-        return Err(
-            failure.unwrap_or_else(|| usage("--backup is a number at the first kit's site: give another first"))
-        );
+        return Err(failure
+            .unwrap_or_else(|| CliError::usage("--backup is a number at the first kit's site: give another first")));
     };
     if backups.iter().any(|info| info.policy != best.policy) {
-        return Err(usage("the repositories have backups of several policies: choose one with --policy"));
+        return Err(CliError::usage("the repositories have backups of several policies: choose one with --policy"));
     }
     let mut sources = vec![source.clone()];
     for site in opened.iter().filter(|site| site.index != *index) {
@@ -134,13 +132,13 @@ pub async fn newest_site(
     let describe = |Newest { policy, kit, time }: &Newest| {
         format!("policy {policy} is newest at {kit} ({})", text::exact_time(*time))
     };
-    let choice = sites::newest_site(&candidates).map_err(|error| CliError::Usage {
-        message: format!(
+    let choice = sites::newest_site(&candidates).map_err(|error| {
+        CliError::usage(format!(
             "{error}: {}. Run `holdfast cluster recover --kit {}`, then for the other policies `holdfast restore --kit \
              KIT --policy NAME --to-cluster PATH` and `holdfast site adopt`",
             error.newest.iter().map(describe).collect::<Vec<_>>().join("; "),
             error.best
-        ),
+        ))
     })?;
     let mut chosen = 0;
     if let Some(Choice { index, behind }) = choice

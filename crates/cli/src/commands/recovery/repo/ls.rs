@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use client::printable;
-use repo::{Backup, RootRecord};
+use repo::Backup;
 use types::{FileKind, Lin};
 
 use super::open::BackupOptions;
@@ -35,48 +35,33 @@ struct Lister<'a> {
     style: Style,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Depth {
-    One,
-    Tree,
-}
-
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (_, backup) = self.source.open(&invocation.output).await?;
         let style = if self.long { Style::Long } else { Style::Short };
-        let depth = if self.recursive { Depth::Tree } else { Depth::One };
         let mut lister = Lister { backup, output: &mut invocation.output, style };
         if self.paths.is_empty() {
-            return lister.roots(lister.backup.info().roots.clone()).await;
+            for root in lister.backup.info().roots.clone() {
+                lister.show(&root.path, &root.path, root.lin).await?;
+            }
         }
         for path in &self.paths {
             let path = path.as_bytes();
             let lin = lookup(&lister.backup, path).await?;
-            lister.path(path, lin, depth).await?;
+            lister.path(path, lin, self.recursive).await?;
         }
         Ok(())
     }
 }
 
 impl Lister<'_> {
-    async fn roots(&mut self, roots: Vec<RootRecord>) -> Result<(), CliError> {
-        for root in roots {
-            self.show(&root.path, &root.path, root.lin).await?;
-        }
-        Ok(())
-    }
-
     /// Lists a directory, or shows a single file.
-    async fn path(&mut self, path: &[u8], lin: Lin, depth: Depth) -> Result<(), CliError> {
+    async fn path(&mut self, path: &[u8], lin: Lin, recursive: bool) -> Result<(), CliError> {
         let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
         if record.is_some_and(|record| record.kind != FileKind::Directory) {
             return self.show(path, path, lin).await.map(drop);
         }
-        match depth {
-            Depth::One => self.directory(path, lin).await.map(drop),
-            Depth::Tree => self.tree(path, lin).await,
-        }
+        if recursive { self.tree(path, lin).await } else { self.directory(path, lin).await.map(drop) }
     }
 
     /// Lists depth first, so that memory holds only the directories along one path and their siblings.
@@ -85,7 +70,7 @@ impl Lister<'_> {
         while let Some((path, lin)) = stack.pop() {
             listing::print_header(&path, self.output)?;
             let mut subdirectories = self.directory(&path, lin).await?;
-            listing::print_footer(self.output)?;
+            self.output.line("")?;
             subdirectories.reverse();
             stack.append(&mut subdirectories);
         }

@@ -13,7 +13,6 @@ use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
-use crate::commands::find_site;
 use crate::commands::protection::site::{AccessOptions, SiteOptions, site_of_kit};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
@@ -82,7 +81,7 @@ impl SiteSelector {
     pub async fn find(&self, client: &Client) -> Result<types::Site, CliError> {
         match &self.kit {
             Some(kit) => Ok(site_of_kit(client, kit).await?.0),
-            None => find_site(client, self.site.as_deref().unwrap_or_default()).await,
+            None => Ok(client.get_site(self.site.as_deref().unwrap_or_default()).await?),
         }
     }
 }
@@ -127,7 +126,7 @@ impl RepositoryOptions {
             return Ok(vec![self.clone()]);
         }
         if self.url.is_some() || self.at_commit.is_some() {
-            return Err(CliError::Usage { message: "--url and --at-commit apply to a single --kit".to_owned() });
+            return Err(CliError::usage("--url and --at-commit apply to a single --kit"));
         }
         let alone = |(index, kit): (usize, &PathBuf)| Self {
             kit: vec![kit.clone()],
@@ -140,7 +139,7 @@ impl RepositoryOptions {
     /// Returns the path of the kit, if there is one.
     pub fn kit(&self) -> Result<Option<&Path>, CliError> {
         if self.kit.len() > 1 {
-            return Err(CliError::Usage { message: "this command takes a single --kit".to_owned() });
+            return Err(CliError::usage("this command takes a single --kit"));
         }
         Ok(self.kit.first().map(PathBuf::as_path))
     }
@@ -151,7 +150,7 @@ impl RepositoryOptions {
         let SelectedCluster { socket, context, config } = self.cluster.clone();
         let endpoints = ClusterOptions { socket, context, config }.endpoints()?;
         let client = Client::connect(client::Options::new(endpoints, Tasks::new("site lookup"))).await?;
-        find_site(&client, name).await.map(Some)
+        Ok(Some(client.get_site(name).await?))
     }
 
     /// Returns the URL of `--url` or `--site`.
@@ -177,7 +176,7 @@ impl RepositoryOptions {
     pub async fn site(&self) -> Result<Site, CliError> {
         let in_kit = self.kit()?.map(read_kit).transpose()?.map(|kit| kit.url);
         let url = self.given_url().await?.or_else(|| in_kit.clone());
-        let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit, --site or --url".to_owned() })?;
+        let url = url.ok_or_else(|| CliError::usage("specify --kit, --site or --url"))?;
         open_site(&url, in_kit.as_deref(), &self.access).await
     }
 
@@ -214,11 +213,11 @@ impl RepositoryOptions {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
             let message =
                 "--at-commit and --version-at apply only to restores into a local directory; see --at".to_owned();
-            return Err(CliError::Usage { message });
+            return Err(CliError::usage(message));
         }
         let kit = self.kit()?.map(read_kit).transpose()?;
         let in_kit = kit.as_ref().map(|kit| kit.url.as_str());
-        let usage = || CliError::Usage { message: "specify --kit, --site or --url".to_owned() };
+        let usage = || CliError::usage("specify --kit, --site or --url");
         let url = self.given_url().await?;
         let (location, settings) = locate(url.as_deref().or(in_kit).ok_or_else(usage)?, in_kit, &self.access)?;
         let (repository, private) = match key.or(kit.map(|kit| (kit.repository, kit.private))) {
@@ -275,14 +274,9 @@ impl BackupOptions {
         self.backup.epoch.is_some()
     }
 
-    /// Connects to the repository's site.
-    pub async fn site(&self) -> Result<Site, CliError> {
-        self.repository.site().await
-    }
-
     /// Opens the repository and the backup, warning about any damage found.
     pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
-        self.open_at(&self.site().await?, output).await
+        self.open_at(&self.repository.site().await?, output).await
     }
 
     /// Returns whether a time was asked for.
@@ -348,7 +342,7 @@ impl BackupSelector {
             let policies = Vec::from_iter(policies).join(", ");
             let message =
                 format!("the repository has backups of several policies: choose one with --policy ({policies})");
-            return Err(CliError::Usage { message });
+            return Err(CliError::usage(message));
         }
         matching.pop().cloned().ok_or_else(|| self.not_found())
     }

@@ -106,7 +106,6 @@ fn parse_interval(input: &str) -> Result<u64, String> {
     if input == "never" {
         return Ok(0);
     }
-    let span = input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
-    let seconds = span.ok().and_then(|duration| u64::try_from(duration.as_secs()).ok()).filter(|seconds| *seconds > 0);
+    let seconds = text::parse_duration(input).ok().map(|duration| duration.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "expected an interval such as 12h or 7d, or never".to_owned())
 }

@@ -133,13 +133,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Update(settings) => settings,
         Command::Invoice { owner, month, layout } => {
             let request = v1::InvoicesRequest { month: month.unwrap_or_default(), owner: owner.unwrap_or_default() };
-            let list = client.invoices(&request).await?;
+            let list = client.invoices(request).await?;
             warn_if_disabled(format, list.period.as_ref().is_some_and(|period| period.enabled));
             return render::invoices(output, layout_of(layout), &list);
         }
         Command::Payout { lender, month, layout } => {
             let request = v1::PayoutsRequest { month: month.unwrap_or_default(), lender: lender.unwrap_or_default() };
-            let list = client.payouts(&request).await?;
+            let list = client.payouts(request).await?;
             warn_if_disabled(format, list.period.as_ref().is_some_and(|period| period.enabled));
             return render::payouts(output, layout_of(layout), &list);
         }
@@ -152,12 +152,12 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     if let Some(currency) = settings.currency.as_deref().filter(|_| !settings.relabel) {
         check_currency(&client, currency).await?;
     }
-    render::settings(output, &client.configure_billing(&settings.request()).await?)
+    render::settings(output, &client.configure_billing(settings.request()).await?)
 }
 
 /// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
 async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
-    let period = match client.invoices(&v1::InvoicesRequest::default()).await {
+    let period = match client.invoices(v1::InvoicesRequest::default()).await {
         Err(error) if error.code() == code::BILLING_DISABLED => None,
         list => list?.period,
     };
@@ -168,7 +168,7 @@ async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
                  of the month and enable it with the new currency in the next, or use --relabel to turn each amount \
                  so far into the same number of {new}"
             );
-            Err(CliError::Usage { message })
+            Err(CliError::usage(message))
         }
         _ => Ok(()),
     }

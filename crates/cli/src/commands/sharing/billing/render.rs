@@ -44,10 +44,10 @@ fn statement(
             });
             output.result(&value, &value)
         }
-        Layout::Table if values.is_empty() => line(output, &format!("no {what} for {month}: nothing has been metered")),
+        Layout::Table if values.is_empty() => output.line(format!("no {what} for {month}: nothing has been metered")),
         Layout::Table => {
             let state = if closed { "closed".to_owned() } else { format!("open, as of {until}") };
-            line(output, &format!("{what} for {month} ({state}), in {currency}\n"))?;
+            output.line(format!("{what} for {month} ({state}), in {currency}\n"))?;
             table(output, &sheet.condensed())?;
             if closed || !enabled { Ok(()) } else { output.summary(format!("\n{LEGEND}"), &Value::Null) }
         }
@@ -66,9 +66,9 @@ pub fn prices(output: &mut Output, layout: Layout, list: &v1::PriceList, only_no
         (Layout::Table, true) => table(output, &notices),
         (Layout::Table, false) => {
             let mode = if list.automatic { "follow the capacity" } else { "are fixed" };
-            line(output, &format!("prices and rates are per GB and month; unit prices {mode}\n"))?;
+            output.line(format!("prices and rates are per GB and month; unit prices {mode}\n"))?;
             table(output, &Sheet::prices(list))?;
-            line(output, "")?;
+            output.line("")?;
             notices.rows.truncate(RECENT_NOTICES);
             table(output, &notices)
         }
@@ -85,10 +85,6 @@ pub fn settings(output: &mut Output, list: &v1::PriceList) -> Result<(), CliErro
         "billing is off; `holdfast billing update --enable` starts it".to_owned()
     };
     output.summary(summary, &prices_value(list))
-}
-
-fn line(output: &mut Output, text: &str) -> Result<(), CliError> {
-    output.result(text, &Value::Null)
 }
 
 fn table(output: &mut Output, sheet: &Sheet) -> Result<(), CliError> {

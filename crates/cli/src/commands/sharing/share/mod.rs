@@ -120,7 +120,7 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
         let id = &share.id;
         print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
     }
-    output.result(&url, &with(value(&share), [("url", json!(url))]))
+    output.result(&url, &text::merged(value(&share), json!({ "url": url })))
 }
 
 /// Other commands resolve a relative path from the root. Here, `.` typed inside a mount would then publish everything.
@@ -132,7 +132,7 @@ fn absolute_path(path: OsString) -> Result<FilePath, CliError> {
         return Ok(absolute);
     }
     let message = format!("cannot share {}: give its absolute path in the cluster, such as /photos", printable(&given));
-    Err(CliError::Usage { message })
+    Err(CliError::usage(message))
 }
 
 fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
@@ -145,8 +145,8 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
         lines.push(format!("slot:      {} a day, credited to user {}", slot.price, share.owner));
     }
-    let tables = [("contents", table_value(&share.contents)), ("regions", table_value(&share.regions))];
-    output.result(lines.join("\n"), &with(value(share), tables))?;
+    let tables = json!({ "contents": table_value(&share.contents), "regions": table_value(&share.regions) });
+    output.result(lines.join("\n"), &text::merged(value(share), tables))?;
     if output.format() == Format::Json {
         return Ok(());
     }
@@ -175,17 +175,17 @@ fn count_cells(counts: v1::AccessCounts) -> Vec<String> {
 }
 
 fn value(share: &v1::Share) -> Value {
-    let link = [
-        ("id", json!(share.id)),
-        ("path", text::name(&share.path)),
-        ("creator", json!(share.creator)),
-        ("owner", json!(share.owner)),
-        ("state", json!(share.state().name())),
-        ("created", json!(time(share.created))),
-        ("expires", json!(time(share.expires))),
-        ("slot", json!(share.slot.as_ref().map(slot::value))),
-    ];
-    with(counts_value(share.total.unwrap_or_default()), link)
+    let link = json!({
+        "id": share.id,
+        "path": text::name(&share.path),
+        "creator": share.creator,
+        "owner": share.owner,
+        "state": share.state().name(),
+        "created": time(share.created),
+        "expires": time(share.expires),
+        "slot": share.slot.as_ref().map(slot::value),
+    });
+    text::merged(counts_value(share.total.unwrap_or_default()), link)
 }
 
 fn counts_value(v1::AccessCounts { views, downloads, bytes }: v1::AccessCounts) -> Value {
@@ -194,14 +194,6 @@ fn counts_value(v1::AccessCounts { views, downloads, bytes }: v1::AccessCounts) 
 
 fn table_value(table: &BTreeMap<String, v1::AccessCounts>) -> Value {
     Value::Object(table.iter().map(|(key, counts)| (key.clone(), counts_value(*counts))).collect())
-}
-
-/// Adds fields to an object.
-fn with<const N: usize>(mut value: Value, fields: [(&str, Value); N]) -> Value {
-    if let Some(object) = value.as_object_mut() {
-        object.extend(fields.map(|(key, field)| (key.to_owned(), field)));
-    }
-    value
 }
 
 fn time(time: Option<v1::Timestamp>) -> Option<String> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use types::Timestamp;
 use wire::v1;
 
-use super::{Link, counts_value, table_value, time, with};
+use super::{Link, counts_value, table_value, time};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -122,16 +122,16 @@ fn cells(slot: &v1::Slot) -> Vec<String> {
 }
 
 pub fn value(slot: &v1::Slot) -> Value {
-    let offer = [
-        ("id", json!(slot.id)),
-        ("title", json!(slot.title)),
-        ("price", json!(slot.price)),
-        ("offered", json!(slot.offered)),
-        ("expires", json!(time(slot.expires))),
-        ("regions", table_value(&slot.regions)),
-        ("bookings", Value::Array(slot.bookings.iter().map(booking_value).collect())),
-    ];
-    with(counts_value(slot.total.unwrap_or_default()), offer)
+    let offer = json!({
+        "id": slot.id,
+        "title": slot.title,
+        "price": slot.price,
+        "offered": slot.offered,
+        "expires": time(slot.expires),
+        "regions": table_value(&slot.regions),
+        "bookings": Value::Array(slot.bookings.iter().map(booking_value).collect()),
+    });
+    text::merged(counts_value(slot.total.unwrap_or_default()), offer)
 }
 
 const BOOKING_HEADINGS: [&str; 6] = ["BOOKING", "FROM", "UNTIL", "CREDIT", "TEXT", "URL"];

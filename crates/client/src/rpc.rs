@@ -1,0 +1,45 @@
+//! Calls to the cluster's services. Each is retried, so the request must be safe to repeat.
+
+/// Sends a request: `call!(client, "get the job", jobs.get(request))`. A `TimeoutClass` other than `Call` may follow.
+macro_rules! call {
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:expr)) => {
+        call!($client, $action, $service.$method($request), Call)
+    };
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:expr), $class:ident) => {{
+        let request = $request;
+        $client.router().call_within($crate::connection::router::TimeoutClass::$class, $action, move |to| {
+            let request = Clone::clone(&request);
+            async move { to.$service().$method(request).await }
+        })
+    }};
+}
+
+/// Defines methods that send a request unchanged and return the response.
+macro_rules! rpcs {
+    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident = $service:ident.$method:ident, $action:literal;)+) => {$(
+        $(#[$doc])*
+        pub async fn $name(&self, request: wire::v1::$request) -> Result<wire::v1::$response, $crate::ClientError> {
+            call!(self, $action, $service.$method(request)).await
+        }
+    )+};
+}
+
+/// Calls a `List` method for every page, and returns the last response with the items of all.
+macro_rules! all_pages {
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident).$items:ident) => {
+        all_pages!($client, $action, $service.$method($request { ..Default::default() }).$items)
+    };
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident { ..$filter:expr }).$items:ident) => {{
+        let mut request = wire::v1::$request { page_size: wire::PAGE_SIZE_MAX, ..$filter };
+        let mut items = Vec::new();
+        loop {
+            let mut page = call!($client, $action, $service.$method(request.clone())).await?;
+            items.append(&mut page.$items);
+            if page.next_page_token.is_empty() {
+                page.$items = items;
+                break page;
+            }
+            request.page_token = page.next_page_token;
+        }
+    }};
+}
