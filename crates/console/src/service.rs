@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};
 use wire::Numbered as _;
-use wire::{Failure, code, v1};
+use wire::{Failure, RpcResult, code, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
 use crate::{App, Config, login};
@@ -157,7 +157,7 @@ pub fn host_of(address: &str) -> &str {
 
 #[tonic::async_trait]
 impl v1::console_server::Console for Console {
-    async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> Result<Response<v1::ConsoleLink>, Status> {
+    async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> RpcResult<v1::ConsoleLink> {
         let running = self.running()?;
         let delegation = request.extensions().get::<Delegation>().cloned();
         let mut delegation = delegation.ok_or_else(|| Status::permission_denied("only users can sign in"))?;

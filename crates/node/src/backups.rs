@@ -1,10 +1,11 @@
 //! Connects the `backup` crate to this node by implementing its traits.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use backup::jobs::{Rebuild, Rebuilder};
+use backup::jobs::{Prune, Rebuild, Rebuilder, Verify};
 use backup::sites::Secrets;
 use backup::{
     BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work, WorkClient,
@@ -15,6 +16,7 @@ use cluster::data::BlockReader;
 use cluster::net::Traffic;
 use cluster::{ClusterError, ReplicatedState};
 use control::TaskRunner;
+use control::job::{self, JobKind};
 use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -22,7 +24,7 @@ use repo::ObjectOptions;
 use tiering::jobs::{Recall, Tier};
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
-use wire::{Connection, Failure, peer, v1};
+use wire::{Connection, Failure, JobName, peer, v1};
 
 use crate::daemon::Platform;
 use crate::snapshot_restore::{SnapshotRestore, SnapshotRestorer};
@@ -40,6 +42,48 @@ pub struct BackupHost {
     pub secrets: Arc<Secrets>,
 }
 
+/// What the RPC services use of the backup runner.
+pub struct BackupServices {
+    pub maintainer: backup::Maintainer,
+    pub rebuilder: Rebuilder,
+    job_kinds: BTreeSet<&'static str>,
+}
+
+impl BackupServices {
+    /// Fails unless there is a kind of job with this name.
+    pub fn check_job_kind(&self, name: &str) -> Result<(), Failure> {
+        if self.job_kinds.contains(name) {
+            return Ok(());
+        }
+        let kinds = Vec::from_iter(self.job_kinds.iter().copied()).join(", ");
+        Err(Failure::new(
+            ErrorKind::InvalidRequest,
+            "invalid_setting",
+            format!("unknown kind of job: use one of {kinds}"),
+        ))
+    }
+}
+
+/// The job runner, and the names of all kinds of job.
+struct JobKinds {
+    runner: job::Runner,
+    names: BTreeSet<&'static str>,
+}
+
+impl JobKinds {
+    fn new(backups: &Runner) -> Self {
+        Self {
+            runner: backups.job_runner(),
+            names: [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into(),
+        }
+    }
+
+    fn register<K: JobKind>(mut self, context: K::Context) -> Self {
+        self.names.insert(K::NAME);
+        Self { runner: self.runner.register::<K>(context), ..self }
+    }
+}
+
 /// Registers this process's incarnation, name and address, then starts the backup runner and its `Work` service.
 pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
@@ -50,13 +94,9 @@ pub struct BackupLauncher {
     pub address: String,
     pub scratch_dir: PathBuf,
     pub object_bytes: usize,
-    /// Receives the maintainer, which its RPC service uses.
-    pub maintainer: Arc<OnceLock<backup::Maintainer>>,
     pub service: WorkService,
-    /// Receives the context, which site tests use.
-    pub context: Arc<OnceLock<BackupContext>>,
-    /// Receives the rebuilder, likewise.
-    pub rebuilder: Arc<OnceLock<Rebuilder>>,
+    /// Set once the runner exists.
+    pub services: Arc<OnceLock<BackupServices>>,
     pub tiering: tiering::Tiering,
     pub snapshot_restorer: SnapshotRestorer,
 }
@@ -102,22 +142,23 @@ impl BackupLauncher {
             metrics: BackupMetrics::new(&platform.metrics),
             dir: self.scratch_dir.clone(),
         };
-        self.context.get_or_init(|| context.clone());
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
         let runner = Runner::new(context, Options { objects, ..Options::default() });
-        self.maintainer.get_or_init(|| runner.maintainer());
+        let rebuilder = runner.rebuilder();
         self.service.start(runner.work());
-        runner.maintainer().schedule_verifications(
-            &TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() },
-            &platform.metrics,
-        );
-        runner
-            .job_runner()
-            .register::<Rebuild>(self.rebuilder.get_or_init(|| runner.rebuilder()).clone())
+        let tasks = TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() };
+        runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
+        let jobs = JobKinds::new(&runner)
+            .register::<Rebuild>(rebuilder.clone())
             .register::<Tier>(self.tiering.clone())
             .register::<Recall>(self.tiering.clone())
-            .register::<SnapshotRestore>(self.snapshot_restorer.clone())
-            .spawn(&self.tasks);
+            .register::<SnapshotRestore>(self.snapshot_restorer.clone());
+        self.services.get_or_init(|| BackupServices {
+            maintainer: runner.maintainer(),
+            rebuilder,
+            job_kinds: jobs.names,
+        });
+        jobs.runner.spawn(&self.tasks);
         runner.spawn(self.tasks.child("backup"));
     }
 }

@@ -1,6 +1,7 @@
 //! Validation of configuration values.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
 
 use runtime::net::UNIX_PATH_MAX;
@@ -16,18 +17,18 @@ pub struct InvalidValue {
 
 const VOLUMES_MAX: usize = 64;
 /// Far below the 5 GiB limit of object stores, because a failed upload is repeated in full.
-const OBJECT_MIB: std::ops::RangeInclusive<u32> = 1..=1024;
+const OBJECT_MIB: RangeInclusive<u32> = 1..=1024;
 /// From the length of an election to a week.
-const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 1..=604_800;
+const LEASE_SECONDS: RangeInclusive<u32> = 1..=604_800;
 
 /// From a few round trips to the most that the CA grants.
-const CERTIFICATE_SECONDS: std::ops::RangeInclusive<u32> = 4..=super::certificate_seconds();
+const CERTIFICATE_SECONDS: RangeInclusive<u32> = 4..=super::certificate_seconds();
 
-const SEGMENT_MIB: std::ops::RangeInclusive<u32> = 1..=4096;
-const SCRUB_DAYS: std::ops::RangeInclusive<u32> = 1..=365;
-const MIB_PER_SECOND: std::ops::RangeInclusive<u32> = 1..=16_384;
+const SEGMENT_MIB: RangeInclusive<u32> = 1..=4096;
+const SCRUB_DAYS: RangeInclusive<u32> = 1..=365;
+const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
 /// The minimum is a follower's normal lag under load.
-const LOG_ENTRIES: std::ops::RangeInclusive<u32> = 1000..=100_000_000;
+const LOG_ENTRIES: RangeInclusive<u32> = 1000..=100_000_000;
 
 /// Returns the first invalid value as an error.
 pub fn check(config: &Config) -> Result<(), InvalidValue> {
@@ -43,12 +44,10 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     config.console.check().map_err(|(key, reason)| InvalidValue { key, reason: reason.to_owned() })?;
     check_log(config)?;
     check_socket(config)?;
-    let entries = config.metadata.log_entries;
-    require(LOG_ENTRIES.contains(&entries), "metadata.log_entries", || out_of_range(&LOG_ENTRIES))?;
-    let lease = config.sessions.lease_seconds;
-    require(LEASE_SECONDS.contains(&lease), "sessions.lease_seconds", || out_of_range(&LEASE_SECONDS))?;
+    require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
+    require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
     require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
-    require(OBJECT_MIB.contains(&config.backup.object_mib), "backup.object_mib", || out_of_range(&OBJECT_MIB))
+    require_in(OBJECT_MIB, "backup.object_mib", config.backup.object_mib)
 }
 
 /// Rejects empty paths.
@@ -118,16 +117,11 @@ fn check_volumes(config: &Config) -> Result<(), InvalidValue> {
 
 fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
     require(blocks.capacity_mib != Some(0), "blocks.capacity_mib", || "must be at least 1".to_owned())?;
-    require(SEGMENT_MIB.contains(&blocks.segment_mib), "blocks.segment_mib", || out_of_range(&SEGMENT_MIB))?;
-    require(SCRUB_DAYS.contains(&blocks.scrub_days), "blocks.scrub_days", || out_of_range(&SCRUB_DAYS))?;
-    for (key, rate) in [
-        ("blocks.compaction_mib_per_second", blocks.compaction_mib_per_second),
-        ("blocks.repair_mib_per_second", blocks.repair_mib_per_second),
-        ("blocks.scrub_mib_per_second", blocks.scrub_mib_per_second),
-    ] {
-        require(MIB_PER_SECOND.contains(&rate), key, || out_of_range(&MIB_PER_SECOND))?;
-    }
-    Ok(())
+    require_in(SEGMENT_MIB, "blocks.segment_mib", blocks.segment_mib)?;
+    require_in(SCRUB_DAYS, "blocks.scrub_days", blocks.scrub_days)?;
+    require_in(MIB_PER_SECOND, "blocks.compaction_mib_per_second", blocks.compaction_mib_per_second)?;
+    require_in(MIB_PER_SECOND, "blocks.repair_mib_per_second", blocks.repair_mib_per_second)?;
+    require_in(MIB_PER_SECOND, "blocks.scrub_mib_per_second", blocks.scrub_mib_per_second)
 }
 
 fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
@@ -148,10 +142,7 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
     require(is_address, "network.advertise", || format!("{advertise:?} is not host:port"))?;
     let reachable = !advertise.starts_with("0.0.0.0:") && !advertise.starts_with("[::]:");
     require(reachable, "network.advertise", || format!("{advertise:?} is a wildcard address that peers cannot reach"))?;
-    let lifetime = config.network.certificate_seconds;
-    require(CERTIFICATE_SECONDS.contains(&lifetime), "network.certificate_seconds", || {
-        out_of_range(&CERTIFICATE_SECONDS)
-    })?;
+    require_in(CERTIFICATE_SECONDS, "network.certificate_seconds", config.network.certificate_seconds)?;
     require(config.metrics.listen.ip().is_loopback() || !config.metrics.clients.is_empty(), "metrics.listen", || {
         format!("{} is not a loopback address: list who may connect in metrics.clients", config.metrics.listen)
     })?;
@@ -184,6 +175,6 @@ fn require(condition: bool, key: &'static str, reason: impl FnOnce() -> String) 
     if condition { Ok(()) } else { Err(InvalidValue { key, reason: reason() }) }
 }
 
-fn out_of_range(range: &std::ops::RangeInclusive<u32>) -> String {
-    format!("must be between {} and {}", range.start(), range.end())
+fn require_in(range: RangeInclusive<u32>, key: &'static str, value: u32) -> Result<(), InvalidValue> {
+    require(range.contains(&value), key, || format!("must be between {} and {}", range.start(), range.end()))
 }

@@ -1,9 +1,8 @@
 //! The commands with which the admin API changes this node's identity.
 
-use auth::Credentials;
 use tokio::sync::oneshot;
-use types::{ClusterId, Labels, NodeId, Principal};
-use wire::Failure;
+use types::{Labels, Principal};
+use wire::{Failure, v1};
 
 use crate::NodeError;
 
@@ -18,10 +17,10 @@ pub enum Command {
         bootstrap_expect: u32,
         admin: String,
         labels: Labels,
-        reply: oneshot::Sender<Result<Bootstrapped, NodeError>>,
+        reply: oneshot::Sender<Result<v1::InitializeResponse, NodeError>>,
     },
     /// Joins the cluster that issued `token`.
-    Join { token: String, labels: Labels, reply: oneshot::Sender<Result<Joined, NodeError>> },
+    Join { token: String, labels: Labels, reply: oneshot::Sender<Result<v1::JoinClusterResponse, NodeError>> },
     /// Makes the empty directory `dir` a volume of this node.
     AddVolume {
         principal: Principal,
@@ -41,23 +40,4 @@ impl super::Daemon {
         self.commands.send(request(reply)).await.map_err(|_| stopping())?;
         Ok(result.await.map_err(|_| stopping())??)
     }
-}
-
-/// The result of [`Command::Bootstrap`].
-pub struct Bootstrapped {
-    pub cluster: ClusterId,
-    /// This node's advertised address.
-    pub address: String,
-    /// The CA certificate.
-    pub authority_pem: String,
-    /// The first administrator's certificate and key, which the cluster does not store.
-    pub admin: Credentials,
-    /// One join token for each further expected node.
-    pub tokens: Vec<String>,
-}
-
-/// The result of [`Command::Join`].
-pub struct Joined {
-    pub node: NodeId,
-    pub cluster: ClusterId,
 }

@@ -22,6 +22,7 @@ use wire::{Failure, code};
 
 use super::Platform;
 use crate::NodeError;
+use crate::backups::BackupServices;
 use crate::config::Config;
 use crate::imports::ImportHost;
 
@@ -76,12 +77,8 @@ pub struct Member {
     /// The join tokens that this node has issued.
     pub tokens: Mutex<TokenStore>,
 
-    /// Set together with `backups`.
-    pub maintainer: Arc<OnceLock<backup::Maintainer>>,
     /// Set once this process has an incarnation and runs backups.
-    pub backups: Arc<OnceLock<backup::BackupContext>>,
-    /// Set at the same time.
-    pub rebuilder: Arc<OnceLock<backup::jobs::Rebuilder>>,
+    pub backups: Arc<OnceLock<BackupServices>>,
 }
 
 impl Member {
@@ -93,6 +90,13 @@ impl Member {
     /// Returns the state as the crates above `cluster` take it.
     pub fn shared_state(&self) -> Arc<dyn control::State> {
         Arc::new(self.state.clone())
+    }
+
+    /// Returns the backup services, or a transient error while the node is starting.
+    pub fn backups(&self) -> Result<&BackupServices, Failure> {
+        self.backups
+            .get()
+            .ok_or_else(|| Failure::new(ErrorKind::Unavailable, code::STARTING, "the node is still starting"))
     }
 
     /// Returns the handle that starts and cancels jobs.

@@ -18,7 +18,7 @@ use wire::{Failure, code};
 
 use crate::config::{Config, mebibytes};
 
-pub use self::command::{Bootstrapped, COMMAND_QUEUE, Command, Joined};
+pub use self::command::{COMMAND_QUEUE, Command};
 pub use self::data_dir::DataDir;
 pub use self::member::Member;
 pub use self::platform::Platform;

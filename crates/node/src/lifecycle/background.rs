@@ -149,10 +149,8 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
         address: config.network.advertise.clone(),
         scratch_dir,
         object_bytes: (config.backup.object_mib as usize) << 20,
-        maintainer: Arc::clone(&member.maintainer),
         service: work,
-        context: Arc::clone(&member.backups),
-        rebuilder: Arc::clone(&member.rebuilder),
+        services: Arc::clone(&member.backups),
         tiering: member.tiering(),
         snapshot_restorer: SnapshotRestorer { state: state.clone(), client: member.gateway.client_options().clone() },
     };

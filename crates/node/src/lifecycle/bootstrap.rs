@@ -6,17 +6,18 @@
 
 use std::sync::Arc;
 
-use auth::{Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, IdentityFile, Keystore, NodeKey, Secret};
+use auth::{Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, Keystore, NodeKey, Secret};
 use cluster::ClusterError;
 use runtime::blocking;
 use types::{
     Action, ClusterId, Condition, Labels, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration,
     User, UserRole, VolumeId,
 };
+use wire::v1;
 
 use super::{join, member};
 use crate::NodeError;
-use crate::daemon::{Bootstrapped, Daemon, Member};
+use crate::daemon::{Daemon, Member};
 
 /// The first node ID that the state machine assigns.
 const FIRST_NODE: NodeId = NodeId(1);
@@ -41,7 +42,7 @@ pub async fn bootstrap(
     bootstrap_expect: u32,
     admin: &str,
     labels: &Labels,
-) -> Result<Bootstrapped, NodeError> {
+) -> Result<v1::InitializeResponse, NodeError> {
     join::ensure_unjoined(daemon)?;
     let bootstrap_expect = u16::try_from(bootstrap_expect)
         .ok()
@@ -71,7 +72,7 @@ async fn issue_credentials(
     prepared: &Prepared,
     principal: Principal,
     admin: &str,
-) -> Result<Bootstrapped, NodeError> {
+) -> Result<v1::InitializeResponse, NodeError> {
     let platform = &daemon.platform;
     let user = User {
         name: admin.to_owned(),
@@ -87,11 +88,12 @@ async fn issue_credentials(
     member.state.propose_for(principal.clone(), record.into()).await?;
     let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
     let others = prepared.identity.bootstrap_expect.saturating_sub(1);
-    Ok(Bootstrapped {
-        cluster: prepared.identity.cluster,
+    Ok(v1::InitializeResponse {
+        cluster: prepared.identity.cluster.to_string(),
         address: daemon.config.network.advertise.clone(),
         authority_pem: prepared.authority.certificate().pem().to_owned(),
-        admin,
+        admin_certificate_pem: admin.chain_pem,
+        admin_key_pem: admin.key_pem.expose().to_owned(),
         tokens: member.issue_tokens(principal, others.into()).await?,
     })
 }
@@ -103,7 +105,7 @@ async fn prepare(daemon: &Arc<Daemon>, bootstrap_expect: u16, volumes: Vec<Volum
         let platform = &daemon.platform;
         let cluster = ClusterId(platform.seed.uuid());
         let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
-        IdentityFile::new(platform.files.clone(), daemon.dir.path().to_owned()).write(&identity)?;
+        daemon.identity_file().write(&identity)?;
         let authority = Authority::create(cluster, platform.wall())?;
         let key = NodeKey::generate()?;
         let request = key.signing_request()?;

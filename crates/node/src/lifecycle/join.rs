@@ -11,18 +11,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{
-    AuthorityCertificate, Credentials, Identity, IdentityFile, Keystore, MembershipState, NodeKey, Secret, Token,
-    cluster_name, fetch_authority,
+    AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Secret, Token, cluster_name,
+    fetch_authority,
 };
 use cluster::ClusterError;
 use consensus::Status;
 use runtime::blocking;
 use types::{ClusterId, Labels, NodeId, VolumeId};
-use wire::{ClientTls, Connection, Endpoint, peer};
+use wire::{ClientTls, Connection, Endpoint, peer, v1};
 
 use super::{member, shutdown};
 use crate::NodeError;
-use crate::daemon::{Daemon, Joined, Member};
+use crate::daemon::{Daemon, Member};
 
 /// Allows for the transfer of a large Raft snapshot.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,7 +33,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The node is already a member, the token is rejected, or the cluster is unreachable. A failed attempt can be
 /// repeated.
-pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<Joined, NodeError> {
+pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::JoinClusterResponse, NodeError> {
     ensure_unjoined(daemon)?;
     let token: Token = token.parse()?;
     let previous_key = clear_failed_attempt(daemon)
@@ -51,7 +51,7 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<J
             return Err(error);
         }
     };
-    let joined = Joined { node: identity.node, cluster: identity.cluster };
+    let joined = v1::JoinClusterResponse { node: identity.node.0, cluster: identity.cluster.to_string() };
     let member = member::open(daemon, identity, volumes).await?;
     member::start(daemon, &member, listener);
     catch_up(&member).await?;
@@ -97,7 +97,7 @@ pub async fn clear_failed_attempt(daemon: &Arc<Daemon>) -> Result<Option<Previou
     blocking(move || {
         let files = &daemon.platform.files;
         let dir = &daemon.dir;
-        let identity = IdentityFile::new(files.clone(), dir.path().to_owned()).read()?;
+        let identity = daemon.identity_file().read()?;
         let Some(identity) = identity else {
             return if files.exists(&dir.raft())? || files.exists(&dir.raft_marker())? {
                 Err(NodeError::MissingIdentity { path: dir.raft() })
@@ -137,7 +137,7 @@ async fn prepare(
         let files = &daemon.platform.files;
         let dir = &daemon.dir;
         let identity = Identity::joining(cluster, NodeId(0), 0, volumes);
-        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
+        daemon.identity_file().write(&identity)?;
         let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
         Keystore::open(files.clone(), dir.keystore())?.put_node_key(&key.to_pem())?;
         Ok(key)
@@ -202,7 +202,7 @@ async fn store(
         keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
         member::create_log(&daemon, NodeId(response.node))?;
         let identity = Identity::joining(cluster, NodeId(response.node), bootstrap_expect, volumes).into_member();
-        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
+        daemon.identity_file().write(&identity)?;
         Ok(identity)
     })
     .await

@@ -115,10 +115,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         credentials: tokio::sync::watch::Sender::new(keys.credentials),
         authority_pem: keys.authority.pem().to_owned(),
         gear_seed: keys.gear_seed,
-        maintainer: Arc::default(),
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
-        rebuilder: Arc::default(),
     }))
 }
 

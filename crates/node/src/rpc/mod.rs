@@ -19,6 +19,7 @@ use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
 use wire::{Failure, InvalidMessage, RequestId};
 
+use self::admin::AdminService;
 pub use self::server::{delegated, serve_local, serve_network, serve_probes};
 
 /// A DNS name and a port.

@@ -21,10 +21,7 @@ use tower::{Layer as _, ServiceExt as _};
 use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
-use super::admin::{
-    AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
-    SchedulesService, SitesService, SnapshotsService, TieringService, UsersService, VerificationService,
-};
+use super::admin::AdminService;
 use super::data::DataServer;
 use super::fs::{BlocksService, FilesService, LeasesService, NamespaceService};
 use super::limits::SizedByMethod;
@@ -204,33 +201,33 @@ macro_rules! routes_of {
 fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
     let routes = routes_of! {
-        v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
+        v1::cluster_server::ClusterServer(AdminService::new(daemon())),
         v1::console_server::ConsoleServer(daemon().console.clone()),
-        v1::nodes_server::NodesServer(super::admin::NodesService::new(daemon())),
+        v1::nodes_server::NodesServer(AdminService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::leases_server::LeasesServer(LeasesService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
-        v1::exports_server::ExportsServer(ExportsService::new(daemon())),
-        v1::shares_server::SharesServer(super::admin::SharesService::new(daemon())),
-        v1::users_server::UsersServer(UsersService::new(daemon())),
+        v1::exports_server::ExportsServer(AdminService::new(daemon())),
+        v1::shares_server::SharesServer(AdminService::new(daemon())),
+        v1::users_server::UsersServer(AdminService::new(daemon())),
         v1::files_server::FilesServer(FilesService::new(daemon())),
-        v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
-        v1::sites_server::SitesServer(SitesService::new(daemon())),
-        v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
-        v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
-        v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
-        v1::pools_server::PoolsServer(super::admin::PoolsService::new(daemon())),
-        v1::placement_server::PlacementServer(super::admin::PlacementService::new(daemon())),
-        v1::diagnosis_server::DiagnosisServer(super::admin::DiagnosisService::new(daemon())),
-        v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
-        v1::billing_server::BillingServer(super::admin::BillingService::new(daemon())),
-        v1::backups_server::BackupsServer(BackupsService::new(daemon())),
-        v1::jobs_server::JobsServer(super::admin::JobsService::new(daemon())),
-        v1::verification_server::VerificationServer(VerificationService::new(daemon())),
-        v1::tiering_server::TieringServer(TieringService::new(daemon())),
-        v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
+        v1::snapshots_server::SnapshotsServer(AdminService::new(daemon())),
+        v1::sites_server::SitesServer(AdminService::new(daemon())),
+        v1::restores_server::RestoresServer(AdminService::new(daemon())),
+        v1::schedules_server::SchedulesServer(AdminService::new(daemon())),
+        v1::policies_server::PoliciesServer(AdminService::new(daemon())),
+        v1::pools_server::PoolsServer(AdminService::new(daemon())),
+        v1::placement_server::PlacementServer(AdminService::new(daemon())),
+        v1::diagnosis_server::DiagnosisServer(AdminService::new(daemon())),
+        v1::quotas_server::QuotasServer(AdminService::new(daemon())),
+        v1::billing_server::BillingServer(AdminService::new(daemon())),
+        v1::backups_server::BackupsServer(AdminService::new(daemon())),
+        v1::jobs_server::JobsServer(AdminService::new(daemon())),
+        v1::verification_server::VerificationServer(AdminService::new(daemon())),
+        v1::tiering_server::TieringServer(AdminService::new(daemon())),
+        v1::repositories_server::RepositoriesServer(AdminService::new(daemon())),
         v1::catalog_server::CatalogServer(catalog(daemon())),
-        v1::audit_server::AuditServer(AuditService::new(daemon())),
+        v1::audit_server::AuditServer(AdminService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),
         peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
@@ -242,7 +239,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
 }
 
 fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
-    backup::CatalogService::new(move || daemon.member().ok()?.backups.get().cloned())
+    backup::CatalogService::new(move || Some(daemon.member().ok()?.backups().ok()?.maintainer.context.clone()))
 }
 
 fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {

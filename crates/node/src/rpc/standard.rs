@@ -14,6 +14,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::Builder;
+use wire::RpcResult;
 
 use super::service;
 use crate::daemon::Daemon;
@@ -36,14 +37,14 @@ service!(HealthService);
 impl Health for HealthService {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         if !is_known(&request.get_ref().service) {
             return Err(Status::not_found("unknown service"));
         }
         Ok(Response::new(response(*self.daemon.serving.borrow())))
     }
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
         let updates = if is_known(&request.get_ref().service) {
             let mut serving = self.daemon.serving.subscribe();
             serving.mark_changed();

@@ -2,18 +2,16 @@
 
 use cluster::ClusterError;
 use namespace::View;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Revision, Timestamp};
 use wire::v1::audit_server::Audit;
-use wire::{Page, v1};
+use wire::{Page, RpcResult, v1};
 
-use crate::rpc::service;
-
-service!(AuditService);
+use crate::rpc::AdminService;
 
 #[tonic::async_trait]
-impl Audit for AuditService {
-    async fn list(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {
+impl Audit for AdminService {
+    async fn list(&self, request: Request<v1::ListAuditRequest>) -> RpcResult<v1::ListAuditResponse> {
         let v1::ListAuditRequest { before, since, page_size, page_token } = request.into_inner();
         let since = since.map(Timestamp::try_from).transpose()?;
         let page = Page::<Revision>::new(page_size, &page_token)?;

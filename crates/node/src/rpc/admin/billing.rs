@@ -1,33 +1,28 @@
 //! The `Billing` service: invoices, payouts and prices.
 
-use tonic::{Request, Response, Status};
-use wire::v1;
+use tonic::{Request, Response};
 use wire::v1::billing_server::Billing;
+use wire::{RpcResult, v1};
 
-use crate::rpc::{principal, service};
-
-service!(BillingService);
+use crate::rpc::{AdminService, principal};
 
 #[tonic::async_trait]
-impl Billing for BillingService {
-    async fn configure(
-        &self,
-        request: Request<v1::ConfigureBillingRequest>,
-    ) -> Result<Response<v1::PriceList>, Status> {
+impl Billing for AdminService {
+    async fn configure(&self, request: Request<v1::ConfigureBillingRequest>) -> RpcResult<v1::PriceList> {
         let billing = self.daemon.member()?.billing();
         let principal = principal(&request)?;
         Ok(Response::new(billing.configure(principal, request.into_inner()).await?))
     }
 
-    async fn invoices(&self, request: Request<v1::InvoicesRequest>) -> Result<Response<v1::InvoiceList>, Status> {
+    async fn invoices(&self, request: Request<v1::InvoicesRequest>) -> RpcResult<v1::InvoiceList> {
         Ok(Response::new(self.daemon.member()?.billing().invoices(request.into_inner()).await?))
     }
 
-    async fn payouts(&self, request: Request<v1::PayoutsRequest>) -> Result<Response<v1::PayoutList>, Status> {
+    async fn payouts(&self, request: Request<v1::PayoutsRequest>) -> RpcResult<v1::PayoutList> {
         Ok(Response::new(self.daemon.member()?.billing().payouts(request.into_inner()).await?))
     }
 
-    async fn prices(&self, _: Request<v1::PricesRequest>) -> Result<Response<v1::PriceList>, Status> {
+    async fn prices(&self, _: Request<v1::PricesRequest>) -> RpcResult<v1::PriceList> {
         Ok(Response::new(self.daemon.member()?.billing().prices().await?))
     }
 }

@@ -1,21 +1,16 @@
 //! The `Diagnosis` service: determines the rank that a member or a candidate qualifies for.
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{ErrorKind, NodeId, OperationError};
 use wire::v1::diagnosis_server::Diagnosis;
-use wire::{Failure, code, peer, v1};
+use wire::{Failure, RpcResult, code, peer, v1};
 
 use crate::diagnosis;
-use crate::rpc::service;
-
-service!(DiagnosisService);
+use crate::rpc::AdminService;
 
 #[tonic::async_trait]
-impl Diagnosis for DiagnosisService {
-    async fn diagnose_member(
-        &self,
-        request: Request<v1::DiagnoseMemberRequest>,
-    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+impl Diagnosis for AdminService {
+    async fn diagnose_member(&self, request: Request<v1::DiagnoseMemberRequest>) -> RpcResult<v1::DiagnosisReport> {
         let member = self.daemon.member().map_err(suggest_token)?;
         let v1::DiagnoseMemberRequest { node, labels } = request.into_inner();
         let node = node.map_or(member.node(), NodeId);
@@ -32,7 +27,7 @@ impl Diagnosis for DiagnosisService {
     async fn diagnose_candidate(
         &self,
         request: Request<v1::DiagnoseCandidateRequest>,
-    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+    ) -> RpcResult<v1::DiagnosisReport> {
         let v1::DiagnoseCandidateRequest { token, labels } = request.into_inner();
         let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
         Ok(Response::new(Box::pin(crate::lifecycle::candidate::diagnose(&self.daemon, &token, labels)).await?))

@@ -2,26 +2,24 @@
 
 use cluster::ClusterError;
 use namespace::View;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{
     Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot, Stored,
 };
 use wire::v1::exports_server::Exports;
-use wire::{EXPORT_HEADER, Failure, InvalidMessage, Page, v1};
+use wire::{EXPORT_HEADER, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::fs::admission::{Admission, admit, check};
-use crate::rpc::{check_name, existing, invalid_setting, node_addresses, principal, service};
+use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
 
 /// `MNTPATHLEN` in RFC 1813, section 5.1.4.
 const PATH_LENGTH_MAX: usize = 1024;
 const NETWORKS_MAX: usize = 256;
 
-service!(ExportsService);
-
 #[tonic::async_trait]
-impl Exports for ExportsService {
-    async fn create(&self, request: Request<v1::CreateExportRequest>) -> Result<Response<v1::Export>, Status> {
+impl Exports for AdminService {
+    async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash } = request.into_inner();
@@ -37,7 +35,7 @@ impl Exports for ExportsService {
         show(member, export.name).await
     }
 
-    async fn update(&self, request: Request<v1::UpdateExportRequest>) -> Result<Response<v1::Export>, Status> {
+    async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::UpdateExportRequest { export, update_mask } = request.into_inner();
@@ -59,14 +57,11 @@ impl Exports for ExportsService {
         show(member, export.name).await
     }
 
-    async fn get(&self, request: Request<v1::GetExportRequest>) -> Result<Response<v1::Export>, Status> {
+    async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {
         show(self.daemon.member()?, request.into_inner().name).await
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListExportsRequest>,
-    ) -> Result<Response<v1::ListExportsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListExportsRequest>) -> RpcResult<v1::ListExportsResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let read = move |view: View| -> Result<_, ClusterError> {
             let mut exports = view.records::<Export>()?;
@@ -77,10 +72,7 @@ impl Exports for ExportsService {
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeleteExportRequest>,
-    ) -> Result<Response<v1::DeleteExportResponse>, Status> {
+    async fn delete(&self, request: Request<v1::DeleteExportRequest>) -> RpcResult<v1::DeleteExportResponse> {
         let principal = principal(&request)?;
         let name = request.into_inner().name;
         check_name("export", &name)?;
@@ -91,7 +83,7 @@ impl Exports for ExportsService {
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 
-    async fn attach(&self, request: Request<v1::AttachRequest>) -> Result<Response<v1::AttachResponse>, Status> {
+    async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
         let member = self.daemon.member()?;
         let Admission { export, client, .. } = admit(member, &request).await?;
         let Export { name, root, read_only, root_squash, .. } =
@@ -110,7 +102,7 @@ impl Exports for ExportsService {
     async fn visible_snapshots(
         &self,
         request: Request<v1::VisibleSnapshotsRequest>,
-    ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
+    ) -> RpcResult<v1::ListSnapshotsResponse> {
         let member = self.daemon.member()?;
         admit(member, &request).await?;
         let snapshots = member.state.read(|view| view.snapshots()).await?;
@@ -119,7 +111,7 @@ impl Exports for ExportsService {
     }
 }
 
-async fn show(member: &Member, name: String) -> Result<Response<v1::Export>, Status> {
+async fn show(member: &Member, name: String) -> RpcResult<v1::Export> {
     let read = move |view: View| message(&view, existing::<Export>(&view, &name)?);
     Ok(Response::new(member.state.read(read).await?))
 }

@@ -13,14 +13,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, JobId, JobOperation, Principal, Timestamp};
 use wire::v1::jobs_server::Jobs;
-use wire::{Failure, JobName, v1};
+use wire::{Failure, JobName, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::admin::protection::verification::spawn_until_closed;
-use crate::rpc::{invalid_setting, principal, service};
+use crate::rpc::{AdminService, invalid_setting, principal};
 
-const PAGE_SIZE_DEFAULT: u32 = 100;
-const PAGE_SIZE_MAX: u32 = 1024;
 /// Updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 4;
 /// Shortest interval between two reads of a watched job. A busy file system changes the state far more often.
@@ -33,31 +31,32 @@ const OPERATOR_KINDS: [&str; 2] = [JobName::BACKUP, Verify::NAME];
 /// The place of a job in the list: its start in seconds and nanoseconds, and its name.
 type Position = (i64, i32, Option<JobName>);
 
-service!(JobsService);
-
 pub(super) async fn read_job(member: &Member, name: JobName) -> Result<v1::Job, Status> {
     let now = member.jobs().now();
     Ok(member.state.read(move |view| find(&view, &name, now)).await?)
 }
 
 #[tonic::async_trait]
-impl Jobs for JobsService {
+impl Jobs for AdminService {
     type WatchStream = ReceiverStream<Result<v1::Job, Status>>;
 
-    async fn get(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::Job>, Status> {
+    async fn get(&self, request: Request<v1::GetJobRequest>) -> RpcResult<v1::Job> {
         read_job(self.daemon.member()?, request.get_ref().name.parse()?).await.map(Response::new)
     }
 
-    async fn list(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListJobsRequest>) -> RpcResult<v1::ListJobsResponse> {
         let member = self.daemon.member()?;
         let request = request.into_inner();
+        if !request.kind.is_empty() {
+            member.backups()?.check_job_kind(&request.kind)?;
+        }
         let unresolved = request.unresolved;
         let now = member.jobs().now();
         let jobs = member.state.read(move |view| all(&view, unresolved, now)).await?;
         Ok(Response::new(page(jobs, &request)?))
     }
 
-    async fn watch(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchJobRequest>) -> RpcResult<Self::WatchStream> {
         let member = self.daemon.member()?;
         let name: JobName = request.get_ref().name.parse()?;
         // An unknown job is an error of the RPC, not of the stream. The local state then includes the job as well.
@@ -72,7 +71,7 @@ impl Jobs for JobsService {
         Ok(Response::new(ReceiverStream::new(states)))
     }
 
-    async fn cancel(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::Job>, Status> {
+    async fn cancel(&self, request: Request<v1::CancelJobRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let name: JobName = request.get_ref().name.parse()?;
@@ -94,7 +93,7 @@ impl Jobs for JobsService {
         Ok(Response::new(job))
     }
 
-    async fn dismiss(&self, request: Request<v1::DismissJobRequest>) -> Result<Response<v1::Job>, Status> {
+    async fn dismiss(&self, request: Request<v1::DismissJobRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let name: JobName = request.get_ref().name.parse()?;
@@ -141,15 +140,13 @@ fn all(view: &View, unresolved: bool, now: Timestamp) -> Result<Vec<v1::Job>, Cl
 fn page(mut jobs: Vec<v1::Job>, request: &v1::ListJobsRequest) -> Result<v1::ListJobsResponse, Failure> {
     let is_selected = |filter: &str, value: &str| filter.is_empty() || filter == value;
     jobs.retain(|job| is_selected(&request.kind, &job.kind) && is_selected(&request.subject, &job.subject));
-    if !request.page_token.is_empty() {
-        let last = parse_token(&request.page_token).ok_or_else(|| invalid_setting("invalid page token"))?;
+    let page = Page::<String>::new(request.page_size, &request.page_token)?;
+    if let Some(token) = &page.after {
+        let last = parse_token(token).ok_or_else(|| invalid_setting("invalid page token"))?;
         jobs.retain(|job| position(job) < last);
     }
     jobs.sort_by_cached_key(|job| Reverse(position(job)));
-    let size = if request.page_size == 0 { PAGE_SIZE_DEFAULT } else { request.page_size.min(PAGE_SIZE_MAX) } as usize;
-    let has_more = jobs.len() > size;
-    jobs.truncate(size);
-    let next_page_token = jobs.last().filter(|_| has_more).map(token).unwrap_or_default();
+    let next_page_token = page.truncate(&mut jobs, token);
     Ok(v1::ListJobsResponse { jobs, next_page_token })
 }
 

@@ -2,21 +2,19 @@
 
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
 use wire::v1::placement_server::Placement;
-use wire::{Failure, Page, v1};
+use wire::{Failure, Page, RpcResult, v1};
 
 use crate::rpc::fs::admission::admit;
-use crate::rpc::{principal, service, too_many};
+use crate::rpc::{AdminService, principal, too_many};
 
 const LINS_MAX: usize = 1024;
 
-service!(PlacementService);
-
 #[tonic::async_trait]
-impl Placement for PlacementService {
-    async fn set_labels(&self, request: Request<v1::SetLabelsRequest>) -> Result<Response<v1::NodeLabels>, Status> {
+impl Placement for AdminService {
+    async fn set_labels(&self, request: Request<v1::SetLabelsRequest>) -> RpcResult<v1::NodeLabels> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::SetLabelsRequest { node, labels } = request.into_inner();
@@ -36,7 +34,7 @@ impl Placement for PlacementService {
         Ok(Response::new(labels.into()))
     }
 
-    async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> Result<Response<v1::PlacementRule>, Status> {
+    async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> RpcResult<v1::PlacementRule> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::SetRuleRequest { directory, constraint } = request.into_inner();
@@ -50,10 +48,7 @@ impl Placement for PlacementService {
         Ok(Response::new(rule.ok_or_else(removed)?))
     }
 
-    async fn unset_rule(
-        &self,
-        request: Request<v1::UnsetRuleRequest>,
-    ) -> Result<Response<v1::UnsetRuleResponse>, Status> {
+    async fn unset_rule(&self, request: Request<v1::UnsetRuleRequest>) -> RpcResult<v1::UnsetRuleResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         rules::unset(&member.state, principal, Lin(request.into_inner().directory)).await?;
@@ -61,10 +56,7 @@ impl Placement for PlacementService {
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }
 
-    async fn list_rules(
-        &self,
-        request: Request<v1::ListRulesRequest>,
-    ) -> Result<Response<v1::ListRulesResponse>, Status> {
+    async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> RpcResult<v1::ListRulesResponse> {
         let member = self.daemon.member()?;
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut rules = rules::list(&member.state).await?;
@@ -72,16 +64,13 @@ impl Placement for PlacementService {
         Ok(Response::new(v1::ListRulesResponse { rules, next_page_token }))
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::Explanation>, Status> {
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::Explanation> {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
         self.daemon.member()?.state.flush_holders().await?;
         Ok(Response::new(rules::explain(&self.daemon.member()?.state, Lin(lin), snapshot.map(SnapshotId)).await?))
     }
 
-    async fn choose_pools(
-        &self,
-        request: Request<v1::ChoosePoolsRequest>,
-    ) -> Result<Response<v1::ChoosePoolsResponse>, Status> {
+    async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {
         let member = self.daemon.member()?;
         admit(member, &request).await?;
         let lins = request.into_inner().lins;

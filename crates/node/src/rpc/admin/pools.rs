@@ -1,22 +1,20 @@
 //! The `Pools` service.
 
 use cluster::balance::{list_pools, update_pool};
-use tonic::{Request, Response, Status};
-use wire::v1;
+use tonic::{Request, Response};
 use wire::v1::pools_server::Pools;
+use wire::{RpcResult, v1};
 
-use crate::rpc::{principal, service};
-
-service!(PoolsService);
+use crate::rpc::{AdminService, principal};
 
 #[tonic::async_trait]
-impl Pools for PoolsService {
-    async fn list(&self, _: Request<v1::ListPoolsRequest>) -> Result<Response<v1::ListPoolsResponse>, Status> {
+impl Pools for AdminService {
+    async fn list(&self, _: Request<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let member = self.daemon.member()?;
         Ok(Response::new(list_pools(&member.state, &member.survey).await?))
     }
 
-    async fn update(&self, request: Request<v1::UpdatePoolRequest>) -> Result<Response<v1::ListPoolsResponse>, Status> {
+    async fn update(&self, request: Request<v1::UpdatePoolRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         member.require_formed().await?;

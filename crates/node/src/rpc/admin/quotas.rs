@@ -7,18 +7,16 @@ use std::str::FromStr;
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Account, Limits, Operation, Quota, QuotaOperation};
 use wire::v1::quotas_server::Quotas;
-use wire::{InvalidMessage, Page, v1};
+use wire::{InvalidMessage, Page, RpcResult, v1};
 
-use crate::rpc::{principal, service};
+use crate::rpc::{AdminService, principal};
 
-service!(QuotasService);
-
-impl QuotasService {
+impl AdminService {
     /// Returns a quota with its current usage. Lease holders also learn of changed limits by the flush request.
-    async fn current(&self, account: Account) -> Result<Response<v1::Quota>, Status> {
+    async fn current_quota(&self, account: Account) -> RpcResult<v1::Quota> {
         self.daemon.member()?.state.flush_holders().await?;
         let read =
             move |view: View| view.quota(account).map_err(ClusterError::from).and_then(|quota| with_path(&view, quota));
@@ -27,8 +25,8 @@ impl QuotasService {
 }
 
 #[tonic::async_trait]
-impl Quotas for QuotasService {
-    async fn set(&self, request: Request<v1::SetQuotaRequest>) -> Result<Response<v1::Quota>, Status> {
+impl Quotas for AdminService {
+    async fn set(&self, request: Request<v1::SetQuotaRequest>) -> RpcResult<v1::Quota> {
         let principal = principal(&request)?;
         let v1::SetQuotaRequest { account, limits } = request.into_inner();
         let account = account_of(account)?;
@@ -38,14 +36,14 @@ impl Quotas for QuotasService {
         // Changes that were buffered under the old limits must not be rejected under the new ones.
         state.flush_holders().await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
-        self.current(account).await
+        self.current_quota(account).await
     }
 
-    async fn get(&self, request: Request<v1::GetQuotaRequest>) -> Result<Response<v1::Quota>, Status> {
-        self.current(account_of(request.into_inner().account)?).await
+    async fn get(&self, request: Request<v1::GetQuotaRequest>) -> RpcResult<v1::Quota> {
+        self.current_quota(account_of(request.into_inner().account)?).await
     }
 
-    async fn list(&self, request: Request<v1::ListQuotasRequest>) -> Result<Response<v1::ListQuotasResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListQuotasRequest>) -> RpcResult<v1::ListQuotasResponse> {
         let page = Page::<AccountKey>::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let read = move |view: View| -> Result<_, ClusterError> {
             let mut quotas = view.quotas(page.after.map(|key| key.0), page.limit())?;
@@ -57,18 +55,12 @@ impl Quotas for QuotasService {
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeleteQuotaRequest>,
-    ) -> Result<Response<v1::DeleteQuotaResponse>, Status> {
+    async fn delete(&self, request: Request<v1::DeleteQuotaRequest>) -> RpcResult<v1::DeleteQuotaResponse> {
         let principal = principal(&request)?;
         let account = account_of(request.into_inner().account)?;
-        self.daemon
-            .member()?
-            .state
-            .propose_for(principal, Operation::Quota(QuotaOperation::Remove { account }))
-            .await?;
-        self.daemon.member()?.state.flush_holders().await?;
+        let state = &self.daemon.member()?.state;
+        state.propose_for(principal, Operation::Quota(QuotaOperation::Remove { account })).await?;
+        state.flush_holders().await?;
         Ok(Response::new(v1::DeleteQuotaResponse {}))
     }
 }

@@ -12,20 +12,18 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
 use wire::v1::users_server::Users;
-use wire::{Failure, Numbered as _, Page, v1};
+use wire::{Failure, Numbered as _, Page, RpcResult, v1};
 
 use crate::NodeError;
 use crate::daemon::Member;
 use crate::rpc::fs::admission::current_user;
-use crate::rpc::{check_name, existing, invalid_setting, node_addresses, principal, service};
+use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
 
 const DEFAULT_LIFETIME: Duration = Duration::from_hours(365 * 24);
 
-service!(UsersService);
-
 #[tonic::async_trait]
-impl Users for UsersService {
-    async fn create(&self, request: Request<v1::CreateUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
+impl Users for AdminService {
+    async fn create(&self, request: Request<v1::CreateUserRequest>) -> RpcResult<v1::UserCertificate> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
@@ -39,7 +37,7 @@ impl Users for UsersService {
         signer.sign(member, user)
     }
 
-    async fn renew(&self, request: Request<v1::RenewUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
+    async fn renew(&self, request: Request<v1::RenewUserRequest>) -> RpcResult<v1::UserCertificate> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
@@ -53,13 +51,13 @@ impl Users for UsersService {
         signer.sign(member, user)
     }
 
-    async fn get(&self, request: Request<v1::GetUserRequest>) -> Result<Response<v1::User>, Status> {
+    async fn get(&self, request: Request<v1::GetUserRequest>) -> RpcResult<v1::User> {
         let name = request.into_inner().name;
         let stored = self.daemon.member()?.state.read(move |view| existing::<User>(&view, &name)).await?;
         Ok(Response::new(message(stored.value)))
     }
 
-    async fn list(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
         let next_page_token = page.select(&mut users, |user| user.name.clone());
@@ -67,7 +65,7 @@ impl Users for UsersService {
         Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
     }
 
-    async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> Result<Response<v1::User>, Status> {
+    async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::User> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let name = request.into_inner().name;
@@ -101,7 +99,7 @@ impl Signer {
         Ok(Self { authority: authority.ok_or_else(missing)?, request })
     }
 
-    fn sign(self, member: &Member, user: User) -> Result<Response<v1::UserCertificate>, Status> {
+    fn sign(self, member: &Member, user: User) -> RpcResult<v1::UserCertificate> {
         let serial = member.platform.seed.bytes();
         let now = member.platform.wall();
         let certificate = self.authority.sign_user(&self.request, &user, serial, now).map_err(NodeError::from)?;

@@ -6,12 +6,12 @@ use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use namespace::{Need, View};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{
     BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, SnapshotId,
 };
 use wire::v1::blocks_server::Blocks;
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{Failure, InvalidMessage, RpcResult, code, v1};
 
 use super::admission::{Admission, admit, check, check_cached};
 use crate::daemon::Member;
@@ -28,10 +28,7 @@ service!(BlocksService);
 
 #[tonic::async_trait]
 impl Blocks for BlocksService {
-    async fn replicate(
-        &self,
-        request: Request<v1::ReplicateRequest>,
-    ) -> Result<Response<v1::ReplicateResponse>, Status> {
+    async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> RpcResult<v1::ReplicateResponse> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
@@ -56,7 +53,7 @@ impl Blocks for BlocksService {
         Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
     }
 
-    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();

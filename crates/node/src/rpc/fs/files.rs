@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use types::{AttributeChanges, ErrorKind, FileKind, Permissions, Removal};
 use vfs::{Creator, NewFile, Node, Stat};
 use wire::v1::files_server::Files;
-use wire::{Failure, InvalidMessage, v1};
+use wire::{Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::admit;
 use crate::daemon::Member;
@@ -63,7 +63,7 @@ impl FilesService {
         &self,
         path: String,
         handler: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) -> Result<Response<T>, Status> {
+    ) -> RpcResult<T> {
         let mut responses = self.stream(path, |sink| async move { sink.send(handler.await?).await })?;
         responses.next().await.unwrap_or_else(|| Err(Status::internal("the handler failed"))).map(Response::new)
     }
@@ -74,34 +74,28 @@ impl Files for FilesService {
     type ListStream = Responses<v1::FileEntry>;
     type ReadStream = Responses<v1::ReadFileResponse>;
 
-    async fn stat(&self, request: Request<v1::StatFileRequest>) -> Result<Response<v1::Attributes>, Status> {
+    async fn stat(&self, request: Request<v1::StatFileRequest>) -> RpcResult<v1::Attributes> {
         let (access, v1::StatFileRequest { path }) = self.access(request).await?;
         self.unary(path.clone(), async move { Ok(access.resolve(path.as_bytes()).await?.attributes.into()) }).await
     }
 
-    async fn list(&self, request: Request<v1::ListFilesRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, request: Request<v1::ListFilesRequest>) -> RpcResult<Self::ListStream> {
         let (access, v1::ListFilesRequest { path }) = self.access(request).await?;
         self.stream(path.clone(), |sink| list(access, path, sink)).map(Response::new)
     }
 
-    async fn read(&self, request: Request<v1::ReadFileRequest>) -> Result<Response<Self::ReadStream>, Status> {
+    async fn read(&self, request: Request<v1::ReadFileRequest>) -> RpcResult<Self::ReadStream> {
         let (caller, request) = self.split(request)?;
         self.stream(request.path.clone(), |sink| read(caller, request, sink)).map(Response::new)
     }
 
-    async fn write(
-        &self,
-        request: Request<Streaming<v1::WriteFileRequest>>,
-    ) -> Result<Response<v1::Attributes>, Status> {
+    async fn write(&self, request: Request<Streaming<v1::WriteFileRequest>>) -> RpcResult<v1::Attributes> {
         let (caller, mut rest) = self.split(request)?;
         let first = rest.message().await?.ok_or(InvalidMessage::Missing { field: "path" })?;
         self.unary(first.path.clone(), Box::pin(write(caller, first, rest))).await
     }
 
-    async fn make_directory(
-        &self,
-        request: Request<v1::MakeDirectoryRequest>,
-    ) -> Result<Response<v1::Attributes>, Status> {
+    async fn make_directory(&self, request: Request<v1::MakeDirectoryRequest>) -> RpcResult<v1::Attributes> {
         let (access, v1::MakeDirectoryRequest { path, mode }) = self.access(request).await?;
         self.unary(path.clone(), async move {
             let (parent, name) = resolve_parent(&access, &path).await?;
@@ -111,10 +105,7 @@ impl Files for FilesService {
         .await
     }
 
-    async fn remove(
-        &self,
-        request: Request<v1::RemoveFileRequest>,
-    ) -> Result<Response<v1::RemoveFileResponse>, Status> {
+    async fn remove(&self, request: Request<v1::RemoveFileRequest>) -> RpcResult<v1::RemoveFileResponse> {
         let (access, v1::RemoveFileRequest { path }) = self.access(request).await?;
         self.unary(path.clone(), async move {
             let (parent, name) = resolve_parent(&access, &path).await?;

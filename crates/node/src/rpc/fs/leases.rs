@@ -2,10 +2,10 @@
 
 use cluster::ClusterError;
 use namespace::{Lease, Need, View};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject};
 use wire::v1::leases_server::Leases;
-use wire::{InvalidMessage, Numbered as _, v1};
+use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::admit;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
@@ -18,7 +18,7 @@ service!(LeasesService);
 
 #[tonic::async_trait]
 impl Leases for LeasesService {
-    async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> Result<Response<v1::ApplyLogResponse>, Status> {
+    async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> RpcResult<v1::ApplyLogResponse> {
         let member = self.daemon.member()?;
         member.require_formed().await?;
         let admission = admit(member, &request).await?;
@@ -33,10 +33,7 @@ impl Leases for LeasesService {
         Ok(Response::new(v1::ApplyLogResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 
-    async fn poll_recalls(
-        &self,
-        request: Request<v1::PollRecallsRequest>,
-    ) -> Result<Response<v1::PollRecallsResponse>, Status> {
+    async fn poll_recalls(&self, request: Request<v1::PollRecallsRequest>) -> RpcResult<v1::PollRecallsResponse> {
         let member = self.daemon.member()?;
         let session = SessionId(request.get_ref().session);
         admit(member, &request).await?.check_session(member, session).await?;
@@ -44,10 +41,7 @@ impl Leases for LeasesService {
         Ok(Response::new(v1::PollRecallsResponse { epoch, recalls: recalls.into_iter().map(Into::into).collect() }))
     }
 
-    async fn reset(
-        &self,
-        request: Request<v1::ResetLeasesRequest>,
-    ) -> Result<Response<v1::ResetLeasesResponse>, Status> {
+    async fn reset(&self, request: Request<v1::ResetLeasesRequest>) -> RpcResult<v1::ResetLeasesResponse> {
         let member = self.daemon.member()?;
         let session = SessionId(request.get_ref().session);
         admit(member, &request).await?.check_session(member, session).await?;
@@ -58,7 +52,7 @@ impl Leases for LeasesService {
         }
     }
 
-    async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> Result<Response<v1::HeadroomResponse>, Status> {
+    async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> RpcResult<v1::HeadroomResponse> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         let v1::HeadroomRequest { lin, uid } = request.into_inner();
@@ -74,7 +68,7 @@ impl Leases for LeasesService {
         Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes }))
     }
 
-    async fn list(&self, request: Request<v1::ListLeasesRequest>) -> Result<Response<v1::ListLeasesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListLeasesRequest>) -> RpcResult<v1::ListLeasesResponse> {
         let after = Lin(request.into_inner().after);
         let read = move |view: View| -> Result<Vec<_>, ClusterError> {
             view.leases(after, LISTED_MAX)?.into_iter().map(|lease| message(&view, lease)).collect()

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use types::{Change, Lin, Lock, Name, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject};
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
-use wire::{InvalidMessage, Numbered as _, v1};
+use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::{Admission, admit};
 use super::reads;
@@ -81,10 +81,7 @@ impl NamespaceService {
 
 #[tonic::async_trait]
 impl Namespace for NamespaceService {
-    async fn open_session(
-        &self,
-        request: Request<v1::OpenSessionRequest>,
-    ) -> Result<Response<v1::OpenSessionResponse>, Status> {
+    async fn open_session(&self, request: Request<v1::OpenSessionRequest>) -> RpcResult<v1::OpenSessionResponse> {
         let member = self.member()?;
         member.require_formed().await?;
         self.admit(&request).await?;
@@ -101,10 +98,7 @@ impl Namespace for NamespaceService {
         }
     }
 
-    async fn close_session(
-        &self,
-        request: Request<v1::CloseSessionRequest>,
-    ) -> Result<Response<v1::CloseSessionResponse>, Status> {
+    async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
@@ -117,7 +111,7 @@ impl Namespace for NamespaceService {
     async fn raise_block_mark(
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
-    ) -> Result<Response<v1::RaiseBlockMarkResponse>, Status> {
+    ) -> RpcResult<v1::RaiseBlockMarkResponse> {
         let admission = self.admit(&request).await?;
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
         let session = SessionId(session);
@@ -125,7 +119,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::RaiseBlockMarkResponse {}))
     }
 
-    async fn execute(&self, request: Request<v1::ExecuteRequest>) -> Result<Response<v1::ExecuteResponse>, Status> {
+    async fn execute(&self, request: Request<v1::ExecuteRequest>) -> RpcResult<v1::ExecuteResponse> {
         let member = self.member()?;
         member.require_formed().await?;
         let admission = self.admit(&request).await?;
@@ -153,7 +147,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 
-    async fn lookup(&self, request: Request<v1::LookupRequest>) -> Result<Response<v1::LookupResponse>, Status> {
+    async fn lookup(&self, request: Request<v1::LookupRequest>) -> RpcResult<v1::LookupResponse> {
         let admission = self.admit(&request).await?;
         let v1::LookupRequest { start, names, snapshot } = request.into_inner();
         let names = names_of("names", names)?;
@@ -162,7 +156,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::LookupResponse { steps }))
     }
 
-    async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
         let admission = self.admit(&request).await?;
         let request = request.into_inner();
         if request.lins.len() > LINS_MAX {
@@ -176,10 +170,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(self.read_attributes_at(snapshot, read).await?))
     }
 
-    async fn read_directory(
-        &self,
-        request: Request<v1::ReadDirectoryRequest>,
-    ) -> Result<Response<v1::ReadDirectoryResponse>, Status> {
+    async fn read_directory(&self, request: Request<v1::ReadDirectoryRequest>) -> RpcResult<v1::ReadDirectoryResponse> {
         let admission = self.admit(&request).await?;
         let request = request.into_inner();
         let after = match request.after.is_empty() {
@@ -192,10 +183,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(self.read_at(snapshot, read).await?))
     }
 
-    async fn list_extents(
-        &self,
-        request: Request<v1::ListExtentsRequest>,
-    ) -> Result<Response<v1::ListExtentsResponse>, Status> {
+    async fn list_extents(&self, request: Request<v1::ListExtentsRequest>) -> RpcResult<v1::ListExtentsResponse> {
         let admission = self.admit(&request).await?;
         let v1::ListExtentsRequest { lin, offset, limit, snapshot } = request.into_inner();
         let limit = limit.clamp(1, PAGE_MAX) as usize;
@@ -209,7 +197,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::ListExtentsResponse { extents, next_offset: next, changed: changed.0, size, since }))
     }
 
-    async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> Result<Response<v1::SeekFileResponse>, Status> {
+    async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> RpcResult<v1::SeekFileResponse> {
         let admission = self.admit(&request).await?;
         let v1::SeekFileRequest { lin, offset, what, snapshot } = request.into_inner();
         let what = Seek::from_number("what", what)?;
@@ -225,7 +213,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::SeekFileResponse { found: Some(found) }))
     }
 
-    async fn test_lock(&self, request: Request<v1::TestLockRequest>) -> Result<Response<v1::TestLockResponse>, Status> {
+    async fn test_lock(&self, request: Request<v1::TestLockRequest>) -> RpcResult<v1::TestLockResponse> {
         let admission = self.admit(&request).await?;
         let v1::TestLockRequest { lin, session, lock } = request.into_inner();
         let admission = Admission { reading_session: Some(SessionId(session)), ..admission };
@@ -238,10 +226,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into) }))
     }
 
-    async fn list_locks(
-        &self,
-        request: Request<v1::ListLocksRequest>,
-    ) -> Result<Response<v1::ListLocksResponse>, Status> {
+    async fn list_locks(&self, request: Request<v1::ListLocksRequest>) -> RpcResult<v1::ListLocksResponse> {
         let admission = self.admit(&request).await?;
         let lin = Lin(request.into_inner().lin);
         let hides_labels = admission.client.is_some();
@@ -258,10 +243,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(named).collect() }))
     }
 
-    async fn list_links(
-        &self,
-        request: Request<v1::ListLinksRequest>,
-    ) -> Result<Response<v1::ListLinksResponse>, Status> {
+    async fn list_links(&self, request: Request<v1::ListLinksRequest>) -> RpcResult<v1::ListLinksResponse> {
         let admission = self.admit(&request).await?;
         let v1::ListLinksRequest { lin, snapshot } = request.into_inner();
         let read = move |view| {
@@ -273,7 +255,7 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::ListLinksResponse { links: links.into_iter().map(entry).collect() }))
     }
 
-    async fn stat_fs(&self, request: Request<v1::StatFsRequest>) -> Result<Response<v1::StatFsResponse>, Status> {
+    async fn stat_fs(&self, request: Request<v1::StatFsRequest>) -> RpcResult<v1::StatFsResponse> {
         let member = self.member()?;
         let admission = self.admit(&request).await?;
         let root = admission.subject.as_ref().map(|subject| subject.root);
@@ -298,7 +280,7 @@ impl Namespace for NamespaceService {
     async fn placement_groups(
         &self,
         request: Request<v1::PlacementGroupsRequest>,
-    ) -> Result<Response<v1::PlacementGroupsResponse>, Status> {
+    ) -> RpcResult<v1::PlacementGroupsResponse> {
         self.admit(&request).await?;
         let member = self.member()?;
         member.require_formed().await?;

@@ -8,12 +8,12 @@ use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerp
 use bytes::Bytes;
 use cluster::ClusterError;
 use runtime::blocking;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{
     Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, Timestamp, VolumeId,
 };
 use wire::peer::enrolment_server::Enrolment;
-use wire::{InvalidMessage, peer, v1};
+use wire::{InvalidMessage, RpcResult, peer, v1};
 
 use crate::daemon::Member;
 use crate::rpc::{check_address, service};
@@ -29,7 +29,7 @@ service!(EnrolmentService);
 #[tonic::async_trait]
 impl Enrolment for EnrolmentService {
     /// Checks the token before parsing anything else, then redeems it, registers the node and signs its certificate.
-    async fn join(&self, request: Request<peer::JoinRequest>) -> Result<Response<peer::JoinResponse>, Status> {
+    async fn join(&self, request: Request<peer::JoinRequest>) -> RpcResult<peer::JoinResponse> {
         let member = self.daemon.member()?;
         let request = request.into_inner();
         check_token(member, request.secret.clone(), TokenStore::check).await?;
@@ -57,7 +57,7 @@ impl Enrolment for EnrolmentService {
 
     /// Reads the local state, so that it works without a leader. A stale read is harmless: a certificate grants nothing to
     /// a node that has been removed.
-    async fn renew(&self, request: Request<peer::RenewRequest>) -> Result<Response<peer::RenewResponse>, Status> {
+    async fn renew(&self, request: Request<peer::RenewRequest>) -> RpcResult<peer::RenewResponse> {
         let member = self.daemon.member()?;
         let peer::RenewRequest { certificate_request_pem: request, lifetime_seconds } = request.into_inner();
         let key = Authority::verify_request(&request).map_err(NodeError::from)?;
@@ -69,10 +69,7 @@ impl Enrolment for EnrolmentService {
         Ok(Response::new(peer::RenewResponse { certificate_pem }))
     }
 
-    async fn diagnose(
-        &self,
-        request: Request<peer::CandidateRequest>,
-    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+    async fn diagnose(&self, request: Request<peer::CandidateRequest>) -> RpcResult<v1::DiagnosisReport> {
         let member = self.daemon.member()?;
         let peer::CandidateRequest { secret, address, authority_pem, labels } = request.into_inner();
         check_token(member, secret, TokenStore::check_unused).await?;

@@ -3,9 +3,9 @@
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use runtime::blocking;
-use tonic::{Request, Response, Status};
-use wire::peer;
+use tonic::{Request, Response};
 use wire::peer::keys_server::Keys;
+use wire::{RpcResult, peer};
 
 use crate::rpc::{calling_node, service};
 
@@ -13,25 +13,19 @@ service!(KeysService);
 
 #[tonic::async_trait]
 impl Keys for KeysService {
-    async fn install(
-        &self,
-        request: Request<peer::InstallKeysRequest>,
-    ) -> Result<Response<peer::InstallKeysResponse>, Status> {
+    async fn install(&self, request: Request<peer::InstallKeysRequest>) -> RpcResult<peer::InstallKeysResponse> {
         calling_node(&request)?;
         self.daemon.member()?.keyring.install(request.into_inner().secrets).await?;
         Ok(Response::new(peer::InstallKeysResponse {}))
     }
 
-    async fn fetch(
-        &self,
-        request: Request<peer::FetchKeysRequest>,
-    ) -> Result<Response<peer::FetchKeysResponse>, Status> {
+    async fn fetch(&self, request: Request<peer::FetchKeysRequest>) -> RpcResult<peer::FetchKeysResponse> {
         let caller = calling_node(&request)?;
         let secrets = self.daemon.member()?.keyring.export(caller, request.into_inner().names).await?;
         Ok(Response::new(peer::FetchKeysResponse { secrets }))
     }
 
-    async fn list(&self, request: Request<peer::ListKeysRequest>) -> Result<Response<peer::ListKeysResponse>, Status> {
+    async fn list(&self, request: Request<peer::ListKeysRequest>) -> RpcResult<peer::ListKeysResponse> {
         calling_node(&request)?;
         let keystore = self.daemon.member()?.keystore.clone();
         let keys = blocking(move || {

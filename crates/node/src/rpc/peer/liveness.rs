@@ -1,8 +1,8 @@
 //! The `Liveness` service: heartbeats between nodes.
 
-use tonic::{Request, Response, Status};
-use wire::peer;
+use tonic::{Request, Response};
 use wire::peer::liveness_server::Liveness;
+use wire::{RpcResult, peer};
 
 use crate::rpc::{calling_node, check_address, service};
 
@@ -10,10 +10,7 @@ service!(LivenessService);
 
 #[tonic::async_trait]
 impl Liveness for LivenessService {
-    async fn announce(
-        &self,
-        request: Request<peer::AnnounceRequest>,
-    ) -> Result<Response<peer::AnnounceResponse>, Status> {
+    async fn announce(&self, request: Request<peer::AnnounceRequest>) -> RpcResult<peer::AnnounceResponse> {
         let caller = calling_node(&request)?;
         let address = request.into_inner().address;
         check_address(&address)?;

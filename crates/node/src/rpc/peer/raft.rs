@@ -1,10 +1,10 @@
 //! The `Raft` service: receives Raft messages from peers.
 
 use cluster::ClusterError;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::ErrorKind;
 use wire::peer::raft_server::Raft;
-use wire::{Failure, peer};
+use wire::{Failure, RpcResult, peer};
 
 use crate::rpc::{calling_node, service};
 
@@ -12,7 +12,7 @@ service!(RaftService);
 
 #[tonic::async_trait]
 impl Raft for RaftService {
-    async fn exchange(&self, request: Request<peer::RaftMessage>) -> Result<Response<peer::RaftReply>, Status> {
+    async fn exchange(&self, request: Request<peer::RaftMessage>) -> RpcResult<peer::RaftReply> {
         let caller = calling_node(&request)?;
         let message = request.into_inner();
         if message.from != caller.0 || message.group != 0 {

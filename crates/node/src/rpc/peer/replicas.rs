@@ -2,10 +2,10 @@
 
 use cluster::ClusterError;
 use cluster::data::to_message;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
-use wire::peer;
 use wire::peer::replicas_server::Replicas;
+use wire::{RpcResult, peer};
 
 use crate::rpc::fs::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
 use crate::rpc::{calling_node, service};
@@ -14,7 +14,7 @@ service!(ReplicasService);
 
 #[tonic::async_trait]
 impl Replicas for ReplicasService {
-    async fn put(&self, request: Request<peer::PutRequest>) -> Result<Response<peer::PutResponse>, Status> {
+    async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
         member.activity.record_client_io();
@@ -27,7 +27,7 @@ impl Replicas for ReplicasService {
         Ok(Response::new(peer::PutResponse {}))
     }
 
-    async fn get(&self, request: Request<peer::GetRequest>) -> Result<Response<peer::GetResponse>, Status> {
+    async fn get(&self, request: Request<peer::GetRequest>) -> RpcResult<peer::GetResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
         let peer::GetRequest { ids, ranges } = request.into_inner();

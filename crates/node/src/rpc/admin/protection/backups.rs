@@ -1,19 +1,17 @@
 //! The `Backups` service: starts and lists backup jobs.
 
 use cluster::ClusterError;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
-use wire::{Failure, Page, v1};
+use wire::{Failure, Page, RpcResult, v1};
 
-use crate::rpc::{idempotency_key, principal, service};
-
-service!(BackupsService);
+use crate::rpc::{AdminService, idempotency_key, principal};
 
 #[tonic::async_trait]
-impl Backups for BackupsService {
+impl Backups for AdminService {
     /// The node that receives the request coordinates the job, since it is known to be alive.
-    async fn run(&self, request: Request<v1::RunBackupRequest>) -> Result<Response<v1::BackupJob>, Status> {
+    async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<v1::BackupJob> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
@@ -37,10 +35,7 @@ impl Backups for BackupsService {
         }
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListBackupsRequest>,
-    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListBackupsRequest>) -> RpcResult<v1::ListBackupsResponse> {
         let v1::ListBackupsRequest { policy, page_size, page_token } = request.into_inner();
         let page = Page::new(page_size, &page_token)?;
         let policy = policy.map(PolicyId);

@@ -1,11 +1,11 @@
 //! Services for snapshots, backups and their sites.
 
-pub mod backups;
-pub mod policies;
-pub mod repositories;
-pub mod restores;
-pub mod schedules;
-pub mod sites;
-pub mod snapshots;
-pub mod tiering;
+mod backups;
+mod policies;
+mod repositories;
+mod restores;
+mod schedules;
+mod sites;
+mod snapshots;
+mod tiering;
 pub mod verification;

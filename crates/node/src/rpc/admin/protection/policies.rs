@@ -4,21 +4,19 @@ use cluster::ClusterError;
 use tonic::{Request, Response, Status};
 use types::{Operation, Outcome, PolicyId, PolicySpec, Registration};
 use wire::v1::policies_server::Policies;
-use wire::{Failure, Page, v1};
+use wire::{Failure, Page, RpcResult, v1};
 
-use crate::rpc::{idempotency_key, invalid_setting, principal, service};
+use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
 
-service!(PoliciesService);
-
-impl PoliciesService {
-    async fn find(&self, name: String) -> Result<types::Policy, Status> {
+impl AdminService {
+    async fn find_policy(&self, name: String) -> Result<types::Policy, Status> {
         Ok(self.daemon.member()?.state.read(move |view| view.policy_by_name(&name)).await?)
     }
 }
 
 #[tonic::async_trait]
-impl Policies for PoliciesService {
-    async fn create(&self, request: Request<v1::CreatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
+impl Policies for AdminService {
+    async fn create(&self, request: Request<v1::CreatePolicyRequest>) -> RpcResult<v1::Policy> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let create = Registration::CreatePolicy(validated(request.into_inner().spec.unwrap_or_default())?);
@@ -28,14 +26,11 @@ impl Policies for PoliciesService {
         }
     }
 
-    async fn get(&self, request: Request<v1::GetPolicyRequest>) -> Result<Response<v1::Policy>, Status> {
-        Ok(Response::new(self.find(request.into_inner().name).await?.into()))
+    async fn get(&self, request: Request<v1::GetPolicyRequest>) -> RpcResult<v1::Policy> {
+        Ok(Response::new(self.find_policy(request.into_inner().name).await?.into()))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListPoliciesRequest>,
-    ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListPoliciesRequest>) -> RpcResult<v1::ListPoliciesResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut policies = self.daemon.member()?.state.read(|view| view.policies()).await?;
         let next_page_token = page.select(&mut policies, |policy| policy.id);
@@ -43,24 +38,21 @@ impl Policies for PoliciesService {
         Ok(Response::new(v1::ListPoliciesResponse { policies, next_page_token }))
     }
 
-    async fn update(&self, request: Request<v1::UpdatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
+    async fn update(&self, request: Request<v1::UpdatePolicyRequest>) -> RpcResult<v1::Policy> {
         let principal = principal(&request)?;
         let v1::UpdatePolicyRequest { spec, update_mask, etag } = request.into_inner();
         let update = spec.unwrap_or_default();
         let name = update.name.clone();
-        let current = self.find(name.clone()).await?;
+        let current = self.find_policy(name.clone()).await?;
         // The state machine compares it, because only that can tell a retry from a conflict.
         let modified = wire::etag_revision(&etag, current.modified)?;
         let spec = validated(wire::apply_mask(&current.spec.into(), update, update_mask)?)?;
         let update = Registration::UpdatePolicy { spec, modified };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(update)).await?;
-        Ok(Response::new(self.find(name).await?.into()))
+        Ok(Response::new(self.find_policy(name).await?.into()))
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeletePolicyRequest>,
-    ) -> Result<Response<v1::DeletePolicyResponse>, Status> {
+    async fn delete(&self, request: Request<v1::DeletePolicyRequest>) -> RpcResult<v1::DeletePolicyResponse> {
         let principal = principal(&request)?;
         let delete = Registration::DeletePolicy { policy: PolicyId(request.into_inner().policy) };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(delete)).await?;

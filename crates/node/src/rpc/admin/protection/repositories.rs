@@ -2,43 +2,23 @@
 
 use std::time::Duration;
 
+use backup::Edit;
 use backup::jobs::{Prune, RebuildKeys};
-use backup::{Edit, Maintainer};
 use repo::{KeyObject, PrivateKey, RecoveryKit, Secret};
-use tonic::{Request, Response, Status};
-use types::{Action, AuditEvent, Epoch, ErrorKind, Operation, Principal, SiteId};
+use tonic::{Request, Response};
+use types::{Action, AuditEvent, Epoch, Operation, SiteId};
 use wire::v1::edit_backup_request::Edit as WireEdit;
 use wire::v1::repositories_server::Repositories;
-use wire::{Failure, v1};
+use wire::{Failure, RpcResult, v1};
 
-use crate::rpc::{invalid_setting, principal, service};
-
-service!(RepositoriesService);
-
-fn starting() -> Failure {
-    Failure::new(ErrorKind::Unavailable, "starting", "the node is still starting")
-}
-
-impl RepositoriesService {
-    fn maintainer(&self) -> Result<Maintainer, Status> {
-        Ok(self.daemon.member()?.maintainer.get().cloned().ok_or_else(starting)?)
-    }
-
-    async fn audit(&self, principal: Principal, action: Action, site: SiteId, detail: &str) -> Result<(), Status> {
-        let member = self.daemon.member()?;
-        let name = member.state.read(move |view| view.site(site)).await?.name;
-        let event = AuditEvent { action, resource: format!("{name}{detail}") };
-        member.state.propose_for(principal, Operation::Audit(event)).await?;
-        Ok(())
-    }
-}
+use crate::rpc::{AdminService, invalid_setting, principal};
 
 #[tonic::async_trait]
-impl Repositories for RepositoriesService {
-    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<v1::Job>, Status> {
+impl Repositories for AdminService {
+    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let rebuilder = member.rebuilder.get().ok_or_else(starting)?;
+        let rebuilder = &member.backups()?.rebuilder;
         let v1::RebuildRequest { site, private_keys, key_object } = request.into_inner();
         let site = SiteId(site);
         let mut kits = Vec::new();
@@ -54,7 +34,7 @@ impl Repositories for RepositoriesService {
         Ok(Response::new(rebuilder.start(principal, site, keys, &member.background).await?))
     }
 
-    async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<v1::Job>, Status> {
+    async fn prune(&self, request: Request<v1::PruneRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::PruneRequest { site, dry_run, grace } = request.into_inner();
@@ -68,18 +48,16 @@ impl Repositories for RepositoriesService {
     async fn preview_retention(
         &self,
         request: Request<v1::PreviewRetentionRequest>,
-    ) -> Result<Response<v1::PreviewRetentionResponse>, Status> {
-        let maintainer = self.maintainer()?;
+    ) -> RpcResult<v1::PreviewRetentionResponse> {
+        let maintainer = &self.daemon.member()?.backups()?.maintainer;
         let v1::PreviewRetentionRequest { spec, site } = request.into_inner();
         let spec = spec.unwrap_or_default().try_into()?;
         let decisions = Box::pin(maintainer.preview_retention(spec, SiteId(site))).await.map_err(Failure::from)?;
         Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(Into::into).collect() }))
     }
 
-    async fn edit_backup(
-        &self,
-        request: Request<v1::EditBackupRequest>,
-    ) -> Result<Response<v1::EditBackupResponse>, Status> {
+    async fn edit_backup(&self, request: Request<v1::EditBackupRequest>) -> RpcResult<v1::EditBackupResponse> {
+        let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
         let (edit, action) = match request.edit() {
@@ -90,8 +68,10 @@ impl Repositories for RepositoriesService {
         };
         let site = SiteId(request.site);
         let backup = Epoch(request.backup);
-        self.maintainer()?.edit(site, backup, edit).await.map_err(Failure::from)?;
-        self.audit(principal, action, site, &format!(": backup {backup}")).await?;
+        member.backups()?.maintainer.edit(site, backup, edit).await.map_err(Failure::from)?;
+        let name = member.state.read(move |view| view.site(site)).await?.name;
+        let event = AuditEvent { action, resource: format!("{name}: backup {backup}") };
+        member.state.propose_for(principal, Operation::Audit(event)).await?;
         Ok(Response::new(v1::EditBackupResponse {}))
     }
 }

@@ -1,23 +1,21 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
 use import::ImportError;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::SnapshotId;
-use wire::v1;
 use wire::v1::restores_server::Restores;
+use wire::{RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
-use crate::rpc::{invalid_setting, principal, service};
+use crate::rpc::{AdminService, invalid_setting, principal};
 use crate::snapshot_restore::SnapshotRestore;
 
 /// Linux's `PATH_MAX`, which bounds the size of a job's record.
 const PATH_LENGTH_MAX: usize = 4096;
 
-service!(RestoresService);
-
 #[tonic::async_trait]
-impl Restores for RestoresService {
-    async fn start(&self, request: Request<v1::StartRestoreRequest>) -> Result<Response<v1::Job>, Status> {
+impl Restores for AdminService {
+    async fn start(&self, request: Request<v1::StartRestoreRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         member.require_formed().await?;
@@ -26,10 +24,7 @@ impl Restores for RestoresService {
         read_job(member, name.map_err(ImportError::into_failure)?).await.map(Response::new)
     }
 
-    async fn start_from_snapshot(
-        &self,
-        request: Request<v1::StartFromSnapshotRequest>,
-    ) -> Result<Response<v1::Job>, Status> {
+    async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::StartFromSnapshotRequest { snapshot, path, destination } = request.into_inner();

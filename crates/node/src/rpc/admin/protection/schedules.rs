@@ -5,14 +5,12 @@ use policy::schedule;
 use tonic::{Request, Response, Status};
 use types::{Operation, RecordKind, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;
-use wire::{Failure, Page, v1};
+use wire::{Failure, Page, RpcResult, v1};
 
-use crate::rpc::{idempotency_key, invalid_setting, no_record, principal, service};
+use crate::rpc::{AdminService, idempotency_key, invalid_setting, no_record, principal};
 
-service!(SchedulesService);
-
-impl SchedulesService {
-    async fn find(&self, name: &str) -> Result<SnapshotSchedule, Status> {
+impl AdminService {
+    async fn find_schedule(&self, name: &str) -> Result<SnapshotSchedule, Status> {
         let schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
         let found = schedules.into_iter().find(|schedule| schedule.name == name);
         Ok(found.ok_or_else(|| no_record(RecordKind::SnapshotSchedule, name))?)
@@ -20,54 +18,42 @@ impl SchedulesService {
 }
 
 #[tonic::async_trait]
-impl Schedules for SchedulesService {
-    async fn create(
-        &self,
-        request: Request<v1::CreateScheduleRequest>,
-    ) -> Result<Response<v1::SnapshotSchedule>, Status> {
+impl Schedules for AdminService {
+    async fn create(&self, request: Request<v1::CreateScheduleRequest>) -> RpcResult<v1::SnapshotSchedule> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let new = validated(request.into_inner().schedule.unwrap_or_default())?;
         let name = new.name.clone();
         let create = Operation::Schedule(ScheduleOperation::Create(new));
         key.scope(self.daemon.member()?.state.propose_for(principal, create)).await?;
-        Ok(Response::new(self.find(&name).await?.into()))
+        Ok(Response::new(self.find_schedule(&name).await?.into()))
     }
 
-    async fn get(&self, request: Request<v1::GetScheduleRequest>) -> Result<Response<v1::SnapshotSchedule>, Status> {
-        Ok(Response::new(self.find(&request.get_ref().name).await?.into()))
+    async fn get(&self, request: Request<v1::GetScheduleRequest>) -> RpcResult<v1::SnapshotSchedule> {
+        Ok(Response::new(self.find_schedule(&request.get_ref().name).await?.into()))
     }
 
-    async fn update(
-        &self,
-        request: Request<v1::UpdateScheduleRequest>,
-    ) -> Result<Response<v1::SnapshotSchedule>, Status> {
+    async fn update(&self, request: Request<v1::UpdateScheduleRequest>) -> RpcResult<v1::SnapshotSchedule> {
         let principal = principal(&request)?;
         let v1::UpdateScheduleRequest { schedule, update_mask } = request.into_inner();
         let update = schedule.unwrap_or_default();
         let name = update.name.clone();
-        let current = self.find(&name).await?;
+        let current = self.find_schedule(&name).await?;
         let modified = wire::etag_revision(&update.etag, current.modified)?;
         let new = validated(wire::apply_mask(&current.into(), update, update_mask)?)?;
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
-        Ok(Response::new(self.find(&name).await?.into()))
+        Ok(Response::new(self.find_schedule(&name).await?.into()))
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeleteScheduleRequest>,
-    ) -> Result<Response<v1::DeleteScheduleResponse>, Status> {
+    async fn delete(&self, request: Request<v1::DeleteScheduleRequest>) -> RpcResult<v1::DeleteScheduleResponse> {
         let principal = principal(&request)?;
         let delete = ScheduleOperation::Delete { name: request.into_inner().name };
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(delete)).await?;
         Ok(Response::new(v1::DeleteScheduleResponse {}))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListSchedulesRequest>,
-    ) -> Result<Response<v1::ListSchedulesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListSchedulesRequest>) -> RpcResult<v1::ListSchedulesResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
         let next_page_token = page.select(&mut schedules, |schedule| schedule.name.clone());
@@ -75,10 +61,7 @@ impl Schedules for SchedulesService {
         Ok(Response::new(v1::ListSchedulesResponse { schedules, next_page_token }))
     }
 
-    async fn status(
-        &self,
-        _: Request<v1::ScheduleStatusRequest>,
-    ) -> Result<Response<v1::ScheduleStatusResponse>, Status> {
+    async fn status(&self, _: Request<v1::ScheduleStatusRequest>) -> RpcResult<v1::ScheduleStatusResponse> {
         let now = self.daemon.platform.wall();
         let mut response = v1::ScheduleStatusResponse::default();
         for status in self.daemon.member()?.state.read(move |view| ScheduleStatus::all(&view, now)).await? {

@@ -7,26 +7,23 @@ use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, Node, Operation, Registration, SiteId};
+use types::{Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
-use wire::{Failure, InvalidMessage, Page, code, v1};
+use wire::{Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
-use crate::rpc::{idempotency_key, is_from_node, principal, service, too_many};
+use crate::rpc::{AdminService, idempotency_key, is_from_node, principal, too_many};
 
 /// The bootstrap object, the owner and a few keys.
 const FIRST_OBJECTS_MAX: usize = 16;
 /// Long, because the peer probes the site, which may be a hung mount.
 const REMOTE_TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
-service!(SitesService);
-
-impl SitesService {
-    fn admin<T>(&self, request: &Request<T>) -> Result<SiteAdmin, Status> {
+impl AdminService {
+    fn site_admin<T>(&self, request: &Request<T>) -> Result<SiteAdmin, Status> {
         let member = self.daemon.member()?;
-        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "the node is still starting");
         Ok(SiteAdmin {
-            maintainer: member.maintainer.get().ok_or_else(starting)?.clone(),
+            maintainer: member.backups()?.maintainer.clone(),
             keystore: member.keystore.clone(),
             keyring: Arc::new(member.keyring.clone()),
             principal: principal(request)?,
@@ -35,10 +32,10 @@ impl SitesService {
 }
 
 #[tonic::async_trait]
-impl Sites for SitesService {
-    async fn add(&self, request: Request<v1::AddSiteRequest>) -> Result<Response<v1::Site>, Status> {
+impl Sites for AdminService {
+    async fn add(&self, request: Request<v1::AddSiteRequest>) -> RpcResult<v1::Site> {
         let key = idempotency_key(&request.get_ref().request_id)?;
-        let admin = self.admin(&request)?;
+        let admin = self.site_admin(&request)?;
         let v1::AddSiteRequest { site, objects, metadata_key, digest_key, credentials, .. } = request.into_inner();
         let record = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
         if objects.len() > FIRST_OBJECTS_MAX {
@@ -50,8 +47,8 @@ impl Sites for SitesService {
         Ok(Response::new(key.scope(Box::pin(add)).await?.into()))
     }
 
-    async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> Result<Response<v1::Site>, Status> {
-        let admin = self.admin(&request)?;
+    async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> RpcResult<v1::Site> {
+        let admin = self.site_admin(&request)?;
         let v1::UpdateSiteRequest { site, update_mask, credentials } = request.into_inner();
         let update = site.ok_or(InvalidMessage::Missing { field: "site" })?;
         let id = SiteId(update.id);
@@ -69,41 +66,38 @@ impl Sites for SitesService {
         Ok(Response::new(Box::pin(admin.update(id, update)).await?.into()))
     }
 
-    async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> Result<Response<v1::Site>, Status> {
-        let admin = self.admin(&request)?;
+    async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> RpcResult<v1::Site> {
+        let admin = self.site_admin(&request)?;
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.state.read(move |view| view.site(SiteId(site))).await?;
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         Ok(Response::new(Box::pin(admin.adopt(record, &keys, credentials.unwrap_or_default().into())).await?.into()))
     }
 
-    async fn get(&self, request: Request<v1::GetSiteRequest>) -> Result<Response<v1::Site>, Status> {
+    async fn get(&self, request: Request<v1::GetSiteRequest>) -> RpcResult<v1::Site> {
         let name = request.into_inner().name;
         Ok(Response::new(self.daemon.member()?.state.read(move |view| view.site_by_name(&name)).await?.into()))
     }
 
-    async fn list(&self, request: Request<v1::ListSitesRequest>) -> Result<Response<v1::ListSitesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListSitesRequest>) -> RpcResult<v1::ListSitesResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut sites = self.daemon.member()?.state.read(|view| view.sites()).await?;
         let next_page_token = page.select(&mut sites, |site| site.id);
         Ok(Response::new(v1::ListSitesResponse { sites: sites.into_iter().map(Into::into).collect(), next_page_token }))
     }
 
-    async fn remove(
-        &self,
-        request: Request<v1::RemoveSiteRequest>,
-    ) -> Result<Response<v1::RemoveSiteResponse>, Status> {
+    async fn remove(&self, request: Request<v1::RemoveSiteRequest>) -> RpcResult<v1::RemoveSiteResponse> {
         let principal = principal(&request)?;
         let remove = Registration::RemoveSite { site: SiteId(request.into_inner().site) };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(remove)).await?;
         Ok(Response::new(v1::RemoveSiteResponse {}))
     }
 
-    async fn test(&self, request: Request<v1::TestSiteRequest>) -> Result<Response<v1::TestSiteResponse>, Status> {
+    async fn test(&self, request: Request<v1::TestSiteRequest>) -> RpcResult<v1::TestSiteResponse> {
         let member = self.daemon.member()?;
         let is_forwarded = is_from_node(&request);
         let id = SiteId(request.get_ref().site);
-        let mut nodes = vec![Box::pin(self.admin(&request)?.test(id)).await?];
+        let mut nodes = vec![Box::pin(self.site_admin(&request)?.test(id)).await?];
         if !is_forwarded {
             let others = member.peers.others().into_iter();
             nodes.extend(join_all(others.map(|node| test_remote(member, node, id))).await);
@@ -115,15 +109,12 @@ impl Sites for SitesService {
     async fn read_key_objects(
         &self,
         request: Request<v1::ReadKeyObjectsRequest>,
-    ) -> Result<Response<v1::ReadKeyObjectsResponse>, Status> {
-        let objects = self.admin(&request)?.key_objects(SiteId(request.get_ref().site)).await?;
+    ) -> RpcResult<v1::ReadKeyObjectsResponse> {
+        let objects = self.site_admin(&request)?.key_objects(SiteId(request.get_ref().site)).await?;
         Ok(Response::new(v1::ReadKeyObjectsResponse { objects: objects.into_iter().collect() }))
     }
 
-    async fn kit_exported(
-        &self,
-        request: Request<v1::KitExportedRequest>,
-    ) -> Result<Response<v1::KitExportedResponse>, Status> {
+    async fn kit_exported(&self, request: Request<v1::KitExportedRequest>) -> RpcResult<v1::KitExportedResponse> {
         let principal = principal(&request)?;
         let exported = Registration::KitExported { site: SiteId(request.into_inner().site) };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(exported)).await?;

@@ -9,20 +9,18 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Change, Lin, Operation, Outcome, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
-use wire::{Numbered as _, Page, v1};
+use wire::{Numbered as _, Page, RpcResult, v1};
 
-use crate::rpc::{idempotency_key, invalid_setting, principal, service};
+use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
 
 /// Inodes per read, and paths per response, of a diff.
 const DIFF_BATCH: usize = 256;
 
-service!(SnapshotsService);
-
 #[tonic::async_trait]
-impl Snapshots for SnapshotsService {
+impl Snapshots for AdminService {
     type DiffStream = BoxStream<'static, Result<v1::DiffSnapshotsResponse, Status>>;
 
-    async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
+    async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> RpcResult<v1::Snapshot> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let name = request.into_inner().name;
@@ -39,17 +37,14 @@ impl Snapshots for SnapshotsService {
         }
     }
 
-    async fn get(&self, request: Request<v1::GetSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
+    async fn get(&self, request: Request<v1::GetSnapshotRequest>) -> RpcResult<v1::Snapshot> {
         let name = request.into_inner().name;
         let read =
             move |view: View| Ok::<_, ClusterError>(with_readers(view.snapshot_by_name(&name)?, &view.pin_counts()?));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListSnapshotsRequest>,
-    ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> RpcResult<v1::ListSnapshotsResponse> {
         let read = |view: View| Ok::<_, StoreError>((view.snapshots()?, view.pin_counts()?));
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let (mut snapshots, readers) = self.daemon.member()?.state.read(read).await?;
@@ -58,10 +53,7 @@ impl Snapshots for SnapshotsService {
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token }))
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeleteSnapshotRequest>,
-    ) -> Result<Response<v1::DeleteSnapshotResponse>, Status> {
+    async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> RpcResult<v1::DeleteSnapshotResponse> {
         let principal = principal(&request)?;
         let change = Change::DeleteSnapshot { snapshot: SnapshotId(request.into_inner().snapshot) };
         self.daemon.member()?.state.propose_for(principal, Operation::Change(change)).await?;
@@ -69,7 +61,7 @@ impl Snapshots for SnapshotsService {
     }
 
     /// All pages come from one view, so no path is repeated even if the file system changes meanwhile.
-    async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> Result<Response<Self::DiffStream>, Status> {
+    async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> RpcResult<Self::DiffStream> {
         let from = SnapshotId(request.get_ref().from);
         let to = SnapshotId(request.get_ref().to);
         let view = self.daemon.member()?.state.read(Ok::<_, StoreError>).await?;

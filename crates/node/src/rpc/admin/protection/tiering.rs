@@ -6,22 +6,17 @@ use control::job::JobKind;
 use control::secrets::SharedSecret;
 use namespace::{Need, View};
 use tiering::jobs::{Recall, Tier, Tree};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Action, Condition, ErrorKind, Lin, RecordUpdate, SiteId, SnapshotId};
 use wire::v1::tiering_server::Tiering;
-use wire::{Failure, v1};
+use wire::{Failure, RpcResult, v1};
 
 use crate::rpc::fs::admission::admit;
-use crate::rpc::{principal, service};
-
-service!(TieringService);
+use crate::rpc::{AdminService, principal};
 
 #[tonic::async_trait]
-impl Tiering for TieringService {
-    async fn grant_read_key(
-        &self,
-        request: Request<v1::GrantReadKeyRequest>,
-    ) -> Result<Response<v1::GrantReadKeyResponse>, Status> {
+impl Tiering for AdminService {
+    async fn grant_read_key(&self, request: Request<v1::GrantReadKeyRequest>) -> RpcResult<v1::GrantReadKeyResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::GrantReadKeyRequest { site, private_key } = request.into_inner();
@@ -37,22 +32,22 @@ impl Tiering for TieringService {
         Ok(Response::new(v1::GrantReadKeyResponse {}))
     }
 
-    async fn status(&self, _: Request<v1::TieringStatusRequest>) -> Result<Response<v1::TieringStatus>, Status> {
+    async fn status(&self, _: Request<v1::TieringStatusRequest>) -> RpcResult<v1::TieringStatus> {
         let member = self.daemon.member()?;
         let keystore = member.keystore.clone();
         let read = move |view: View| tiering::status(&view, |id| ReadKey::stored(&keystore, id).is_some());
         Ok(Response::new(member.state.read(read).await?))
     }
 
-    async fn tier(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<v1::Job>, Status> {
-        self.start(request, Tier).await
+    async fn tier(&self, request: Request<v1::MoveFilesRequest>) -> RpcResult<v1::Job> {
+        self.start_move(request, Tier).await
     }
 
-    async fn recall(&self, request: Request<v1::MoveFilesRequest>) -> Result<Response<v1::Job>, Status> {
-        self.start(request, Recall).await
+    async fn recall(&self, request: Request<v1::MoveFilesRequest>) -> RpcResult<v1::Job> {
+        self.start_move(request, Recall).await
     }
 
-    async fn set_pin(&self, request: Request<v1::SetPinRequest>) -> Result<Response<v1::SetPinResponse>, Status> {
+    async fn set_pin(&self, request: Request<v1::SetPinRequest>) -> RpcResult<v1::SetPinResponse> {
         let state = &self.daemon.member()?.state;
         let principal = principal(&request)?;
         let v1::SetPinRequest { lin, pinned } = request.into_inner();
@@ -62,10 +57,7 @@ impl Tiering for TieringService {
         Ok(Response::new(v1::SetPinResponse { pinned }))
     }
 
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeTieringRequest>,
-    ) -> Result<Response<v1::FileTiering>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeTieringRequest>) -> RpcResult<v1::FileTiering> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         let lin = Lin(request.get_ref().lin);
@@ -78,12 +70,12 @@ impl Tiering for TieringService {
     }
 }
 
-impl TieringService {
-    async fn start<K: JobKind>(
+impl AdminService {
+    async fn start_move<K: JobKind>(
         &self,
         request: Request<v1::MoveFilesRequest>,
         kind: fn(Tree) -> K,
-    ) -> Result<Response<v1::Job>, Status> {
+    ) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::MoveFilesRequest { lin, snapshot } = request.into_inner();

@@ -13,23 +13,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{Action, ErrorKind, Extent, Name, SiteId, SnapshotId};
 use wire::v1::verification_server::Verification;
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{Failure, InvalidMessage, RpcResult, v1};
 
 use crate::daemon::Member;
-use crate::rpc::{principal, service};
+use crate::rpc::{AdminService, principal};
 
 /// Messages buffered for a slow client.
 const QUEUE: usize = 16;
 /// Characters kept of the reason why a drill failed.
 const REASON_LENGTH_MAX: usize = 1000;
 
-service!(VerificationService);
-
 #[tonic::async_trait]
-impl Verification for VerificationService {
+impl Verification for AdminService {
     type FindLostBlocksStream = ReceiverStream<Result<v1::LostBlock, Status>>;
 
-    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<v1::Job>, Status> {
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::VerifyRequest { site, read_data } = request.into_inner();
@@ -39,10 +37,7 @@ impl Verification for VerificationService {
         Ok(Response::new(job))
     }
 
-    async fn schedule(
-        &self,
-        request: Request<v1::ScheduleVerificationRequest>,
-    ) -> Result<Response<v1::SiteVerification>, Status> {
+    async fn schedule(&self, request: Request<v1::ScheduleVerificationRequest>) -> RpcResult<v1::SiteVerification> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::ScheduleVerificationRequest { site, interval, read_data } = request.into_inner();
@@ -58,10 +53,7 @@ impl Verification for VerificationService {
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
-    async fn status(
-        &self,
-        _: Request<v1::VerificationStatusRequest>,
-    ) -> Result<Response<v1::VerificationStatusResponse>, Status> {
+    async fn status(&self, _: Request<v1::VerificationStatusRequest>) -> RpcResult<v1::VerificationStatusResponse> {
         let read = |view: namespace::View| {
             let status = |site| verify::Verification::of(&view, &site).map(|record| record.status(&site));
             view.sites()?.into_iter().map(status).collect::<Result<Vec<_>, _>>()
@@ -69,10 +61,7 @@ impl Verification for VerificationService {
         Ok(Response::new(v1::VerificationStatusResponse { sites: self.daemon.member()?.state.read(read).await? }))
     }
 
-    async fn record_drill(
-        &self,
-        request: Request<v1::RecordDrillRequest>,
-    ) -> Result<Response<v1::SiteVerification>, Status> {
+    async fn record_drill(&self, request: Request<v1::RecordDrillRequest>) -> RpcResult<v1::SiteVerification> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::RecordDrillRequest { site, drill } = request.into_inner();
@@ -88,10 +77,7 @@ impl Verification for VerificationService {
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
-    async fn describe_path(
-        &self,
-        request: Request<v1::DescribePathRequest>,
-    ) -> Result<Response<v1::DescribePathResponse>, Status> {
+    async fn describe_path(&self, request: Request<v1::DescribePathRequest>) -> RpcResult<v1::DescribePathResponse> {
         let path = components(&request.get_ref().path)?;
         let now = self.daemon.platform.wall();
         self.daemon.member()?.state.flush_holders().await?;
@@ -102,12 +88,11 @@ impl Verification for VerificationService {
     async fn find_lost_blocks(
         &self,
         request: Request<v1::FindLostBlocksRequest>,
-    ) -> Result<Response<Self::FindLostBlocksStream>, Status> {
+    ) -> RpcResult<Self::FindLostBlocksStream> {
         let member = self.daemon.member()?;
         let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
         let names = components(&path)?;
-        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting");
-        let context = member.maintainer.get().ok_or_else(starting)?.context.clone();
+        let context = member.backups()?.maintainer.context.clone();
         member.state.flush_holders().await?;
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
@@ -125,10 +110,7 @@ impl Verification for VerificationService {
         Ok(Response::new(ReceiverStream::new(blocks)))
     }
 
-    async fn restore_block(
-        &self,
-        request: Request<v1::RestoreBlockRequest>,
-    ) -> Result<Response<v1::RestoreBlockResponse>, Status> {
+    async fn restore_block(&self, request: Request<v1::RestoreBlockRequest>) -> RpcResult<v1::RestoreBlockResponse> {
         let member = self.daemon.member()?;
         let v1::RestoreBlockRequest { extent, data } = request.into_inner();
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
