@@ -66,9 +66,6 @@ impl Keyring {
     }
 
     /// Stores a secret on this node and all reachable ones; the others fetch it when they return.
-    ///
-    /// # Errors
-    /// It could not be stored on this node.
     pub async fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Result<(), ClusterError> {
         let secret = peer::Secret { name: name.to_string(), bytes: bytes.into() };
         self.install(vec![secret.clone()]).await?;

@@ -31,9 +31,6 @@ impl ReplicatedState {
     }
 
     /// Proposes an operation on this node's own behalf.
-    ///
-    /// # Errors
-    /// Raft failed, or the state machine rejected the operation.
     pub async fn propose(&self, operation: Operation) -> Result<Outcome, ClusterError> {
         self.propose_for(Principal::Node(self.node), operation).await
     }
@@ -42,9 +39,6 @@ impl ReplicatedState {
     ///
     /// The request has no session key, so the operation must be safe to repeat or its caller must handle an unknown
     /// outcome. Audited actions are deduplicated by the current request ID.
-    ///
-    /// # Errors
-    /// Raft failed, or the state machine rejected the operation.
     pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id });
@@ -57,9 +51,6 @@ impl ReplicatedState {
     }
 
     /// Performs a linearizable read.
-    ///
-    /// # Errors
-    /// There is no leader, or `read` failed.
     pub async fn read<T, E>(&self, read: impl FnOnce(View) -> Result<T, E> + Send + 'static) -> Result<T, ClusterError>
     where
         T: Send + 'static,
@@ -70,9 +61,6 @@ impl ReplicatedState {
     }
 
     /// Performs a read that relies on the leader's lease; see [`consensus::Handle::read_leased`].
-    ///
-    /// # Errors
-    /// There is no leader, or `read` failed.
     pub async fn read_leased<T, E>(
         &self,
         read: impl FnOnce(View) -> Result<T, E> + Send + 'static,
@@ -87,17 +75,11 @@ impl ReplicatedState {
 
     /// Like [`Self::read_local`], on the calling thread. Only for a few lookups of rows that are normally cached, which
     /// take less time than a round trip to the blocking pool.
-    ///
-    /// # Errors
-    /// The state store or `read` failed.
     pub fn peek<T, E: Into<ClusterError>>(&self, read: impl FnOnce(View) -> Result<T, E>) -> Result<T, ClusterError> {
         read(self.consensus.local_view()?).map_err(Into::into)
     }
 
     /// Reads the locally applied state, which may be stale.
-    ///
-    /// # Errors
-    /// The state store or `read` failed.
     pub async fn read_local<T, E>(
         &self,
         read: impl FnOnce(View) -> Result<T, E> + Send + 'static,

@@ -91,9 +91,6 @@ pub enum Scope {
 }
 
 /// Returns the cluster status as this node sees it. Works without a leader.
-///
-/// # Errors
-/// The local state or keystore cannot be read.
 pub async fn cluster_status(
     state: &ReplicatedState,
     survey: &Survey,

@@ -69,9 +69,6 @@ struct Running {
 
 impl Console {
     /// Starts to serve the console, unless it is disabled.
-    ///
-    /// # Errors
-    /// The configured address or certificate is unusable.
     pub async fn start(&self, config: &Config, environment: Environment) -> Result<(), StartError> {
         let running = if config.enabled { Some(serve(config, environment).await?) } else { None };
         self.running.get_or_init(|| running);

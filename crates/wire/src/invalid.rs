@@ -122,9 +122,6 @@ pub fn small(field: &'static str, value: u32) -> Result<u16, InvalidMessage> {
 }
 
 /// Parses a UUID field.
-///
-/// # Errors
-/// Fails if the text is not a UUID.
 pub fn uuid(field: &'static str, text: &str) -> Result<Uuid, InvalidMessage> {
     Uuid::parse_str(text).map_err(|_| InvalidMessage::Uuid { field, text: text.to_owned() })
 }
@@ -135,9 +132,6 @@ pub fn name(field: &'static str, bytes: Bytes) -> Result<types::Name, InvalidMes
 }
 
 /// Converts a required timestamp.
-///
-/// # Errors
-/// Fails if it is missing or out of range.
 pub fn time<T>(field: &'static str, value: Option<T>) -> Result<Timestamp, InvalidMessage>
 where
     T: TryInto<Timestamp, Error = InvalidMessage>,
@@ -162,9 +156,6 @@ pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Re
 }
 
 /// Converts each element of a repeated field.
-///
-/// # Errors
-/// Returns the error of the first invalid element.
 pub fn each<From, To>(values: Vec<From>) -> Result<Vec<To>, InvalidMessage>
 where
     To: TryFrom<From, Error = InvalidMessage>,

@@ -224,9 +224,6 @@ impl Client {
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.
-    ///
-    /// # Errors
-    /// Fails if the RPC fails or the inode is not a directory.
     pub async fn stat_fs(&self, directory: Option<Lin>) -> Result<StatFs, ClientError> {
         let request = v1::StatFsRequest { directory: directory.map(Lin::get) };
         let response = call!(self, "get file system usage", namespace.stat_fs(request)).await?;

@@ -63,9 +63,6 @@ impl Session {
 
     /// Gives up all leases and ends `epoch`, unless it has already ended. Returns the current epoch; the log of a new one
     /// starts at index 0.
-    ///
-    /// # Errors
-    /// Fails if the session has expired or no node responds.
     pub async fn reset_leases(&self, epoch: u64) -> Result<u64, ClientError> {
         let request = v1::ResetLeasesRequest { session: self.id().0, epoch };
         let response = call!(self.client(), "give up the leases", leases.reset(request)).await;
@@ -73,9 +70,6 @@ impl Session {
     }
 
     /// Returns the outstanding recalls, waiting up to a second for one. The answer is no older than the call.
-    ///
-    /// # Errors
-    /// Fails if the session has expired or no node responds.
     pub async fn poll_recalls(&self) -> Result<Recalls, ClientError> {
         let request = v1::PollRecallsRequest { session: self.id().0 };
         let response = call!(self.client(), "poll for recalls", leases.poll_recalls(request)).await;

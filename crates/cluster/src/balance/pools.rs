@@ -112,9 +112,6 @@ fn no_pool(name: &str) -> OperationError {
 }
 
 /// Describes all pools, from this node's copy of the state.
-///
-/// # Errors
-/// The local state cannot be read.
 pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::ListPoolsResponse, ClusterError> {
     let statuses = survey.nodes().await?;
     let read = |view: View| Ok::<_, ClusterError>((read_topology(&view)?, view.nodes()?, recovery_settings(&view)?));

@@ -231,9 +231,6 @@ fn refusal(code: &'static str, message: String) -> ClusterError {
 }
 
 /// Reports what still depends on a node, or on one of its volumes.
-///
-/// # Errors
-/// There is no leader.
 pub async fn drain_progress(
     state: &ReplicatedState,
     id: NodeId,

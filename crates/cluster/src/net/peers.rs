@@ -39,9 +39,6 @@ impl Channels {
     }
 
     /// Returns the channel to a node. It connects on first use.
-    ///
-    /// # Errors
-    /// The address is invalid.
     pub fn get(&self, node: NodeId, address: &str, traffic: Traffic) -> Result<Connection, ConnectError> {
         match traffic {
             Traffic::Urgent => &self.urgent,
@@ -110,9 +107,6 @@ impl Peers {
     }
 
     /// Returns the channel to a node, preferring the address that it last announced.
-    ///
-    /// # Errors
-    /// The address is invalid.
     pub fn channel(&self, node: &Node, traffic: Traffic) -> Result<Connection, ConnectError> {
         let known = self.registry.node(node.id);
         self.channels.get(node.id, &known.as_ref().unwrap_or(node).address, traffic)

@@ -39,9 +39,6 @@ impl Survey {
     }
 
     /// Returns the status of every registered node, ordered by ID. Works without a leader.
-    ///
-    /// # Errors
-    /// The local state or keystore cannot be read.
     pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
         self.query(&self.state.read_local(|view| view.nodes()).await?).await
     }

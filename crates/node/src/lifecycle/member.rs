@@ -142,9 +142,6 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
 }
 
 /// Creates the empty Raft log of a node that is about to become a member. Blocks.
-///
-/// # Errors
-/// A log already exists, or it cannot be written.
 pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
     Ok(consensus::create(&raft_options(daemon, node), &daemon.platform.files)?)
 }

@@ -90,9 +90,6 @@ impl Labels {
     }
 
     /// Checks the organization and the location.
-    ///
-    /// # Errors
-    /// One of them is neither empty nor a valid name.
     pub fn check(&self) -> Result<(), InvalidLabel> {
         let mut names = [&self.organization, &self.location].into_iter().filter(|name| !name.is_empty());
         names.try_for_each(|name| Self::check_name(name))

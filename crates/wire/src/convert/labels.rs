@@ -21,9 +21,6 @@ impl From<Labels> for v1::NodeLabels {
 
 impl v1::NodeLabels {
     /// Returns `base` with the fields that this message sets.
-    ///
-    /// # Errors
-    /// A name or a rank is invalid.
     pub fn applied_to(self, base: Labels) -> Result<Labels, Failure> {
         let labels = Labels {
             organization: self.organization.unwrap_or(base.organization),
