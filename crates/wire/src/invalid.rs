@@ -12,21 +12,14 @@ use crate::Failure;
 
 /// A received message is malformed. Field names are those in `proto/`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum InvalidMessage {
     /// A required field is missing.
     #[error("required field {field} is missing")]
-    Missing {
-        /// The field.
-        field: &'static str,
-    },
+    Missing { field: &'static str },
     /// An enum field has an unknown value.
     #[error("field {field} has unknown value {value}")]
-    Unknown {
-        /// The field.
-        field: &'static str,
-        /// The value received.
-        value: i32,
-    },
+    Unknown { field: &'static str, value: i32 },
     /// A fixed-length field has the wrong length.
     #[error("field {field} is {found} bytes long, expected {expected}")]
     Length {
@@ -39,34 +32,16 @@ pub enum InvalidMessage {
     },
     /// A numeric field is out of range.
     #[error("field {field} is out of range: {value}")]
-    Range {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        value: u64,
-    },
+    Range { field: &'static str, value: u64 },
     /// A field is not a valid file name.
     #[error("field {field}: {source}")]
-    Name {
-        /// The field.
-        field: &'static str,
-        /// What is wrong with it.
-        source: NameError,
-    },
+    Name { field: &'static str, source: NameError },
     /// A field is not a UUID.
     #[error("field {field} is not a UUID: {text:?}")]
-    Uuid {
-        /// The field.
-        field: &'static str,
-        /// The value received.
-        text: String,
-    },
+    Uuid { field: &'static str, text: String },
     /// A page token or an etag is not one that the server has returned.
     #[error("field {field} must be empty, or a value from an earlier response")]
-    Token {
-        /// The field.
-        field: &'static str,
-    },
+    Token { field: &'static str },
     /// A field mask names something that cannot be updated.
     #[error("update_mask names the unknown field {path:?}")]
     MaskPath {

@@ -12,6 +12,7 @@ use self::path::PathError;
 
 /// The error returned by client operations.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum ClientError {
     /// No node is reachable.
     #[error("{source}")]
@@ -22,33 +23,16 @@ pub enum ClientError {
     },
     /// The cluster rejected the request.
     #[error("cannot {action}: {failure}")]
-    Rejected {
-        /// The attempted action.
-        action: &'static str,
-        /// The cluster's error.
-        failure: Failure,
-    },
+    Rejected { action: &'static str, failure: Failure },
     /// The session's lease has expired.
     #[error(
         "cannot {action}: session {session} expired because the client was out of contact for too long; changes in \
          flight may or may not have been applied, so check before running the command again"
     )]
-    SessionExpired {
-        /// The attempted action.
-        action: &'static str,
-        /// The session.
-        session: SessionId,
-    },
+    SessionExpired { action: &'static str, session: SessionId },
     /// A node did not respond in time; the request can be retried.
     #[error("cannot {action}: no response from {endpoint} within {limit:?}")]
-    Timeout {
-        /// The attempted action.
-        action: &'static str,
-        /// The node.
-        endpoint: String,
-        /// The timeout.
-        limit: Duration,
-    },
+    Timeout { action: &'static str, endpoint: String, limit: Duration },
     /// A request to initialize or join a cluster got no response, and is not safe to retry.
     #[error(
         "the request to {action} may or may not have succeeded: {reason}; run `holdfast cluster status` with the \
@@ -62,12 +46,7 @@ pub enum ClientError {
     },
     /// The response is malformed.
     #[error("cannot {action}: invalid response: {source}; check that client and cluster run the same version")]
-    InvalidResponse {
-        /// The attempted action.
-        action: &'static str,
-        /// What is wrong with the response.
-        source: InvalidMessage,
-    },
+    InvalidResponse { action: &'static str, source: InvalidMessage },
     /// The response has the wrong number of results.
     #[error("cannot {action}: invalid response: got {found} results, expected {expected}")]
     ResponseCount {
@@ -86,26 +65,10 @@ pub enum ClientError {
     NoPlacement,
     /// A block failed verification.
     #[error("block {block} of inode {lin} in placement group {pg} is damaged: {source}")]
-    Damaged {
-        /// The file.
-        lin: Lin,
-        /// The block.
-        block: BlockId,
-        /// Its placement group.
-        pg: PgId,
-        /// The verification error.
-        source: block::BlockError,
-    },
+    Damaged { lin: Lin, block: BlockId, pg: PgId, source: block::BlockError },
     /// An unpublished block failed verification when it was read back to be moved.
     #[error("block {block} read back from placement group {pg} is damaged: {source}")]
-    DamagedReplica {
-        /// The block.
-        block: BlockId,
-        /// Its placement group.
-        pg: PgId,
-        /// The verification error.
-        source: block::BlockError,
-    },
+    DamagedReplica { block: BlockId, pg: PgId, source: block::BlockError },
     /// A node returned the wrong block.
     #[error("a node returned block {found} instead of {expected}")]
     WrongBlock {
@@ -116,30 +79,16 @@ pub enum ClientError {
     },
     /// An extent points outside its block.
     #[error("the extent of inode {lin} at offset {offset} points outside its block")]
-    BadExtent {
-        /// The file.
-        lin: Lin,
-        /// The file offset.
-        offset: u64,
-    },
+    BadExtent { lin: Lin, offset: u64 },
     /// The file was truncated or replaced during a read.
     #[error("inode {lin} was truncated while it was being read: read it again")]
-    FileChanged {
-        /// The file.
-        lin: Lin,
-    },
+    FileChanged { lin: Lin },
     /// The source file changed during every attempt to clone it.
     #[error("inode {lin} keeps changing while it is being cloned: take a snapshot and clone from that")]
-    CloneConflict {
-        /// The file.
-        lin: Lin,
-    },
+    CloneConflict { lin: Lin },
     /// The inode is not a regular file.
     #[error("inode {lin} is not a regular file")]
-    NotAFile {
-        /// The inode.
-        lin: Lin,
-    },
+    NotAFile { lin: Lin },
     /// A background task was cancelled by shutdown.
     #[error("interrupted by shutdown")]
     Interrupted,

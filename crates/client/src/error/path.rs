@@ -10,18 +10,14 @@ pub(crate) const PATH_LENGTH_MAX: usize = 4096;
 
 /// A path is invalid or cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum PathError {
     /// The path is empty (`ENOENT`).
     #[error("the path is empty: use `/` for the root directory")]
     Empty,
     /// A component is not a valid file name.
     #[error("{path}: {source}")]
-    Name {
-        /// The path.
-        path: String,
-        /// What is wrong with the component.
-        source: NameError,
-    },
+    Name { path: String, source: NameError },
     /// The path is too long (`ENAMETOOLONG`).
     #[error("{begin}...: path is too long: {length} bytes, but the limit is {PATH_LENGTH_MAX}")]
     TooLong {
@@ -32,54 +28,25 @@ pub enum PathError {
     },
     /// The path has no final name to create, move or remove.
     #[error("{path}: cannot create, move or remove the root directory or `..`")]
-    Root {
-        /// The path.
-        path: String,
-    },
+    Root { path: String },
     /// A component does not exist.
     #[error("{path}: {missing:?} does not exist")]
-    NotFound {
-        /// The path.
-        path: String,
-        /// The missing component.
-        missing: String,
-    },
+    NotFound { path: String, missing: String },
     /// The path ends in `/`, but the file to be created is not a directory.
     #[error("{path}: no such directory: create it first, or remove the trailing `/`")]
-    NoDirectory {
-        /// The path.
-        path: String,
-    },
+    NoDirectory { path: String },
     /// A component followed by `/` is not a directory.
     #[error("{path}: {name:?} is not a directory")]
-    NotDirectory {
-        /// The path.
-        path: String,
-        /// The component.
-        name: String,
-    },
+    NotDirectory { path: String, name: String },
     /// A path of a restore leads through a symbolic link.
     #[error("{path}: {link} is a symbolic link, which a restore does not follow: choose another path")]
-    SymbolicLink {
-        /// The path.
-        path: String,
-        /// The path of the link.
-        link: String,
-    },
+    SymbolicLink { path: String, link: String },
     /// A path of a restore has a component with a special meaning.
     #[error("{path}: the name {name:?} is reserved and cannot be used in a restore: choose another path")]
-    Reserved {
-        /// The path.
-        path: String,
-        /// The component.
-        name: String,
-    },
+    Reserved { path: String, name: String },
     /// Too many symbolic links were followed (`ELOOP`).
     #[error("{path}: too many levels of symbolic links (more than {LINKS_MAX})")]
-    TooManyLinks {
-        /// The path.
-        path: String,
-    },
+    TooManyLinks { path: String },
 }
 
 impl PathError {

@@ -19,13 +19,11 @@ use crate::{
 /// Variants are stored by index: add new ones at the end, and to `crates/namespace/FORMAT.md`. See
 /// [`OperationError::errno`] for the POSIX equivalents.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum OperationError {
     /// The inode does not exist (`ESTALE`).
     #[error("inode {lin} does not exist")]
-    NoInode {
-        /// The inode.
-        lin: Lin,
-    },
+    NoInode { lin: Lin },
     /// The directory entry does not exist (`ENOENT`).
     #[error("{name:?} does not exist in directory {parent}")]
     NoEntry {
@@ -44,42 +42,22 @@ pub enum OperationError {
     },
     /// The inode is not a directory (`ENOTDIR`).
     #[error("inode {lin} is not a directory")]
-    NotDirectory {
-        /// The inode.
-        lin: Lin,
-    },
+    NotDirectory { lin: Lin },
     /// The inode is a directory (`EISDIR`).
     #[error("inode {lin} is a directory")]
-    IsDirectory {
-        /// The inode.
-        lin: Lin,
-    },
+    IsDirectory { lin: Lin },
     /// The directory is not empty (`ENOTEMPTY`).
     #[error("directory {lin} is not empty")]
-    NotEmpty {
-        /// The inode.
-        lin: Lin,
-    },
+    NotEmpty { lin: Lin },
     /// The operation does not apply to this file type (`EINVAL`).
     #[error("inode {lin} is a {kind}, which does not support this operation")]
-    WrongKind {
-        /// The inode.
-        lin: Lin,
-        /// Its kind.
-        kind: FileKind,
-    },
+    WrongKind { lin: Lin, kind: FileKind },
     /// A directory would become its own descendant (`EINVAL`).
     #[error("cannot move directory {lin} into itself or one of its subdirectories")]
-    Cycle {
-        /// The directory.
-        lin: Lin,
-    },
+    Cycle { lin: Lin },
     /// The inode has the maximum number of hard links (`EMLINK`).
     #[error("inode {lin} has too many hard links")]
-    TooManyLinks {
-        /// The inode.
-        lin: Lin,
-    },
+    TooManyLinks { lin: Lin },
     /// The file name is invalid (`EINVAL`, `ENOENT` or `ENAMETOOLONG`).
     #[error("{0}")]
     Name(#[from] NameError),
@@ -119,25 +97,14 @@ pub enum OperationError {
     },
     /// The session has expired or never existed.
     #[error("session {session} has expired: open a new one")]
-    NoSession {
-        /// The session.
-        session: SessionId,
-    },
+    NoSession { session: SessionId },
     /// The sequence number is too far ahead, or its result is no longer cached.
     #[error("request {sequence} is outside the retry window of session {session}")]
-    OutsideWindow {
-        /// The session.
-        session: SessionId,
-        /// The sequence number.
-        sequence: u64,
-    },
+    OutsideWindow { session: SessionId, sequence: u64 },
     /// The block may have been garbage collected: its session has ended, or it is below the session's block mark
     /// (docs/protocols.md#orphans).
     #[error("block {block} can no longer be published: write it again in an active session")]
-    StaleBlock {
-        /// The block.
-        block: BlockId,
-    },
+    StaleBlock { block: BlockId },
     /// The placement group's membership changed after the block was stored.
     #[error("placement group {pg} changed from version {given} to {current}: refresh the placement map and retry")]
     StalePlacement {
@@ -198,14 +165,7 @@ pub enum OperationError {
     },
     /// The job's phase does not allow the step.
     #[error("job {job} cannot {step}: {reason}")]
-    WrongPhase {
-        /// The job.
-        job: JobId,
-        /// The step.
-        step: JobStep,
-        /// Why the step is not allowed.
-        reason: PhaseFault,
-    },
+    WrongPhase { job: JobId, step: JobStep, reason: PhaseFault },
     /// Backups to the site would be unrecoverable without its recovery kit (docs/protocols.md#write-only-nodes).
     #[error(
         "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
@@ -216,26 +176,13 @@ pub enum OperationError {
     },
     /// The node is not registered.
     #[error("node {node} does not exist")]
-    NoNode {
-        /// The node.
-        node: NodeId,
-    },
+    NoNode { node: NodeId },
     /// The session has published too many blocks out of order.
     #[error("session {session} has {gaps} gaps in its published blocks: publish or abandon older blocks, then retry")]
-    SessionFull {
-        /// The session.
-        session: SessionId,
-        /// The number of gaps.
-        gaps: u64,
-    },
+    SessionFull { session: SessionId, gaps: u64 },
     /// The directory is nested too deeply to contain another (`ENAMETOOLONG`).
     #[error("directory {lin} is more than {limit} levels deep and cannot contain subdirectories")]
-    TooDeep {
-        /// The directory.
-        lin: Lin,
-        /// The limit.
-        limit: u64,
-    },
+    TooDeep { lin: Lin, limit: u64 },
     /// The leader's clock is far ahead of the time that the administrator accepted.
     #[error(
         "the leader's clock (Unix time {seconds}) is far ahead of the accepted time: check `holdfast cluster status` \
@@ -247,12 +194,7 @@ pub enum OperationError {
     },
     /// The range cannot be cloned (`EINVAL`).
     #[error("cannot clone the range of inode {lin}: {reason}")]
-    NotCloneable {
-        /// The file.
-        lin: Lin,
-        /// The reason.
-        reason: CloneFault,
-    },
+    NotCloneable { lin: Lin, reason: CloneFault },
     /// A quota would be exceeded (`EDQUOT`).
     #[error("quota exceeded for {account}: {used} of {limit} {resource} used, {needed} more needed")]
     OverQuota {
@@ -269,18 +211,10 @@ pub enum OperationError {
     },
     /// An inode with contents or several links would move between directory quotas (`EXDEV`).
     #[error("cannot move inode {lin} across a directory quota boundary: copy it and remove the original")]
-    CrossesQuota {
-        /// The inode.
-        lin: Lin,
-    },
+    CrossesQuota { lin: Lin },
     /// The session has the maximum number of open handles (`ENFILE`).
     #[error("session {session} has reached the limit of {limit} open files: close some first")]
-    TooManyOpenHandles {
-        /// The session.
-        session: SessionId,
-        /// The limit.
-        limit: u64,
-    },
+    TooManyOpenHandles { session: SessionId, limit: u64 },
     /// The file's tail must be flushed to blocks before another small append. If there is no tail, the append itself
     /// must be written as a block.
     #[error("the tail of inode {lin} is full: flush it to blocks from offset {from}, then append again")]
@@ -308,20 +242,10 @@ pub enum OperationError {
     },
     /// The file has the maximum number of locks of one type (`ENOLCK`).
     #[error("inode {lin} has reached the limit of {limit} locks")]
-    TooManyLocks {
-        /// The file.
-        lin: Lin,
-        /// The limit.
-        limit: u64,
-    },
+    TooManyLocks { lin: Lin, limit: u64 },
     /// The session has the maximum number of locks (`ENOLCK`).
     #[error("session {session} has reached the limit of {limit} locks: release some first")]
-    TooManyLocksOfSession {
-        /// The session.
-        session: SessionId,
-        /// The limit.
-        limit: u64,
-    },
+    TooManyLocksOfSession { session: SessionId, limit: u64 },
     /// A session has pinned the snapshot (`EBUSY`).
     #[error(
         "snapshot {name:?} is in use by {label:?} (session {session}): wait for it to finish, then delete it again"
@@ -344,12 +268,7 @@ pub enum OperationError {
     },
     /// The session has pinned the maximum number of snapshots (`ENFILE`).
     #[error("session {session} has reached the limit of {limit} pinned snapshots: unpin some first")]
-    TooManyPins {
-        /// The session.
-        session: SessionId,
-        /// The limit.
-        limit: u64,
-    },
+    TooManyPins { session: SessionId, limit: u64 },
     /// The data to be cloned is still in the file's tail.
     #[error("cannot clone inode {lin} at offset {offset}: the data is not in a block yet, so copy it instead")]
     NotInBlocks {
@@ -363,44 +282,22 @@ pub enum OperationError {
         "the cluster has reached the limit of {limit} sessions: close some clients, or wait for abandoned sessions \
          to expire"
     )]
-    TooManySessions {
-        /// The limit.
-        limit: u64,
-    },
+    TooManySessions { limit: u64 },
     /// An unlinked inode cannot gain links or entries (`ENOENT`).
     #[error("inode {lin} has been removed and cannot gain links or entries")]
-    Unlinked {
-        /// The inode.
-        lin: Lin,
-    },
+    Unlinked { lin: Lin },
     /// The link target or content does not suit the type of the new file (`EINVAL`).
     #[error("the link target or content is not valid for a new {kind}")]
-    WrongContent {
-        /// The file type.
-        kind: FileKind,
-    },
+    WrongContent { kind: FileKind },
     /// The node has no replica in the placement group.
     #[error("node {node} has no replica in placement group {pg}")]
-    NoReplica {
-        /// The placement group.
-        pg: PgId,
-        /// The node.
-        node: NodeId,
-    },
+    NoReplica { pg: PgId, node: NodeId },
     /// The node already has a replica in the placement group.
     #[error("node {node} already has a replica in placement group {pg}")]
-    HasReplica {
-        /// The placement group.
-        pg: PgId,
-        /// The node.
-        node: NodeId,
-    },
+    HasReplica { pg: PgId, node: NodeId },
     /// The account has no quota.
     #[error("{account} has no quota")]
-    NoQuota {
-        /// The account.
-        account: Account,
-    },
+    NoQuota { account: Account },
     /// The commit does not extend the current head of its set and site (docs/protocols.md#linear-history and
     /// docs/protocols.md#commit-protocol).
     #[error("job {job} cannot prepare its commit: {part} is {}, expected {}", or_none(*given), or_none(*current))]
@@ -427,10 +324,7 @@ pub enum OperationError {
     },
     /// Directories cannot be hard-linked (`EPERM`).
     #[error("cannot create a hard link to directory {lin}")]
-    DirectoryLink {
-        /// The inode.
-        lin: Lin,
-    },
+    DirectoryLink { lin: Lin },
     /// A replicated record does not satisfy the condition of an update.
     #[error("{kind} {name:?} {fault}")]
     ConditionFailed {
@@ -443,16 +337,10 @@ pub enum OperationError {
     },
     /// The mode bits or the ACL of the inode, or of a directory above it, deny the access (`EACCES`).
     #[error("permission denied for inode {lin}")]
-    AccessDenied {
-        /// The inode.
-        lin: Lin,
-    },
+    AccessDenied { lin: Lin },
     /// The operation is reserved for the owner or the superuser (`EPERM`).
     #[error("operation not permitted on inode {lin}")]
-    NotPermitted {
-        /// The inode.
-        lin: Lin,
-    },
+    NotPermitted { lin: Lin },
     /// The export rejects changes (`EROFS`).
     #[error("the export is read-only")]
     ReadOnlyExport,
@@ -492,8 +380,5 @@ pub enum OperationError {
     },
     /// The session has not reserved the LIN, or has already used it or a higher one.
     #[error("inode number {lin} is not reserved: reserve more, and use them in ascending order")]
-    LinNotReserved {
-        /// The LIN.
-        lin: Lin,
-    },
+    LinNotReserved { lin: Lin },
 }
