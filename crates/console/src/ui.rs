@@ -109,6 +109,11 @@ pub fn ago(now: i64, seconds: i64) -> Markup {
     html! { time title=(format::time(seconds)) { @if seconds > now { "in " (rounded) } @else { (rounded) " ago" } } }
 }
 
+/// Like [`ago`], for a time in a response. Shows `absent` if there is none.
+pub fn ago_or(now: i64, time: Option<wire::v1::Timestamp>, absent: &str) -> Markup {
+    time.map_or_else(|| html! { span.muted { (absent) } }, |time| ago(now, time.seconds))
+}
+
 /// A file name or path, which cannot affect the text around it.
 pub fn name(bytes: &[u8]) -> Markup {
     html! { bdi.name { (web::name::display(bytes)) } }

@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 use types::{Policy, PolicyId, Site, SiteId};
-use wire::v1;
 
 use crate::{Page, PageError, ui};
 
@@ -49,9 +48,4 @@ impl Inventory {
     pub fn site_names(&self, policy: &Policy) -> String {
         policy.spec.sites.iter().map(|id| self.site_name(*id)).collect::<Vec<_>>().join(", ")
     }
-}
-
-/// Shows how long ago or how far ahead a time is, or `absent` if there is none.
-pub fn relative_time(page: &Page, time: Option<v1::Timestamp>, absent: &str) -> Markup {
-    time.map_or_else(|| html! { span.muted { (absent) } }, |time| ui::ago(page.now(), time.seconds))
 }

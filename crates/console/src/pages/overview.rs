@@ -149,9 +149,9 @@ fn protection(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Markup {
                 td { a href="/policies" { (exposure.policy) } }
                 td { (exposure.site) @if exposure.continuous { " " (ui::badge(Tone::Info, "continuous")) } }
                 td { @if let Some(status) = status { (ui::states(status)) } }
-                td { (relative(page.now(), exposure.recovery_point, "none")) }
+                td { (ui::ago_or(page.now(), exposure.recovery_point, "none")) }
                 td.nowrap { (unprotected(exposure)) }
-                td { (relative(page.now(), status.and_then(|status| status.next_run), "not scheduled")) }
+                td { (ui::ago_or(page.now(), status.and_then(|status| status.next_run), "not scheduled")) }
             }
         }
     };
@@ -180,8 +180,8 @@ fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
             tr {
                 td { a href="/sites" { (site.site) } }
                 td { (ui::state(site.health())) }
-                td { (relative(now, site.verified, "never")) }
-                td { (relative(now, site.drill.as_ref().and_then(|drill| drill.time), "never")) }
+                td { (ui::ago_or(now, site.verified, "never")) }
+                td { (ui::ago_or(now, site.drill.as_ref().and_then(|drill| drill.time), "never")) }
             }
         }
     };
@@ -197,14 +197,10 @@ fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
             tr {
                 td { (status.name) }
                 td { (ui::states(status)) }
-                td { (relative(now, status.last_success, "never")) }
-                td { (relative(now, status.next_run, "not scheduled")) }
+                td { (ui::ago_or(now, status.last_success, "never")) }
+                td { (ui::ago_or(now, status.next_run, "not scheduled")) }
             }
         }
     };
     ui::table(&["Schedule", "Status", "Last snapshot", "Next run"], rows)
-}
-
-fn relative(now: i64, time: Option<v1::Timestamp>, otherwise: &str) -> Markup {
-    time.map_or_else(|| html! { span.muted { (otherwise) } }, |time| ui::ago(now, time.seconds))
 }

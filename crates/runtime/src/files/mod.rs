@@ -154,9 +154,6 @@ impl Files {
     }
 
     /// Creates a new file with mode 0600 and opens it for reading and writing.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation.
     pub fn create(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
     }

@@ -18,7 +18,7 @@ use wire::v1::policies_client::PoliciesClient;
 use wire::v1::schedules_client::SchedulesClient;
 
 use self::fields::{Control, FIELDS};
-use super::inventory::{Inventory, relative_time};
+use super::inventory::Inventory;
 use super::jobs;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
@@ -56,8 +56,8 @@ async fn list(page: Page) -> PageResult {
                     td.mono { (lines(&policy.spec.definition.paths.join("\n"), 3)) }
                     td { (inventory.site_names(policy)) }
                     td.mono.nowrap { (policy.spec.schedule.expression.as_deref().unwrap_or("manual")) }
-                    td.nowrap { (relative_time(&page, status.last_success, "never")) }
-                    td.nowrap { (relative_time(&page, status.next_run, "none")) }
+                    td.nowrap { (ui::ago_or(page.now(), status.last_success, "never")) }
+                    td.nowrap { (ui::ago_or(page.now(), status.next_run, "none")) }
                     td.nowrap { (run_button(&page, policy, status)) }
                 }
             }
@@ -86,8 +86,8 @@ async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
         (problems(&status))
         div.stats {
             (ui::stat("State", ui::states(&status), ""))
-            (ui::stat("Last success", relative_time(&page, status.last_success, "never"), exact(status.last_success)))
-            (ui::stat("Next run", relative_time(&page, status.next_run, "none"), exact(status.next_run)))
+            (ui::stat("Last success", ui::ago_or(page.now(), status.last_success, "never"), exact(status.last_success)))
+            (ui::stat("Next run", ui::ago_or(page.now(), status.next_run, "none"), exact(status.next_run)))
         }
         (jobs::charts(&inventory, &jobs))
         @if !jobs.is_empty() { (jobs::table(&page, &inventory, jobs.get(..RECENT_JOBS).unwrap_or(&jobs))) }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use wire::v1;
 
-use super::{client, expiry, figures, render, revoke_button, state};
+use super::{client, figures, render, revoke_button, state};
 use crate::{Page, PageError, PageResult, ui};
 
 #[derive(Deserialize)]
@@ -43,7 +43,7 @@ async fn details(page: &Page, link: String, error: Option<PageError>) -> PageRes
         ("Path", ui::name(&share.path)),
         ("State", state(&share)),
         ("Created", html! { (ui::time(share.created.map_or(0, |time| time.seconds))) " by " (share.creator) }),
-        ("Expires", expiry(page, share.expires)),
+        ("Expires", ui::ago_or(page.now(), share.expires, "never")),
         ("Credited to", html! { "user " (share.owner) }),
     ]);
     let tables = html! { div.columns { (figures("Content", &share.contents)) (figures("Region", &share.regions)) } };

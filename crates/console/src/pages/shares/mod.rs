@@ -116,7 +116,7 @@ fn row(page: &Page, share: &v1::Share) -> Markup {
         tr {
             td { a href={ "/shares/links/" (share.id) } { (ui::name(&share.path)) } }
             td { (state(share)) }
-            td { (expiry(page, share.expires)) }
+            td { (ui::ago_or(page.now(), share.expires, "never")) }
             (count_cells(share.total.unwrap_or_default()))
             td { div.actions { (revoke_button(page, share)) } }
         }
@@ -139,10 +139,6 @@ fn state(share: &v1::Share) -> Markup {
         _ => Tone::Warn,
     };
     ui::badge(tone, share.state().name())
-}
-
-fn expiry(page: &Page, expires: Option<v1::Timestamp>) -> Markup {
-    expires.map_or_else(|| html! { span.muted { "never" } }, |time| ui::ago(page.now(), time.seconds))
 }
 
 fn count_cells(counts: v1::AccessCounts) -> Markup {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use wire::v1;
 
-use super::{TITLE, client, count_cells, expiry, figures, render, tabs};
+use super::{TITLE, client, count_cells, figures, render, tabs};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -79,7 +79,7 @@ async fn details(page: &Page, id: &str, form: &NewBooking, error: Option<PageErr
         ("Title", ui::name(slot.title.as_bytes())),
         ("Now", availability(page, slot)),
         ("Price of a day", html! { (slot.price) " " (currency) }),
-        ("Link expires", expiry(page, slot.expires)),
+        ("Link expires", ui::ago_or(page.now(), slot.expires, "never")),
     ]);
     let body = html! {
         nav.crumbs { a href="/shares/slots" { "All slots" } }

@@ -7,7 +7,7 @@ use types::{Job, Site};
 use wire::v1;
 use wire::v1::verification_client::VerificationClient;
 
-use super::inventory::{Inventory, relative_time};
+use super::inventory::Inventory;
 use super::jobs;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
@@ -61,9 +61,9 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
             td.nowrap {
                 @if let Some(job) = latest { a href={ "/jobs/" (job.id.0) } { (ui::state(job.phase_name())) } }
             }
-            td.nowrap { (relative_time(page, status.verified, "never")) }
+            td.nowrap { (ui::ago_or(page.now(), status.verified, "never")) }
             td.nowrap {
-                (relative_time(page, status.drill.as_ref().and_then(|drill| drill.time), "never"))
+                (ui::ago_or(page.now(), status.drill.as_ref().and_then(|drill| drill.time), "never"))
                 @if status.drill.as_ref().is_some_and(|drill| drill.failure.is_some()) { " " (ui::state("failed")) }
             }
         }
