@@ -8,7 +8,7 @@ use std::path::Path;
 
 use backup::Configuration;
 use namespace::View;
-use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
+use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, Writer};
 use restore::sites::is_before;
 use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
@@ -148,9 +148,7 @@ async fn prepare_adoption(
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
     if !promoted.backups.is_empty() {
         let json = serde_json::to_vec(configuration).expect("the configuration serializes to JSON");
-        let SealedState { reference, name, bytes } =
-            SealedState::seal(writer, repository.id(), repository.keys(), &context.seed, &json)?;
-        repo::mirror::put(repository.site(), &name, bytes).await.map_err(RepoError::from)?;
+        let reference = repository.write_state(writer, &context.seed, &json).await?;
         for backup in promoted.backups {
             commit.add_numbered(BackupInfo { state: Some(reference), ..backup });
         }
@@ -227,7 +225,7 @@ async fn newest_configuration(repository: &Repository<Listed>, sources: &[Source
     let name = || "the saved configuration".to_owned();
     let mut saved = Vec::<Configuration>::new();
     for state in states {
-        let json = SealedState::read(repository.site(), state.writer, repository.id(), repository.keys()).await?;
+        let json = repository.read_state(state).await?;
         let malformed = |_| RepoError::Damaged { name: name(), reason: "malformed or of another release" };
         saved.push(serde_json::from_slice(&json).map_err(malformed)?);
     }

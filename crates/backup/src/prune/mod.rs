@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use control::job::Progress;
 use namespace::View;
-use repo::{
-    CommitKind, Head, Manifest, ObjectNumber, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
-};
+use repo::{CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SweepOptions, SweepReport};
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, SiteId};
 
 pub use self::job::Prune;
@@ -130,7 +128,9 @@ impl Maintainer {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let name = &session.record.name;
-        let change = |manifest: &mut Manifest, policies: &[PolicyTarget]| edit.apply(manifest, policies, name, backup);
+        let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
+            edit.apply(&mut commit.manifest, policies, name, backup)
+        };
         let result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
         lock.release(false).await?;
         result
@@ -171,8 +171,8 @@ impl Maintainer {
         if purpose == Purpose::Healing && pruned == manifest {
             return Ok((decisions, report));
         }
-        let replace = |manifest: &mut Manifest, _: &[PolicyTarget]| {
-            manifest.clone_from(&pruned);
+        let replace = |commit: &mut NewCommit<'_>, _: &[PolicyTarget]| {
+            commit.manifest.clone_from(&pruned);
             Ok(())
         };
         progress.begin("committing");
@@ -189,8 +189,7 @@ async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<
     // An adoption that is under way builds on runs that this cluster may since have released.
     session.check_owner().await?;
     let now = session.view().await?.state_time();
-    let repository = Repository::with_keys(&session.site, session.record.repository, &session.keys).list().await?;
-    Ok(repository.sweep(SweepOptions { grace, now, dry_run }).await?)
+    Ok(session.repository().list().await?.sweep(SweepOptions { grace, now, dry_run }).await?)
 }
 
 impl Edit {

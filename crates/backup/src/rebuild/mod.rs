@@ -20,8 +20,7 @@ use namespace::View;
 use repo::names::BOOTSTRAP_NAME;
 use repo::{
     Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, Listed, NewCommit,
-    ObjectNumber, OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, SealedState, StateReference, Unlock,
-    mirror,
+    ObjectNumber, OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, StateReference, Unlock, mirror,
 };
 use types::{Epoch, MaintenanceStep, PolicyTarget, SetId, SiteId};
 use wire::v1::RebuildReport;
@@ -228,8 +227,7 @@ impl Copying<'_> {
         if self.lost.is_empty() {
             return Ok(damaged);
         }
-        let ClaimedSite { record, site, keys, .. } = self.lock.session;
-        let repository = Box::pin(Repository::with_keys(site, record.repository, keys).list()).await?;
+        let repository = Box::pin(self.lock.session.repository().list()).await?;
         for info in repository.backups() {
             let backup = repository.at(info.set, info.epoch)?;
             let mut extents = Box::pin(backup.extents()).await?;
@@ -317,7 +315,7 @@ impl Copying<'_> {
             add_in_order(commit, copy.clone(), policies);
             Ok(())
         };
-        Box::pin(self.lock.commit_with(CommitKind::Backup, add)).await?;
+        Box::pin(self.lock.commit(CommitKind::Backup, add)).await?;
         self.previous.insert(copy.policy.clone(), Previous { source: source.clone(), set, epoch });
         Ok(copy)
     }
@@ -325,11 +323,9 @@ impl Copying<'_> {
     async fn copy_configuration(&self, source: &Backup) -> Result<Option<StateReference>, RepoError> {
         let from = self.sources.iter().find(|other| other.repository.keys().data_public == source.keys().data_public);
         let (Some(Source { repository: from, .. }), Some(state)) = (from, source.info().state) else { return Ok(None) };
-        let plain = SealedState::read(from.site(), state.writer, from.id(), from.keys()).await?;
-        let to = self.lock.session.resources();
-        let sealed = SealedState::seal(self.lock.writer(), to.repository, to.keys, to.seed, &plain)?;
-        mirror::put(to.site, &sealed.name, sealed.bytes).await?;
-        Ok(Some(sealed.reference))
+        let plain = from.read_state(state).await?;
+        let to = self.lock.session.repository();
+        to.write_state(self.lock.writer(), &self.maintainer.context.seed, &plain).await.map(Some)
     }
 }
 

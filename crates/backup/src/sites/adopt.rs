@@ -3,11 +3,10 @@
 //! The durable steps, in order: an owner object of a new generation fences the old owner, Raft records the generation
 //! and the head, and a commit of that generation fixes the head. A failed adoption can be repeated.
 
-use repo::{CommitKind, Manifest, RepoError, Repository, WriterKeys};
+use repo::{CommitKind, RepoError, Repository, WriterKeys};
 use site::Credentials;
 use types::{
-    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, PolicyTarget, RecordUpdate,
-    SiteId,
+    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, RecordUpdate, SiteId,
 };
 use wire::Failure;
 
@@ -83,7 +82,7 @@ impl Maintainer {
     pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[PolicyTarget]| Ok(()))).await;
+        let result = Box::pin(lock.commit(CommitKind::Adopt, |_, _| Ok(()))).await;
         lock.release(false).await?;
         result
     }

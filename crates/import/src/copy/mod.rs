@@ -209,7 +209,6 @@ impl Copier<'_> {
     /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.
     fn create(&self, item: &Item, content: Content, is_complete: bool) -> ImportStep {
         let InodeRecord { kind, mode, uid, gid, size, atime, mtime, ctime, ref target, ref xattrs, .. } = item.inode;
-        let device = std::str::from_utf8(target).ok().and_then(|text| text.parse().ok()).filter(|_| kind.is_device());
         let inode = NewInode {
             uid,
             gid,
@@ -217,7 +216,7 @@ impl Copier<'_> {
             mtime: Some(mtime),
             target: if kind == FileKind::Symlink { target.clone() } else { bytes::Bytes::new() },
             xattrs: xattrs.iter().take(XATTRS_PER_STEP).cloned().collect(),
-            content: device.map_or(content, Content::Device),
+            content: item.inode.device().map_or(content, Content::Device),
             size: if is_complete { size } else { 0 },
             ..NewInode::new(kind, mode)
         };

@@ -8,7 +8,7 @@ use repo::{
     BackupInfo, CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, CommitKind, CommitTotals,
     EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Listed, Manifest, NewCommit,
     NewKeys, NewRepository, ObjectNumber, ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord,
-    RunOptions, SealedObject, SealedState, StoredBlock, Unlock, Writer,
+    RunOptions, SealedObject, StoredBlock, Unlock, Writer,
 };
 use runtime::{Files, Seed};
 use site::{Memory, Recording, Site};
@@ -153,8 +153,8 @@ impl Fixture {
         let keys = &self.keys.keys.writer;
         let merged = self.merge(&self.site, writer, reports).await.unwrap();
         let listed = self.open().await.list().await.unwrap();
-        let state = SealedState::seal(self.writer(epoch, 2 << 32), REPOSITORY, keys, &self.seed, b"policies").unwrap();
-        repo::mirror::put(&self.site, &state.name, state.bytes).await.unwrap();
+        let repository = Repository::with_keys(&self.site, REPOSITORY, keys);
+        let state = repository.write_state(self.writer(epoch, 2 << 32), &self.seed, b"policies").await.unwrap();
         let time = Timestamp { seconds: 1_700_000_000 + epoch.cast_signed(), nanoseconds: 5 };
         let mut commit = NewCommit::after(listed.head_state(), REPOSITORY, writer, CommitKind::Backup, time);
         commit.add_backup(BackupInfo {
@@ -164,7 +164,7 @@ impl Fixture {
             snapshot_time: time,
             base: base.map(Epoch),
             totals: merged.totals,
-            state: Some(state.reference),
+            state: Some(state),
             ..BackupInfo::default()
         });
         let files = &Files::real();

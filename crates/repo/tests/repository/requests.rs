@@ -14,7 +14,7 @@ async fn cost_of_reading_a_file_does_not_grow_with_history() {
     let files = tree.files.keys().copied().collect::<Vec<_>>();
     let mut trees = Vec::new();
     let private = fixture.keys.keys.private.clone();
-    let kit = RecoveryKit { repository: REPOSITORY, private, ..RecoveryKit::example(&fixture.seed) };
+    let kit = RecoveryKit { repository: REPOSITORY, private, url: fixture.site.url().to_owned() };
     // Enough for a second page of commits and a second checkpoint.
     for (epoch, lin) in (3..=140).zip(files.iter().cycle()) {
         let before = tree.clone();

@@ -1,7 +1,6 @@
 //! Tiering errors.
 
 use control::StateError;
-use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
@@ -64,17 +63,5 @@ impl From<TierError> for wire::Failure {
 impl From<SiteError> for TierError {
     fn from(error: SiteError) -> Self {
         Self::Repository(error.into())
-    }
-}
-
-impl From<Failure> for TierError {
-    fn from(failure: Failure) -> Self {
-        Self::State(failure.into())
-    }
-}
-
-impl From<StoreError> for TierError {
-    fn from(error: StoreError) -> Self {
-        Self::State(error.into())
     }
 }

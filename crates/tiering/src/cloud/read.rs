@@ -15,7 +15,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use repo::{BlockAddress, OpenedSlot, Writer, WriterKeys};
 use runtime::blocking;
-use types::{CloudCopy, Digest, SiteId, Timestamp};
+use types::{CloudCopy, Digest, SiteId};
 
 use super::{CloudTier, TierError};
 use backup::sites::Verification;
@@ -85,16 +85,14 @@ impl CloudTier {
     /// Makes `status` show a failed read until the site's next verification. Later failures write nothing.
     async fn report(&self, id: SiteId, reason: String) -> Result<(), TierError> {
         let _only = self.reporting.lock().await;
-        let view = self.context.state.view()?;
-        let read = move || {
+        let read = move |view: namespace::View| {
             let site = view.site(id)?;
-            Ok::<_, TierError>((Verification::of(&view, &site)?.failed_read.is_some(), site))
+            Ok::<_, namespace::Failure>((Verification::of(&view, &site)?.failed_read.is_some(), site))
         };
-        let (is_known, site) = blocking(read).await?;
+        let (is_known, site) = self.context.state.read_local(read).await?;
         // No verification would clear the record of a read-only site.
         if !is_known && !site.is_read_only() {
-            let now = self.context.clock.wall();
-            let failure = (Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }, reason);
+            let failure = (control::wall_time(&self.context.clock), reason);
             let note = |record: &mut Verification| record.failed_read = Some(failure.clone());
             Verification::update_by(&*self.context.state, By::NODE, &site, note).await?;
         }
@@ -106,7 +104,8 @@ impl CloudTier {
         let view = self.context.state.latest().await?;
         let listed = view.clone();
         let own = copy.site;
-        let (name, mut sites) = blocking(move || Ok::<_, TierError>((listed.site(own)?.name, listed.sites()?))).await?;
+        let (name, mut sites) =
+            blocking(move || Ok::<_, control::StateError>((listed.site(own)?.name, listed.sites()?))).await?;
         sites.retain(|site| at_own_site || site.id != own);
         sites.sort_by_key(|site| site.id != own);
         for site in sites {

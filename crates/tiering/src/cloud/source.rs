@@ -46,7 +46,7 @@ impl CloudTier {
         let context = self.context.clone();
         let known = self.connections.lock().get(&id).cloned();
         let open = move || {
-            let record = view.site(id)?;
+            let record = view.site(id).map_err(control::StateError::from)?;
             let missing = || TierError::NoReadKey { site: record.name.clone() };
             let keys = ReaderKeys::derive(context.keys.read_key(record.repository).ok_or_else(missing)?);
             let identity = (record.url.clone(), record.repository);

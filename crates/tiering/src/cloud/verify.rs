@@ -166,7 +166,7 @@ impl CloudTier {
 }
 
 /// Returns one extent of each block that has replicas, with their location.
-fn with_replicas(view: &namespace::View, extents: Vec<Extent>) -> Result<Vec<(Extent, BlockLocation)>, TierError> {
+fn with_replicas(view: &namespace::View, extents: Vec<Extent>) -> Result<Vec<(Extent, BlockLocation)>, StateError> {
     let blocks: BTreeMap<BlockId, Extent> = extents.into_iter().map(|extent| (extent.block, extent)).collect();
     let mut local = Vec::new();
     for (block, extent) in blocks {

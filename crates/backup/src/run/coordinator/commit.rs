@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use control::StateError;
 use repo::{
     BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError,
-    RootRecord, RunOptions, SealedState,
+    RootRecord, RunOptions,
 };
 use site::Site;
 use tracing::info;
@@ -65,10 +65,7 @@ impl Coordinator {
     /// Merges the objects' footer tables into the epoch's sorted runs.
     pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
         let dir = self.scratch_dir(job);
-        let mut coalesced =
-            repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?;
-        coalesced.totals.bytes_plain = objects.iter().map(|object| object.bytes_plain).sum();
-        Ok(coalesced)
+        Ok(repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?)
     }
 
     fn scratch_dir(&self, job: &Job) -> PathBuf {
@@ -76,10 +73,8 @@ impl Coordinator {
     }
 
     fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
-        let site = &self.site;
-        let repository = self.record.repository;
-        let keys = &self.keys;
-        CoalesceContext { site, repository, keys, seed: &self.context.seed, files: &self.context.files, dir }
+        let Self { context, record, site, keys, .. } = self;
+        CoalesceContext { site, repository: record.repository, keys, seed: &context.seed, files: &context.files, dir }
     }
 
     /// Returns the first of [`RUNS_MAX`] unused names.
@@ -209,11 +204,8 @@ impl Coordinator {
         let committing = job.clone();
         let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
-        let seed = &self.context.seed;
-        let repository = self.record.repository;
-        let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;
-        repo::mirror::put(&self.site, &sealed.name, sealed.bytes).await?;
-        Ok(sealed.reference)
+        let repository = repo::Repository::with_keys(&self.site, self.record.repository, &self.keys);
+        Ok(repository.write_state(self.writer(job), &self.context.seed, &plain).await?)
     }
 
     /// Reads the site's record from the replicated state.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use control::{State, StateError};
 use namespace::View;
-use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
+use repo::{CoalesceContext, CommitKind, Head, NewCommit, Repository, Writer, WriterKeys};
 use site::Site;
 use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId};
 
@@ -62,12 +62,8 @@ impl Maintainer {
         step: MaintenanceStep,
     ) -> Result<Option<Box<Maintenance>>, StateError> {
         let propose = || self.context.state.propose(JobOperation::Maintain { site, step: step.clone() });
-        match self
-            .options
-            .retry(&self.context.clock)
-            .run("propose a maintenance step", StateError::kind, propose)
-            .await?
-        {
+        let retry = self.options.retry(&self.context.clock);
+        match retry.run("propose a maintenance step", StateError::kind, propose).await? {
             Outcome::Site(site) => Ok(site.state.maintenance),
             _ => Ok(None),
         }
@@ -135,12 +131,21 @@ impl ClaimedSite {
         self.state().latest().await
     }
 
+    pub fn repository(&self) -> Repository {
+        Repository::with_keys(&self.site, self.record.repository, &self.keys)
+    }
+
     pub fn resources(&self) -> CoalesceContext<'_> {
         let context = &self.maintainer().context;
-        let site = &self.site;
-        let repository = self.record.repository;
-        let keys = &self.keys;
-        CoalesceContext { site, repository, keys, seed: &context.seed, files: &context.files, dir: &self.dir }
+        let Self { record, site, keys, .. } = self;
+        CoalesceContext {
+            site,
+            repository: record.repository,
+            keys,
+            seed: &context.seed,
+            files: &context.files,
+            dir: &self.dir,
+        }
     }
 
     /// Fails if another cluster has adopted the repository, or this one has not (docs/protocols.md#repository-owner).
@@ -232,16 +237,6 @@ impl Lock<'_> {
 
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
     pub async fn commit(
-        &self,
-        kind: CommitKind,
-        change: impl Fn(&mut Manifest, &[PolicyTarget]) -> Result<(), MaintenanceError> + Send + Sync,
-    ) -> Result<(), MaintenanceError> {
-        let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| change(&mut commit.manifest, policies);
-        self.commit_with(kind, change).await
-    }
-
-    /// Like [`Self::commit`], with access to the whole commit.
-    pub async fn commit_with(
         &self,
         kind: CommitKind,
         change: impl Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Send + Sync,

@@ -11,7 +11,7 @@ use backup::{BackupContext, BackupMetrics, Options, Runner};
 use blockstore::{BlockStore, BlockStoreMetrics, Context};
 use namespace::{Store, View};
 use parking_lot::Mutex;
-use repo::{KeyObject, NewRepository, PassphraseCost, Repository, SealedState};
+use repo::{KeyObject, NewRepository, PassphraseCost, Repository};
 use runtime::{Clock, Files, Metrics, Seed, Tasks};
 use site::{Backend, Site};
 use types::{
@@ -339,10 +339,7 @@ impl Cluster {
     pub async fn configuration(&self, job: &Job) -> Vec<u8> {
         let repository = self.repository().await;
         let backup = repository.at(job.set, job.epoch).unwrap();
-        let writer = backup.info().state.unwrap().writer;
-        let site = self.shared.site.lock().clone();
-        let bytes = site.get(&format!("state/{writer}")).await.unwrap();
-        SealedState::open(writer, REPOSITORY, &self.shared.keys.keys.writer, &bytes).unwrap()
+        repository.read_state(backup.info().state.unwrap()).await.unwrap()
     }
 
     /// Stops all nodes.
