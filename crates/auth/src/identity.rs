@@ -6,7 +6,6 @@
 //! in the joining state can be cleared and the join retried. A directory with a Raft log but no identity file is
 //! rejected and needs an operator.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use runtime::{FileError, Files};
@@ -19,8 +18,9 @@ pub(crate) const FORMAT: u32 = 1;
 pub const IDENTITY_FILE: &str = "identity.toml";
 
 /// A node's identity.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(deny_unknown_fields)]
+#[display("node {node} of cluster {cluster}")]
 pub struct Identity {
     format: u32,
     /// Whether the join has completed.
@@ -131,12 +131,6 @@ fn is_same_path(one: &Path, other: &Path) -> bool {
     absolute(one) == absolute(other)
 }
 
-impl fmt::Display for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} of cluster {}", self.node, self.cluster)
-    }
-}
-
 /// A node's identity file.
 #[derive(Clone, Debug)]
 pub struct IdentityFile {
@@ -153,36 +147,25 @@ impl IdentityFile {
     /// Reads the identity, or returns `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<Identity>, IdentityError> {
         let path = self.dir.join(IDENTITY_FILE);
-        let identity: Option<Identity> = read_toml(&self.files, &path)?;
-        match &identity {
-            Some(found) if found.format != FORMAT => Err(unknown_format(&path, found.format)),
-            _ => Ok(identity),
+        if !self.files.exists(&path)? {
+            return Ok(None);
         }
+        let malformed = |reason: String| IdentityError::Malformed { path: path.clone(), reason };
+        let text = String::from_utf8(self.files.read_durable(&path)?).map_err(|error| malformed(error.to_string()))?;
+        let identity: Identity = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
+        if identity.format != FORMAT {
+            return Err(malformed(format!("unsupported format {}", identity.format)));
+        }
+        Ok(Some(identity))
     }
 
     /// Writes the identity atomically and durably.
     pub fn write(&self, identity: &Identity) -> Result<(), IdentityError> {
-        write_toml(&self.files, &self.dir.join(IDENTITY_FILE), identity)
+        let path = self.dir.join(IDENTITY_FILE);
+        let text = toml::to_string(identity)
+            .map_err(|error| IdentityError::Malformed { path: path.clone(), reason: error.to_string() })?;
+        Ok(self.files.write_atomic(&path, text.as_bytes(), 0o600)?)
     }
-}
-
-fn read_toml<T: serde::de::DeserializeOwned>(files: &Files, path: &Path) -> Result<Option<T>, IdentityError> {
-    if !files.exists(path)? {
-        return Ok(None);
-    }
-    let malformed = |reason: String| IdentityError::Malformed { path: path.to_owned(), reason };
-    let text = String::from_utf8(files.read_durable(path)?).map_err(|error| malformed(error.to_string()))?;
-    toml::from_str(&text).map(Some).map_err(|error| malformed(error.to_string()))
-}
-
-fn write_toml<T: Serialize>(files: &Files, path: &Path, value: &T) -> Result<(), IdentityError> {
-    let text = toml::to_string(value)
-        .map_err(|error| IdentityError::Malformed { path: path.to_owned(), reason: error.to_string() })?;
-    Ok(files.write_atomic(path, text.as_bytes(), 0o600)?)
-}
-
-fn unknown_format(path: &Path, format: u32) -> IdentityError {
-    IdentityError::Malformed { path: path.to_owned(), reason: format!("unsupported format {format}") }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Which backups are kept, and why.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use policy::schedule;
@@ -12,21 +11,27 @@ use types::{Epoch, PolicyTarget, Timestamp};
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
 
 /// Why a backup is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Reason {
     /// An administrator placed a hold on it.
+    #[display("held")]
     Held,
     /// It is its policy's newest complete backup.
+    #[display("last complete backup")]
     LastGood,
     /// Its policy's next backup builds on it.
+    #[display("base of the next backup")]
     Base,
     /// A journal that has not expired builds on it.
+    #[display("keep-journal")]
     Journal,
     /// The retention rule with this name selects it.
     Rule(&'static str),
     /// Its policy has no retention rules.
+    #[display("no retention rules")]
     NoRules,
     /// Its policy has been deleted, or moved to another site.
+    #[display("policy no longer uses this site")]
     NoPolicy,
 }
 
@@ -63,20 +68,6 @@ impl Reason {
     /// Returns whether even an administrator may not delete the backup.
     pub(super) const fn forbids_deletion(&self) -> bool {
         matches!(self, Self::Held | Self::LastGood | Self::Base)
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Held => "held",
-            Self::LastGood => "last complete backup",
-            Self::Base => "base of the next backup",
-            Self::Journal => "keep-journal",
-            Self::Rule(name) => name,
-            Self::NoRules => "no retention rules",
-            Self::NoPolicy => "policy no longer uses this site",
-        })
     }
 }
 

@@ -1,6 +1,5 @@
 //! Calendar months in UTC. Times are in seconds since the Unix epoch.
 
-use std::fmt;
 use std::str::FromStr;
 
 use jiff::civil::Date;
@@ -16,8 +15,9 @@ const SECONDS_PER_DAY: i64 = 86_400;
 pub const TIME_MAX: i64 = 250_000_000_000;
 
 /// A month, by its first day. It is stored and shown as `YYYY-MM`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
 #[serde(into = "String", try_from = "String")]
+#[display("{:04}-{:02}", self.0.year(), self.0.month())]
 pub struct Month(Date);
 
 impl Month {
@@ -37,12 +37,6 @@ impl Month {
 
     pub fn seconds(self) -> u64 {
         self.end().abs_diff(self.start())
-    }
-}
-
-impl fmt::Display for Month {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:04}-{:02}", self.0.year(), self.0.month())
     }
 }
 

@@ -5,8 +5,6 @@
 //!
 //! The chunker buffers at most twice the maximum chunk length.
 
-use std::fmt;
-
 use bytes::Bytes;
 use fastcdc::v2020::{Normalization, cut_gear, select_masks};
 use types::BLOCK_LENGTH_MAX;
@@ -21,13 +19,16 @@ pub const CHUNK_LENGTH_MAX: usize = BLOCK_LENGTH_MAX as usize;
 const GEAR_CONTEXT: &str = "holdfast block gear table v1";
 
 /// Parameters that determine chunk boundaries.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, derive_more::Debug, PartialEq, Eq)]
+#[debug("ChunkerOptions {{ seed: secret }}")]
 pub struct ChunkerOptions {
     /// The secret cluster seed from which the gear table is derived.
     pub seed: u64,
 }
 
 /// Splits one stream into chunks. Feed it with [`Chunker::push`], then call [`Chunker::finish`].
+#[derive(derive_more::Debug)]
+#[debug("Chunker {{ buffered_bytes: {:?}, .. }}", buffer.len())]
 pub struct Chunker {
     gear: Gear,
     buffer: Vec<u8>,
@@ -121,18 +122,6 @@ impl Gear {
             &self.shifted,
         );
         length
-    }
-}
-
-impl fmt::Debug for ChunkerOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ChunkerOptions { seed: secret }")
-    }
-}
-
-impl fmt::Debug for Chunker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Chunker").field("buffered_bytes", &self.buffer.len()).finish_non_exhaustive()
     }
 }
 

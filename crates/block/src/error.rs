@@ -7,6 +7,7 @@ use types::{Digest, ErrorKind};
 
 /// An error from encoding, verifying or decoding a block.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum BlockError {
     /// The data exceeds the maximum block length.
     #[error("block length {length} exceeds the limit of {limit} bytes")]
@@ -28,10 +29,7 @@ pub enum BlockError {
     },
     /// The block was written by a newer release.
     #[error("unsupported block format version {version}")]
-    UnknownVersion {
-        /// The version byte.
-        version: u8,
-    },
+    UnknownVersion { version: u8 },
     /// The block is truncated or has trailing bytes.
     #[error("stored block has {found} bytes, expected {expected}")]
     WrongLength {
@@ -81,12 +79,7 @@ pub enum BlockError {
     },
     /// The decoded data does not match the expected digest.
     #[error("block digest is {found}, expected {expected}")]
-    WrongDigest {
-        /// The expected digest.
-        expected: Digest,
-        /// The computed digest.
-        found: Digest,
-    },
+    WrongDigest { expected: Digest, found: Digest },
 }
 
 impl BlockError {

@@ -9,6 +9,7 @@ use types::{BlockId, Digest, ErrorKind, VolumeId};
 
 /// An error from a volume operation.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum BlockStoreError {
     /// A file operation failed.
     #[error(transparent)]
@@ -18,72 +19,33 @@ pub enum BlockStoreError {
     Lock(#[from] LockError),
     /// A RocksDB operation on the index failed.
     #[error("cannot {operation} the index {}: {source}", path.display())]
-    Index {
-        /// The index directory.
-        path: PathBuf,
-        /// The operation that failed.
-        operation: &'static str,
-        /// The RocksDB error.
-        source: rocksdb::Error,
-    },
+    Index { path: PathBuf, operation: &'static str, source: rocksdb::Error },
     /// The index was closed after a disk error and could not be reopened.
     #[error("index {} is closed after a disk error", path.display())]
-    IndexClosed {
-        /// The index directory.
-        path: PathBuf,
-    },
+    IndexClosed { path: PathBuf },
     /// The index is corrupt. No blocks are lost: it is rebuilt from the segments.
     #[error("index {} is damaged and will be rebuilt from the segments: {reason}", path.display())]
-    IndexDamaged {
-        /// The index directory.
-        path: PathBuf,
-        /// The RocksDB error message.
-        reason: String,
-    },
+    IndexDamaged { path: PathBuf, reason: String },
     /// An index row could not be parsed.
     #[error("index {} has a malformed row: remove the directory to rebuild it", path.display())]
-    IndexRow {
-        /// The index directory.
-        path: PathBuf,
-    },
+    IndexRow { path: PathBuf },
     /// The directory has segments but no identity file (volumes are identified by UUID; see
     /// docs/protocols.md#node-identity).
     #[error("{} has segments but no volume identity file and cannot be used", dir.display())]
-    NoIdentity {
-        /// The volume directory.
-        dir: PathBuf,
-    },
+    NoIdentity { dir: PathBuf },
     /// The identity file is malformed.
     #[error("invalid volume identity file {}: {reason}", path.display())]
-    BadIdentity {
-        /// The identity file.
-        path: PathBuf,
-        /// Why parsing failed.
-        reason: &'static str,
-    },
+    BadIdentity { path: PathBuf, reason: &'static str },
     /// The directory does not contain the expected volume (volumes are identified by UUID; see
     /// docs/protocols.md#node-identity).
     #[error("{} contains {found}, expected volume {expected}", dir.display())]
-    VolumeMismatch {
-        /// The volume directory.
-        dir: PathBuf,
-        /// The expected volume.
-        expected: VolumeId,
-        /// What the directory contains.
-        found: FoundVolume,
-    },
+    VolumeMismatch { dir: PathBuf, expected: VolumeId, found: FoundVolume },
     /// A put supplied bytes that are not a valid encoded block.
     #[error("invalid block {id}")]
-    BadBlock {
-        /// The block.
-        id: BlockId,
-        /// The validation error.
-        source: BlockError,
-    },
+    BadBlock { id: BlockId, source: BlockError },
     /// The ID is in use for different content (a block ID has one digest; see docs/protocols.md#group-versions).
     #[error("block {id} already exists with digest {stored}; rejected a put with digest {given}")]
     DigestMismatch {
-        /// The block.
         id: BlockId,
         /// The digest of the existing block.
         stored: Digest,
@@ -93,7 +55,6 @@ pub enum BlockStoreError {
     /// The volume is out of space.
     #[error("volume {volume} is full: {needed} bytes needed, {free} free, {reserve} reserved")]
     NoSpace {
-        /// The volume.
         volume: VolumeId,
         /// Free bytes.
         free: u64,
@@ -105,7 +66,6 @@ pub enum BlockStoreError {
     /// The block failed verification.
     #[error("block {id} in segment {segment} at offset {offset} is damaged")]
     Damaged {
-        /// The block.
         id: BlockId,
         /// The segment number.
         segment: u64,
@@ -116,51 +76,29 @@ pub enum BlockStoreError {
     },
     /// The block is quarantined and still fails verification.
     #[error("block {id} is damaged and quarantined")]
-    Quarantined {
-        /// The block.
-        id: BlockId,
-    },
+    Quarantined { id: BlockId },
     /// Reading the block failed with an I/O error, which may be transient.
     #[error("cannot read block {id}")]
-    Unreadable {
-        /// The block.
-        id: BlockId,
-        /// The I/O error.
-        source: FileError,
-    },
+    Unreadable { id: BlockId, source: FileError },
     /// The requested range is not within the block.
     #[error("cannot read a range of block {id}")]
-    Range {
-        /// The block.
-        id: BlockId,
-        /// The cause.
-        source: BlockError,
-    },
+    Range { id: BlockId, source: BlockError },
     /// The writer thread could not be started.
     #[error("cannot start the writer thread of volume {volume}")]
-    Thread {
-        /// The volume.
-        volume: VolumeId,
-        /// The OS error.
-        source: std::io::Error,
-    },
+    Thread { volume: VolumeId, source: std::io::Error },
     /// A write or sync failed, so the on-disk state is unknown until the volume is reopened.
     #[error(
         "volume {volume} is read-only after a write error ({reason}): the node will try to reopen it; \
          if that fails, check the disk and restart the node"
     )]
     Unwritable {
-        /// The volume.
         volume: VolumeId,
         /// The original error message.
         reason: String,
     },
     /// The volume was closed.
     #[error("volume {volume} is closed")]
-    Closed {
-        /// The volume.
-        volume: VolumeId,
-    },
+    Closed { volume: VolumeId },
 }
 
 /// The check that a damaged block failed.
@@ -192,21 +130,14 @@ pub enum Damage {
 }
 
 /// The contents of a directory that was expected to contain another volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum FoundVolume {
     /// No volume.
+    #[display("no volume")]
     Nothing,
     /// A different volume.
+    #[display("volume {_0}")]
     Volume(VolumeId),
-}
-
-impl std::fmt::Display for FoundVolume {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Nothing => f.write_str("no volume"),
-            Self::Volume(volume) => write!(f, "volume {volume}"),
-        }
-    }
 }
 
 impl BlockStoreError {

@@ -183,9 +183,10 @@ impl Reader {
 }
 
 /// Why reading a record failed.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum ReadFailure {
     /// Verification failed.
+    #[from]
     Damage(Damage),
     /// An I/O error, which says nothing about the stored bytes.
     Io(FileError),
@@ -200,12 +201,6 @@ impl From<FileError> for ReadFailure {
         } else {
             Self::Io(error)
         }
-    }
-}
-
-impl From<Damage> for ReadFailure {
-    fn from(damage: Damage) -> Self {
-        Self::Damage(damage)
     }
 }
 

@@ -1,6 +1,5 @@
 //! [`BlockStore`], the handle of an open volume.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -85,7 +84,8 @@ impl Usage {
 }
 
 /// An open volume. Clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("BlockStore {{ volume: {:?}, .. }}", inner.volume)]
 pub struct BlockStore {
     inner: Arc<Inner>,
 }
@@ -323,12 +323,6 @@ impl Inner {
             capacity_bytes: self.options.capacity_bytes.map_or(space.total, |limit| limit.min(space.total)),
             is_reconciled: self.reader.index.reconciled()? == Reconciled::Yes,
         })
-    }
-}
-
-impl fmt::Debug for BlockStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BlockStore").field("volume", &self.inner.volume).finish_non_exhaustive()
     }
 }
 

@@ -28,7 +28,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// This node's shared secrets.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Constructor)]
 pub struct Keyring {
     state: ReplicatedState,
     peers: Peers,
@@ -38,17 +38,6 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Creates a keyring backed by `keystore`.
-    pub fn new(
-        state: ReplicatedState,
-        peers: Peers,
-        keystore: Keystore,
-        sites: Arc<dyn SiteSecrets>,
-        cluster: ClusterId,
-    ) -> Self {
-        Self { state, peers, keystore, sites, cluster }
-    }
-
     /// Returns the secrets that this node should have but lacks.
     pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
         let is_voter = self.is_voter(self.state.node);

@@ -15,13 +15,11 @@ use crate::state::StateError;
 /// A failed request was not applied unless [`ConsensusError::maybe_applied`] returns true. In that case it is safe to
 /// retry only if it has a [`types::RequestKey`], which makes a retry return the original result.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum ConsensusError {
     /// No leader was reachable before the deadline. Nothing was proposed.
     #[error("no leader within {waited:?}: a majority of voters must be running and able to reach each other")]
-    NoLeader {
-        /// The time waited.
-        waited: Duration,
-    },
+    NoLeader { waited: Duration },
     /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
     #[error(
         "no response within {waited:?}: the leader has lost its quorum, or it or this node is overloaded or has a hung \
@@ -42,10 +40,7 @@ pub enum ConsensusError {
     OutcomeUnknown,
     /// The proposal queue stayed full until the deadline. Nothing was proposed.
     #[error("proposal queue was full for {waited:?}")]
-    Overloaded {
-        /// The time waited.
-        waited: Duration,
-    },
+    Overloaded { waited: Duration },
     /// A single proposal exceeds the limits of a log entry.
     #[error("proposal of {bytes} bytes and {requests} requests exceeds the log entry limit")]
     TooLarge {
@@ -56,42 +51,22 @@ pub enum ConsensusError {
     },
     /// The membership change is not allowed in the current configuration.
     #[error("cannot change membership: {reason}")]
-    Membership {
-        /// Why it was rejected.
-        reason: String,
-    },
+    Membership { reason: String },
     /// Another membership change must complete first.
     #[error("membership change in progress: {reason}")]
-    ChangeInProgress {
-        /// Why it was rejected.
-        reason: String,
-    },
+    ChangeInProgress { reason: String },
     /// The node is already a member of a group.
     #[error("node {node} already belongs to a group")]
-    AlreadyInitialized {
-        /// The node.
-        node: NodeId,
-    },
+    AlreadyInitialized { node: NodeId },
     /// No other voter accepted a leadership transfer.
     #[error("no other voter took over leadership within {waited:?}")]
-    TransferFailed {
-        /// The time waited.
-        waited: Duration,
-    },
+    TransferFailed { waited: Duration },
     /// The Raft core has stopped, and the process is shutting down.
     #[error("consensus has stopped: {reason}")]
-    Stopped {
-        /// The cause.
-        reason: String,
-    },
+    Stopped { reason: String },
     /// A message was addressed to another node, because the sender has a stale address.
     #[error("message for node {to} arrived at node {node}")]
-    WrongNode {
-        /// The intended recipient.
-        to: NodeId,
-        /// This node.
-        node: NodeId,
-    },
+    WrongNode { to: NodeId, node: NodeId },
     /// A message could not be decoded.
     #[error("malformed {what} message")]
     Malformed {
@@ -100,10 +75,7 @@ pub enum ConsensusError {
     },
     /// A message uses an unsupported protocol version.
     #[error("unsupported Raft message version {version}: the peer runs a different release")]
-    UnknownVersion {
-        /// The version.
-        version: u8,
-    },
+    UnknownVersion { version: u8 },
     /// A member's log or vote is missing. It must not vote again under its old id (docs/protocols.md#node-identity).
     #[error(
         "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
@@ -111,7 +83,6 @@ pub enum ConsensusError {
         missing.display()
     )]
     LogLost {
-        /// The node.
         node: NodeId,
         /// The missing path.
         missing: PathBuf,
@@ -133,10 +104,7 @@ pub enum ConsensusError {
     },
     /// A new member must start with an empty log, but one exists.
     #[error("{} already exists, but a new member must start with an empty log: move it aside", path.display())]
-    LogExists {
-        /// The existing path.
-        path: PathBuf,
-    },
+    LogExists { path: PathBuf },
     /// A log exists without its marker, so its owner is unknown.
     #[error(
         "{} is missing, but a Raft log exists: restore the file, or remove the log and join as a new node",
@@ -164,7 +132,6 @@ pub enum ConsensusError {
         describe_applied(*applied)
     )]
     StateBehindLog {
-        /// The node.
         node: NodeId,
         /// The last entry applied to the state store.
         applied: Option<u64>,
@@ -173,10 +140,7 @@ pub enum ConsensusError {
     },
     /// The options are inconsistent.
     #[error("invalid consensus options: {reason}")]
-    Options {
-        /// The inconsistency.
-        reason: String,
-    },
+    Options { reason: String },
     /// The log failed.
     #[error("Raft log failed: {0}")]
     Log(#[from] LogError),

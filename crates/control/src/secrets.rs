@@ -1,7 +1,6 @@
 //! The secrets that nodes share outside Raft (docs/protocols.md#secrets), and the interfaces between their transport
 //! and their users.
 
-use std::fmt;
 use std::str::FromStr;
 
 use futures::future::BoxFuture;
@@ -10,30 +9,23 @@ use types::{ErrorKind, RepositoryId};
 use wire::Failure;
 
 /// The name of a secret shared between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum SharedSecret {
     /// The CA's private key, held only by voters.
+    #[display("authority")]
     Authority,
     /// The keys of a repository, in the encoding of the `repo` crate.
+    #[display("repository/{_0}")]
     Repository(RepositoryId),
     /// One version of a site's credentials.
+    #[display("credentials/{_0}")]
     Credentials(u64),
     /// The private key and site credentials that a restore job may use until it ends.
+    #[display("grant/{_0}")]
     Grant(u64),
     /// The private key of a repository that the cluster tiers to.
+    #[display("read-key/{_0}")]
     ReadKey(RepositoryId),
-}
-
-impl fmt::Display for SharedSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Authority => f.write_str("authority"),
-            Self::Credentials(id) => write!(f, "credentials/{id}"),
-            Self::Grant(job) => write!(f, "grant/{job}"),
-            Self::ReadKey(repository) => write!(f, "read-key/{repository}"),
-            Self::Repository(repository) => write!(f, "repository/{repository}"),
-        }
-    }
 }
 
 impl FromStr for SharedSecret {

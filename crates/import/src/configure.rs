@@ -43,7 +43,7 @@ pub async fn attach_early(context: &ImportContext, job: &mut Job, grant: &Grant)
     }
     // The adoption may have added backups.
     let repository = &grant.open(job, &context.clock).await?;
-    let saved = read_configuration(repository, job).await?;
+    let saved = read_configuration(repository, &job.sources).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     let configurer = Configurer { context, job, repository };
     let site = configurer.attach_site(old_site, grant).await?;
@@ -67,7 +67,7 @@ pub async fn run(
     grant: &Grant,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    let saved = read_configuration(repository, job).await?;
+    let saved = read_configuration(repository, &job.sources).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.

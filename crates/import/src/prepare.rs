@@ -29,7 +29,7 @@ pub async fn run(
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view)).await?;
     job.sources = choose_sources(&repository, job.scope.until())?;
-    read_configuration(&repository, job).await?;
+    read_configuration(&repository, &job.sources).await?;
     if job.scope.adopts() {
         let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
         let adopted = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await;
@@ -37,7 +37,7 @@ pub async fn run(
         repository = grant.open(job, &context.clock).await?;
         job.sources = choose_sources(&repository, job.scope.until())?;
     }
-    let mut configuration = read_configuration(&repository, job).await?;
+    let mut configuration = read_configuration(&repository, &job.sources).await?;
     let newest = job.sources.first().map(|source| repository.at(source.set, source.epoch)).transpose()?;
     job.configuration_time = newest.map(|backup| backup.info().snapshot_time);
     let has_kit = job.site.state.kit_exported;
@@ -45,7 +45,7 @@ pub async fn run(
     if job.scope.until().is_some() {
         // The later backups remain, so their set IDs and epochs stay in use.
         let latest = choose_sources(&repository, None)?;
-        let newest = newest_configuration(&repository, &latest).await?;
+        let newest = read_configuration(&repository, &latest).await?;
         (job.site.state, configuration.revision) = (site_state(&repository, &newest), newest.revision);
         warn_about_later_policies(job, &latest);
     }
@@ -214,11 +214,10 @@ pub fn has_last_backup(repository: &Repository<Listed>, job: &Job) -> bool {
 }
 
 /// Reads the newest configuration that the sources saved. After a rebuild, that need not be the last one committed.
-pub async fn read_configuration(repository: &Repository<Listed>, job: &Job) -> Result<Configuration, RepoError> {
-    newest_configuration(repository, &job.sources).await
-}
-
-async fn newest_configuration(repository: &Repository<Listed>, sources: &[Source]) -> Result<Configuration, RepoError> {
+pub async fn read_configuration(
+    repository: &Repository<Listed>,
+    sources: &[Source],
+) -> Result<Configuration, RepoError> {
     let is_source = |epoch| sources.iter().any(|source| source.epoch == epoch);
     let sources = repository.backups().iter().filter(|backup| is_source(backup.epoch));
     let states: Vec<_> = sources.filter_map(|backup| backup.state).collect();

@@ -7,6 +7,7 @@ use types::{ErrorKind, OperationError, Quantity, RecordKind};
 
 /// A failure of the local store. If `apply` returns one, the process must exit: the state has fallen behind the log.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum StoreError {
     /// RocksDB failed.
     #[error("the state store {} {} ({step} failed: {cause}){}", dir.display(), fault.summary(), fault.remedy())]
@@ -33,20 +34,10 @@ pub enum StoreError {
     },
     /// The store has an unsupported format version.
     #[error("the state store has format {found}, but this release supports {known}: run the release that wrote it")]
-    Unsupported {
-        /// The store's format.
-        found: u32,
-        /// The supported format.
-        known: u32,
-    },
+    Unsupported { found: u32, known: u32 },
     /// A log entry was applied out of order.
     #[error("cannot apply log entry {index}: entry {applied} is already applied")]
-    OutOfOrder {
-        /// The entry's index.
-        index: u64,
-        /// The last applied index.
-        applied: u64,
-    },
+    OutOfOrder { index: u64, applied: u64 },
     /// An earlier write failed; the store must be reopened.
     #[error("the state store stopped after a failed write: restart the node")]
     Stopped,

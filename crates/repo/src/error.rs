@@ -10,6 +10,7 @@ use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
 
 /// An error reading or writing a repository. Each message names the affected object once.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum RepoError {
     /// A site request failed.
     #[error(transparent)]
@@ -22,28 +23,13 @@ pub enum RepoError {
     },
     /// An object is corrupt.
     #[error("{name} is damaged: {reason}")]
-    Damaged {
-        /// The object.
-        name: String,
-        /// Description of the corruption.
-        reason: &'static str,
-    },
+    Damaged { name: String, reason: &'static str },
     /// An object has an unsupported format version.
     #[error("{name} has format version {found}, but this release reads version {supported}: upgrade Holdfast")]
-    Version {
-        /// The object.
-        name: String,
-        /// The object's version.
-        found: u32,
-        /// The supported version.
-        supported: u32,
-    },
+    Version { name: String, found: u32, supported: u32 },
     /// An authentic object uses a feature that this release does not know. It must not be skipped like a damaged one.
     #[error("{name} was written by a newer release: upgrade Holdfast")]
-    Newer {
-        /// The object's name.
-        name: String,
-    },
+    Newer { name: String },
     /// An object belongs to another repository.
     #[error("{name} belongs to repository {found}, not to {expected}")]
     Foreign {
@@ -76,10 +62,7 @@ pub enum RepoError {
     },
     /// Reading file data requires the private key.
     #[error("{name} cannot be read without the private key: supply the passphrase or the recovery kit")]
-    NeedsPrivateKey {
-        /// The object.
-        name: String,
-    },
+    NeedsPrivateKey { name: String },
     /// The passphrase is too short.
     #[error("the passphrase must have at least {min} characters")]
     ShortPassphrase {
@@ -133,18 +116,10 @@ pub enum RepoError {
     },
     /// The repository has no such backup.
     #[error("the repository has no backup {epoch} of set {set}: run `holdfast repo list` to see its backups")]
-    NoBackup {
-        /// The backup.
-        epoch: Epoch,
-        /// The set.
-        set: SetId,
-    },
+    NoBackup { epoch: Epoch, set: SetId },
     /// The repository has no such commit.
     #[error("the repository has no commit {number}: prune deletes old commits after its grace period")]
-    NoCommit {
-        /// The commit's number.
-        number: u64,
-    },
+    NoCommit { number: u64 },
     /// The commit of a backup is missing or damaged.
     #[error("backup {epoch} cannot be read: {name}: {reason}; run `holdfast repo list` to see readable backups")]
     LostBackup {
@@ -185,12 +160,7 @@ pub enum RepoError {
     Spool(#[from] FileError),
     /// A format limit would be exceeded.
     #[error("{name} would exceed a format limit: {limit}")]
-    Limit {
-        /// The object.
-        name: String,
-        /// The limit.
-        limit: &'static str,
-    },
+    Limit { name: String, limit: &'static str },
 }
 
 impl RepoError {

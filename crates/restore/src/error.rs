@@ -10,6 +10,7 @@ use crate::TargetError;
 
 /// An error that aborts a restore. Failures of single files go in the [`Report`](crate::Report) instead.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum RestoreError {
     /// The repository cannot be read.
     #[error(transparent)]
@@ -19,18 +20,10 @@ pub enum RestoreError {
     Target(#[from] TargetError),
     /// The backup has no such path.
     #[error("{path} is not in the backup: run `holdfast repo ls` to list its contents")]
-    NoPath {
-        /// The path.
-        path: String,
-    },
+    NoPath { path: String },
     /// The selected path is invalid.
     #[error("invalid path {path:?}: {source}")]
-    InvalidPath {
-        /// The rejected path.
-        path: String,
-        /// Why it is invalid.
-        source: NameError,
-    },
+    InvalidPath { path: String, source: NameError },
     /// A pattern is malformed.
     #[error(transparent)]
     Pattern(#[from] ExcludeError),

@@ -64,7 +64,8 @@ pub struct Report {
 }
 
 /// A path that could not be restored. Any existing file at that path is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{path}: {reason}")]
 pub struct FailedPath {
     /// The path, as it is shown to users.
     pub path: String,
@@ -120,12 +121,6 @@ impl PathFailure {
 impl From<&RepoError> for PathFailure {
     fn from(error: &RepoError) -> Self {
         if error.archived_object().is_some() { Self::Archived } else { Self::Damaged(error.to_string()) }
-    }
-}
-
-impl fmt::Display for FailedPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.reason)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Monotonic time for timeouts and wall-clock time for display.
 
-use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -13,7 +12,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 const NANOSECONDS: i128 = 1_000_000_000;
 
 /// A wall-clock time, in seconds and nanoseconds since the Unix epoch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{seconds}.{nanoseconds:09}")]
 pub struct WallTime {
     /// Whole seconds; negative before 1970.
     pub seconds: i64,
@@ -53,12 +53,6 @@ impl WallTime {
         let rest = total.rem_euclid(NANOSECONDS);
         let seconds = i64::try_from(seconds).unwrap_or(if seconds < 0 { i64::MIN } else { i64::MAX });
         Self { seconds, nanoseconds: u32::try_from(rest).unwrap_or(0) }
-    }
-}
-
-impl fmt::Display for WallTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:09}", self.seconds, self.nanoseconds)
     }
 }
 

@@ -3,7 +3,6 @@
 //! Components register their metrics once at startup and keep the handles, so an update is one atomic operation. Names
 //! end in their unit (`_bytes`, `_seconds`); the exporter appends `_total` to counters.
 
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -20,7 +19,8 @@ pub use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 pub type Labels = Vec<(&'static str, String)>;
 
 /// The metrics registry. Clones share it.
-#[derive(Clone, Default)]
+#[derive(Clone, derive_more::Debug, Default)]
+#[debug("Metrics")]
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
 }
@@ -68,12 +68,6 @@ impl Metrics {
         let mut text = String::new();
         encode(&mut text, &self.registry.lock()).expect("writing to a String cannot fail");
         text
-    }
-}
-
-impl fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Metrics")
     }
 }
 

@@ -21,24 +21,17 @@ pub struct NetError {
 }
 
 /// A socket operation, as reported in errors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum NetOperation {
     /// Listening.
+    #[display("listen on")]
     Listen,
     /// Connecting.
+    #[display("connect to")]
     Connect,
     /// Unlinking a Unix socket.
+    #[display("remove socket")]
     Remove,
-}
-
-impl std::fmt::Display for NetOperation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Listen => "listen on",
-            Self::Connect => "connect to",
-            Self::Remove => "remove socket",
-        })
-    }
 }
 
 /// Listens on a TCP address. Port 0 selects a free port.

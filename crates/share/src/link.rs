@@ -52,43 +52,21 @@ pub struct Confinement {
     pub credentials: Credentials,
 }
 
-/// Why a link does not work. Visitors are not told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inactive {
-    Revoked,
-    Expired,
-    /// The shared inode has been deleted or replaced.
-    Removed,
-    /// The creator can no longer read it.
-    Denied,
-}
-
-impl Inactive {
-    pub const fn state(self) -> ShareState {
-        match self {
-            Self::Revoked => ShareState::Revoked,
-            Self::Expired => ShareState::Expired,
-            Self::Removed => ShareState::Removed,
-            Self::Denied => ShareState::Denied,
-        }
-    }
-}
-
 impl Link {
-    /// Returns access to the link's files, if it is active.
-    pub fn open<'a>(&self, view: &'a View, now: Timestamp) -> Result<Result<Reader<'a>, Inactive>, StoreError> {
+    /// Returns access to the link's files if it is active, and otherwise its state, which visitors are not told.
+    pub fn open<'a>(&self, view: &'a View, now: Timestamp) -> Result<Result<Reader<'a>, ShareState>, StoreError> {
         if self.revoked.is_some() {
-            return Ok(Err(Inactive::Revoked));
+            return Ok(Err(ShareState::Revoked));
         }
         if self.expires.is_some_and(|expires| expires <= now) {
-            return Ok(Err(Inactive::Expired));
+            return Ok(Err(ShareState::Expired));
         }
         let Some(root) = unless_rejected(view.attributes(self.root))?.filter(|root| root.nlink > 0) else {
-            return Ok(Err(Inactive::Removed));
+            return Ok(Err(ShareState::Removed));
         };
-        let Some(subject) = self.subject(view)? else { return Ok(Err(Inactive::Denied)) };
+        let Some(subject) = self.subject(view)? else { return Ok(Err(ShareState::Denied)) };
         let reader = Reader::new(view, subject);
-        Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(Inactive::Denied))
+        Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(ShareState::Denied))
     }
 
     /// Returns the creator's present authority, or `None` if the user or the export is gone.

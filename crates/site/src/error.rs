@@ -1,7 +1,6 @@
 //! Site errors.
 
 use std::error::Error;
-use std::fmt;
 use std::io;
 use std::ops::Range;
 
@@ -13,60 +12,44 @@ use types::ErrorKind;
 const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/path";
 
 /// A type of request to a site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
 pub enum Operation {
     /// Create an object.
+    #[display("put")]
     Put,
     /// Read an object.
+    #[display("get")]
     Get,
     /// Read a range of an object.
+    #[display("get a range of")]
     GetRange,
     /// Get an object's size.
+    #[display("get the size of")]
     Size,
     /// List objects.
+    #[display("list")]
     List,
     /// Delete an object.
+    #[display("delete")]
     Delete,
     /// Get the retention of an object or a bucket.
+    #[display("get the lock of")]
     GetLock,
     /// Set the retention of an object.
+    #[display("lock")]
     SetLock,
-}
-
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Put => "put",
-            Self::Get => "get",
-            Self::GetRange => "get a range of",
-            Self::Size => "get the size of",
-            Self::List => "list",
-            Self::Delete => "delete",
-            Self::GetLock => "get the lock of",
-            Self::SetLock => "lock",
-        })
-    }
 }
 
 /// An error from a site. Variants name the site and, where applicable, the object.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum SiteError {
     /// The site URL is malformed.
     #[error("invalid site URL {url:?}: {reason}; use {URL_FORMS}")]
-    InvalidUrl {
-        /// The URL.
-        url: String,
-        /// The parse error.
-        reason: &'static str,
-    },
+    InvalidUrl { url: String, reason: &'static str },
     /// An unknown URL scheme.
     #[error("unsupported site scheme {scheme:?} in {url}; use {URL_FORMS}")]
-    Unsupported {
-        /// The URL.
-        url: String,
-        /// Its scheme.
-        scheme: String,
-    },
+    Unsupported { url: String, scheme: String },
     /// The directory of a `file://` site cannot be opened. It is never created automatically, because a missing mount
     /// would then send backups to the wrong disk.
     #[error(
@@ -75,39 +58,24 @@ pub enum SiteError {
         access_advice(cause.as_ref()).unwrap_or(": mount or create it first")
     )]
     Dir {
-        /// The site.
         site: String,
         /// The cause. It is part of the message rather than the `source`, so that it is printed once.
         cause: Box<dyn Error + Send + Sync>,
     },
     /// The path of a `file://` site no longer refers to the directory that was opened.
     #[error("the directory of site {site} was replaced: check that its file system is still mounted")]
-    Replaced {
-        /// The site.
-        site: String,
-    },
+    Replaced { site: String },
     /// The object name is not portable across object stores.
     #[error("invalid object name {name:?} at site {site}")]
-    BadName {
-        /// The site.
-        site: String,
-        /// The name.
-        name: String,
-    },
+    BadName { site: String, name: String },
     /// The object does not exist.
     #[error("object {name} not found at site {site}")]
-    NotFound {
-        /// The site.
-        site: String,
-        /// The object.
-        name: String,
-    },
+    NotFound { site: String, name: String },
     /// The object already exists with different content.
     #[error(
         "object {name} already exists at site {site} with different content: another writer is using this repository"
     )]
     Different {
-        /// The site.
         site: String,
         /// The object.
         name: String,
@@ -115,7 +83,6 @@ pub enum SiteError {
     /// The object is shorter than the requested range.
     #[error("range {}..{} is outside object {name} at site {site}: truncated or replaced", range.start, range.end)]
     OutOfRange {
-        /// The site.
         site: String,
         /// The object.
         name: String,
@@ -125,7 +92,6 @@ pub enum SiteError {
     /// The read exceeds [`crate::READ_LENGTH_MAX`].
     #[error("cannot read {length} bytes of object {name} at site {site}: too large for a repository object")]
     TooLong {
-        /// The site.
         site: String,
         /// The object.
         name: String,
@@ -139,7 +105,6 @@ pub enum SiteError {
         access_advice(cause.as_ref()).unwrap_or_default()
     )]
     Store {
-        /// The site.
         site: String,
         /// The object, or the prefix of a listing.
         name: String,
@@ -151,7 +116,6 @@ pub enum SiteError {
     /// A request to an object store failed.
     #[error("cannot {operation} {name} at site {site}: {reason}")]
     Request {
-        /// The site.
         site: String,
         /// The object, or the prefix of a listing.
         name: String,
@@ -164,16 +128,10 @@ pub enum SiteError {
     },
     /// The object is intact, but in an offline storage class.
     #[error("object {name} at site {site} is archived: thaw it (S3 restore-object, Azure rehydration) and try again")]
-    Archived {
-        /// The site.
-        site: String,
-        /// The object.
-        name: String,
-    },
+    Archived { site: String, name: String },
     /// No credentials were found.
     #[error("no credentials for site {site}: {advice}")]
     NoCredentials {
-        /// The site.
         site: String,
         /// How to provide them.
         advice: String,
@@ -184,7 +142,6 @@ pub enum SiteError {
     /// The store lacks a guarantee that repositories rely on.
     #[error("site {site} cannot store a repository: {broken}")]
     Probe {
-        /// The site.
         site: String,
         /// The failed check.
         broken: &'static str,

@@ -11,9 +11,10 @@ use crate::SiteError;
 const REMOTE_FILE_SYSTEMS: [u32; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
 /// The parsed URL of a site. Paths are literal, without percent-decoding, as in the providers' own tools.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Location {
     /// `file:///absolute/path`: a local or mounted directory.
+    #[display("file://{}", _0.display())]
     File(PathBuf),
     /// `s3://`, `az://` or `gs://`, followed by `bucket/prefix`.
     Bucket(Bucket),
@@ -118,15 +119,6 @@ fn bucket(provider: Provider, rest: &str) -> Result<Location, &'static str> {
         return Err("its prefix exceeds 768 bytes or contains `.`, `..` or a control character");
     }
     Ok(Location::Bucket(Bucket { provider, name: name.to_owned(), prefix }))
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => write!(f, "file://{}", path.display()),
-            Self::Bucket(bucket) => bucket.fmt(f),
-        }
-    }
 }
 
 impl fmt::Display for Bucket {

@@ -1,6 +1,5 @@
 //! [`Site`], a backend and its URL.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +43,8 @@ pub struct Listed {
 }
 
 /// A backup destination. Clones share the backend.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Site({url})")]
 pub struct Site {
     url: Arc<str>,
     backend: Arc<dyn Backend>,
@@ -191,11 +191,5 @@ impl Site {
     /// [`SiteError::Probe`] names the failed check, or a request failed.
     pub async fn probe(&self, token: &str) -> Result<ProbeReport, SiteError> {
         probe::probe(self, token).await
-    }
-}
-
-impl fmt::Debug for Site {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Site({})", self.url)
     }
 }

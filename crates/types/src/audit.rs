@@ -1,7 +1,5 @@
 //! The audit log of administrative actions and their results.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, OperationError, Revision, Timestamp};
@@ -18,36 +16,29 @@ pub struct Author {
 }
 
 /// An authenticated identity.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum Principal {
     /// An administrator, identified by the name in the client certificate.
+    #[display("admin {_0:?}")]
     Admin(String),
     /// A local user connected to the admin socket, identified by UID.
+    #[display("user {_0}")]
     User(u32),
     /// The bearer of a join token, identified by the token's fingerprint.
+    #[display("token {_0}")]
     Token(String),
     /// A node acting on its own behalf.
+    #[display("node {_0}")]
     Node(NodeId),
     /// A user in the operator role, by name.
+    #[display("operator {_0:?}")]
     Operator(String),
     /// A user in the viewer role, by name.
+    #[display("viewer {_0:?}")]
     Viewer(String),
     /// A user in the client role, by name.
+    #[display("client {_0:?}")]
     Client(String),
-}
-
-impl fmt::Display for Principal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Admin(name) => write!(f, "admin {name:?}"),
-            Self::Operator(name) => write!(f, "operator {name:?}"),
-            Self::Viewer(name) => write!(f, "viewer {name:?}"),
-            Self::Client(name) => write!(f, "client {name:?}"),
-            Self::User(uid) => write!(f, "user {uid}"),
-            Self::Token(fingerprint) => write!(f, "token {fingerprint}"),
-            Self::Node(node) => write!(f, "node {node}"),
-        }
-    }
 }
 
 macro_rules! actions {

@@ -61,7 +61,7 @@ pub struct RequestKey {
 }
 
 /// An operation on the replicated state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::From)]
 pub enum Operation {
     /// Opens a session, which belongs to the request's author. Returns [`Outcome::Session`].
     OpenSession {
@@ -87,6 +87,7 @@ pub enum Operation {
     /// A change to the cluster's configuration.
     Register(Registration),
     /// A step of a backup job.
+    #[from]
     Job(JobOperation),
     /// Advances the tick counter that measures leases and quarantines. Returns [`Outcome::Done`].
     Tick {
@@ -122,6 +123,7 @@ pub enum Operation {
     /// A schedule operation.
     Schedule(ScheduleOperation),
     /// Puts and deletes replicated records. Returns [`Outcome::Done`].
+    #[from]
     Records(crate::RecordUpdate),
     /// A file system mutation by the client of an export, which is rejected unless the client may make it.
     ChangeAs {
@@ -141,12 +143,12 @@ pub enum Operation {
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum Registration {
     /// Registers a node. Returns [`Outcome::Node`]; a retry with the same key fingerprint returns the same node.
     AddNode(NewNode),
     /// Records that a node's process has started. Returns [`Outcome::Incarnation`].
     StartNode {
-        /// The node.
         node: NodeId,
         /// The name that it requests; see [`NewNode::name`].
         name: String,
@@ -166,13 +168,11 @@ pub enum Registration {
     AddSite(Box<Site>),
     /// Replaces a site's labels and settings. Returns [`Outcome::Site`].
     UpdateSite {
-        /// The site.
         site: SiteId,
         /// The organization that operates it.
         organization: String,
         /// Its physical location.
         location: String,
-        /// Its settings.
         settings: Box<crate::SiteSettings>,
         /// The ID of new credentials; `None` keeps the current ones.
         credentials: Option<u64>,
@@ -180,15 +180,9 @@ pub enum Registration {
         modified: crate::Revision,
     },
     /// Removes a site that no policy uses. Returns [`Outcome::Done`].
-    RemoveSite {
-        /// The site.
-        site: SiteId,
-    },
+    RemoveSite { site: SiteId },
     /// Records that a site's recovery kit was exported. Returns [`Outcome::Done`].
-    KitExported {
-        /// The site.
-        site: SiteId,
-    },
+    KitExported { site: SiteId },
     /// Creates a policy and its backup set. Returns [`Outcome::Policy`].
     CreatePolicy(PolicySpec),
     /// Replaces the settings of the policy with the same name. Returns [`Outcome::Done`]. A change of site starts a new
@@ -201,29 +195,13 @@ pub enum Registration {
     },
     /// Deletes a policy that has no running job and unpins its base snapshot. Its backups are kept. Returns
     /// [`Outcome::Done`].
-    DeletePolicy {
-        /// The policy.
-        policy: crate::PolicyId,
-    },
+    DeletePolicy { policy: crate::PolicyId },
     /// Unregisters a node that has no replicas. Its ID and key are never accepted again. Returns [`Outcome::Done`].
-    RemoveNode {
-        /// The node.
-        node: NodeId,
-    },
+    RemoveNode { node: NodeId },
     /// Adds a volume to a node, unless it has it. Returns [`Outcome::Done`].
-    AddVolume {
-        /// The node.
-        node: NodeId,
-        /// The volume.
-        volume: VolumeId,
-    },
+    AddVolume { node: NodeId, volume: VolumeId },
     /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
-    RemoveVolume {
-        /// The node.
-        node: NodeId,
-        /// The volume.
-        volume: VolumeId,
-    },
+    RemoveVolume { node: NodeId, volume: VolumeId },
 }
 
 /// A node to register.
@@ -241,11 +219,11 @@ pub struct NewNode {
 
 /// A step of a backup job. Steps that carry a stale fencing token are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum JobOperation {
     /// Starts a job: assigns its epoch and fencing token, and takes and pins its snapshot. Rejected while the policy
     /// has a running job, or if the site's recovery kit has not been exported. Returns [`Outcome::Job`].
     Start {
-        /// The policy.
         policy: crate::PolicyId,
         /// The first coordinator.
         coordinator: NodeId,
@@ -256,7 +234,6 @@ pub enum JobOperation {
     },
     /// Transfers a running job to a new coordinator, with a new fencing token. Returns [`Outcome::Job`].
     TakeOver {
-        /// The job.
         job: JobId,
         /// The previous coordinator's fencing token.
         fence: Fence,
@@ -265,16 +242,13 @@ pub enum JobOperation {
     },
     /// Records an uploaded object; idempotent. Returns [`Outcome::Done`].
     Report {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
-        /// The object.
         object: ObjectReport,
     },
     /// Updates the progress counters. Returns [`Outcome::Done`].
     Progress {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
@@ -283,7 +257,6 @@ pub enum JobOperation {
     },
     /// Ends the packing phase; no more objects can be reported. Returns [`Outcome::Job`].
     Seal {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
@@ -292,7 +265,6 @@ pub enum JobOperation {
     /// the job's base is the policy's last backup, `parent` is the site's head, and the site has no other pending
     /// commit. Returns [`Outcome::Job`].
     PrepareCommit {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
@@ -304,49 +276,35 @@ pub enum JobOperation {
     /// Records that the commit was uploaded and verified. It becomes the site's head, and the job's snapshot becomes
     /// the policy's base. Returns [`Outcome::Job`].
     Confirm {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
     },
     /// Fails a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Fail {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
-        /// The error message.
         reason: String,
     },
     /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
     /// ignore that commit (docs/protocols.md#repository-owner). Returns [`Outcome::Job`].
     Abandon {
-        /// The job.
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
-        /// The error message.
         reason: String,
     },
     /// Cancels a job whose commit is not yet prepared. Returns [`Outcome::Job`].
-    Cancel {
-        /// The job.
-        job: JobId,
-    },
+    Cancel { job: JobId },
     /// Deletes a batch of a finished job's object reports. Returns [`Outcome::Remaining`].
     ForgetObjects {
-        /// The job.
         job: JobId,
         /// The batch size.
         rows_max: u32,
     },
     /// Changes a site's maintenance lock. Returns [`Outcome::Site`], which shows whether the step took effect.
-    Maintain {
-        /// The site.
-        site: SiteId,
-        /// The step.
-        step: crate::MaintenanceStep,
-    },
+    Maintain { site: SiteId, step: crate::MaintenanceStep },
 }
 
 /// The result of a successful operation.

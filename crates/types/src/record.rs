@@ -1,15 +1,13 @@
 //! Replicated records: configuration and job progress that the state machine stores without interpreting it.
 //!
 //! A record is a JSON document, identified by its kind and name. Updates are atomic and conditional, like transactions in
-//! etcd. Use a dedicated [`Operation`] instead if a change must be atomic with other state.
-
-use std::fmt;
+//! etcd. Use a dedicated [`crate::Operation`] instead if a change must be atomic with other state.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, AuditEvent, Operation, Revision};
+use crate::{Action, AuditEvent, Revision};
 
 /// A type that is stored as a replicated record. Give new fields `#[serde(default)]`, so that old records still decode.
 pub trait Record: Serialize + DeserializeOwned {
@@ -51,24 +49,17 @@ impl Condition {
 }
 
 /// How a record violated a [`Condition`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum ConditionFault {
     /// It exists.
+    #[display("already exists")]
     Exists,
     /// It does not exist.
+    #[display("does not exist")]
     Missing,
     /// It has been modified.
+    #[display("was modified concurrently: try again")]
     Modified,
-}
-
-impl fmt::Display for ConditionFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Exists => "already exists",
-            Self::Missing => "does not exist",
-            Self::Modified => "was modified concurrently: try again",
-        })
-    }
 }
 
 /// A put or delete of one record.
@@ -119,11 +110,5 @@ impl RecordUpdate {
     fn write<R: Record>(mut self, name: &str, value: Option<Bytes>, condition: Condition) -> Self {
         self.writes.push(RecordWrite { kind: R::KIND.to_owned(), name: name.to_owned(), condition, value });
         self
-    }
-}
-
-impl From<RecordUpdate> for Operation {
-    fn from(update: RecordUpdate) -> Self {
-        Self::Records(update)
     }
 }

@@ -1,7 +1,5 @@
 //! Errors as POSIX error numbers.
 
-use std::fmt;
-
 use client::ClientError;
 use rustix::io::Errno;
 use types::{ErrorKind, NameError};
@@ -10,14 +8,8 @@ use types::{ErrorKind, NameError};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The error that a system call reports. The cause of an `EIO` is logged where it arises.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display, derive_more::From)]
 pub struct Error(pub Errno);
-
-impl From<Errno> for Error {
-    fn from(errno: Errno) -> Self {
-        Self(errno)
-    }
-}
 
 impl From<NameError> for Error {
     fn from(error: NameError) -> Self {
@@ -44,12 +36,6 @@ impl From<ClientError> for Error {
                 Errno::IO
             }
         })
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -1,6 +1,5 @@
 //! The certificate of an HTTPS listener.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +11,8 @@ use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
 
 /// A certificate chain and its private key.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Tls({fingerprint})")]
 pub struct Tls {
     pub(crate) acceptor: TlsAcceptor,
     fingerprint: String,
@@ -75,11 +75,5 @@ impl Tls {
     /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
     pub fn fingerprint(&self) -> &str {
         &self.fingerprint
-    }
-}
-
-impl fmt::Debug for Tls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tls({})", self.fingerprint)
     }
 }

@@ -49,29 +49,17 @@ pub enum Endpoint {
 
 /// The error returned when a connection cannot be established.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum ConnectError {
     /// The address is malformed.
     #[error("invalid address {address:?}: expected HOST:PORT")]
-    Address {
-        /// The address.
-        address: String,
-    },
+    Address { address: String },
     /// The certificate, key or CA certificate is unusable.
     #[error("invalid TLS configuration for {address}: {source}")]
-    Identity {
-        /// The peer.
-        address: String,
-        /// The underlying error.
-        source: tonic::transport::Error,
-    },
+    Identity { address: String, source: tonic::transport::Error },
     /// The peer is unreachable or failed authentication.
     #[error("cannot reach {address}: {reason}")]
-    Unreachable {
-        /// The peer.
-        address: String,
-        /// The root cause.
-        reason: String,
-    },
+    Unreachable { address: String, reason: String },
 }
 
 impl ConnectError {

@@ -1,7 +1,5 @@
 //! Client-side mutual TLS configuration.
 
-use std::fmt;
-
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -13,18 +11,14 @@ use zeroize::Zeroizing;
 pub struct Authority(pub String);
 
 /// A certificate and its private key, both in PEM.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug, derive_more::Constructor)]
 pub struct Identity {
     certificate_pem: String,
+    #[debug(skip)]
     key_pem: Zeroizing<String>,
 }
 
 impl Identity {
-    /// Creates an identity from a certificate and its private key.
-    pub fn new(certificate_pem: String, key_pem: Zeroizing<String>) -> Self {
-        Self { certificate_pem, key_pem }
-    }
-
     /// Returns the certificate in PEM.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
@@ -32,12 +26,6 @@ impl Identity {
 
     fn to_tonic(&self) -> TonicIdentity {
         TonicIdentity::from_pem(&self.certificate_pem, self.key_pem.as_bytes())
-    }
-}
-
-impl fmt::Debug for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity").field("certificate_pem", &self.certificate_pem).finish_non_exhaustive()
     }
 }
 

@@ -22,14 +22,7 @@ pub enum InvalidMessage {
     Unknown { field: &'static str, value: i32 },
     /// A fixed-length field has the wrong length.
     #[error("field {field} is {found} bytes long, expected {expected}")]
-    Length {
-        /// The field.
-        field: &'static str,
-        /// The actual length.
-        found: usize,
-        /// The required length.
-        expected: usize,
-    },
+    Length { field: &'static str, found: usize, expected: usize },
     /// A numeric field is out of range.
     #[error("field {field} is out of range: {value}")]
     Range { field: &'static str, value: u64 },

@@ -1,6 +1,5 @@
 //! The names, details and progress of jobs.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,7 +14,8 @@ use crate::{Failure, v1};
 const KIND_LENGTH_MAX: usize = 32;
 
 /// Identifies a job, such as `prune-3`. Each kind numbers its jobs separately.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{kind}-{number}")]
 pub struct JobName {
     /// The kind, in lower-case words that hyphens separate.
     pub kind: String,
@@ -49,12 +49,6 @@ impl JobName {
     /// Returns the error for a job that does not exist.
     pub fn not_found(&self) -> Failure {
         Failure::new(ErrorKind::NotFound, "no_record", format!("job {self} does not exist: see `holdfast job list`"))
-    }
-}
-
-impl fmt::Display for JobName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.kind, self.number)
     }
 }
 

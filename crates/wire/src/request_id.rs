@@ -4,7 +4,6 @@
 //! assigns one. The ID travels in the [`HEADER`] metadata of downstream RPCs and of error responses. RPCs that serve
 //! several requests at once, such as most Raft messages, carry none.
 
-use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -27,7 +26,8 @@ tokio::task_local! {
 }
 
 /// A request ID: `<random per-process prefix>-<counter>`, or a UUID chosen by the client.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct RequestId {
     text: Arc<str>,
 }
@@ -69,12 +69,6 @@ impl RequestId {
     /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         &self.text
-    }
-}
-
-impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -15,7 +15,6 @@ mod rejection_log;
 mod revocations;
 mod role_policy;
 
-use std::fmt;
 use std::future::{Ready, ready};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -45,14 +44,16 @@ pub fn is_removal(status: &Status) -> bool {
 }
 
 /// The identity of a caller. Services find it in the request extensions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Caller {
     /// An admin connected through the node's Unix socket.
+    #[display("user {uid} on this node")]
     Local {
         /// The peer's user ID, from the socket credentials.
         uid: u32,
     },
     /// A user with a certificate.
+    #[display("{role} {name:?}")]
     User {
         /// The user's name.
         name: String,
@@ -64,23 +65,14 @@ pub enum Caller {
         address: Option<IpAddr>,
     },
     /// A cluster node.
+    #[display("node {node}")]
     Node {
         /// The node's ID.
         node: NodeId,
     },
     /// An unauthenticated peer.
+    #[display("unauthenticated peer")]
     Anonymous,
-}
-
-impl fmt::Display for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Local { uid } => write!(f, "user {uid} on this node"),
-            Self::User { name, role, .. } => write!(f, "{role} {name:?}"),
-            Self::Node { node } => write!(f, "node {node}"),
-            Self::Anonymous => f.write_str("unauthenticated peer"),
-        }
-    }
 }
 
 /// The local view of cluster membership.

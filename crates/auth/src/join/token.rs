@@ -31,19 +31,14 @@ pub struct Token {
 
 /// An error parsing a join token.
 #[derive(Debug, Error, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum TokenError {
     /// The text is truncated, mistyped or not a token.
     #[error("invalid join token: {reason}; copy the entire line printed by `cluster init` or `cluster token`")]
-    Malformed {
-        /// The parse error.
-        reason: &'static str,
-    },
+    Malformed { reason: &'static str },
     /// The token has an unknown format version.
     #[error("unsupported join token version {found}; expected version {VERSION}")]
-    Version {
-        /// The token's version.
-        found: u8,
-    },
+    Version { found: u8 },
 }
 
 impl TokenError {

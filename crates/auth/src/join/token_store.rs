@@ -93,7 +93,7 @@ struct Entry {
 impl TokenStore {
     /// Opens the store. A missing file is an empty store.
     pub fn open(files: Files, path: PathBuf) -> Result<Self, TokenStoreError> {
-        let contents = if files.exists(&path)? { read_contents(&files, &path)? } else { Contents::empty() };
+        let contents = read_contents(&files, &path)?;
         Ok(Self { files, path, contents })
     }
 
@@ -113,9 +113,8 @@ impl TokenStore {
         if contents.token.len() >= TOKENS_MAX {
             return Err(TokenStoreError::TooMany);
         }
-        contents
-            .token
-            .insert(hex::encode(sha256(&secret)), Entry { expires_at_seconds: expiry.at_seconds(), redeemed_by: None });
+        let expires_at_seconds = expiry.now.seconds.saturating_add_unsigned(expiry.lifetime.as_secs());
+        contents.token.insert(hex::encode(sha256(&secret)), Entry { expires_at_seconds, redeemed_by: None });
         self.write(contents)?;
         Ok(Token { cluster, address, authority_pin: authority.pin(), secret: Secret::new(secret) })
     }
@@ -186,19 +185,10 @@ pub struct Expiry {
     pub lifetime: Duration,
 }
 
-impl Expiry {
-    fn at_seconds(self) -> i64 {
-        self.now.seconds.saturating_add(i64::try_from(self.lifetime.as_secs()).unwrap_or(i64::MAX))
-    }
-}
-
-impl Contents {
-    const fn empty() -> Self {
-        Self { format: FORMAT, token: BTreeMap::new() }
-    }
-}
-
 fn read_contents(files: &Files, path: &std::path::Path) -> Result<Contents, TokenStoreError> {
+    if !files.exists(path)? {
+        return Ok(Contents { format: FORMAT, token: BTreeMap::new() });
+    }
     let malformed = |reason: String| TokenStoreError::Malformed { path: path.to_owned(), reason };
     let text = String::from_utf8(files.read(path)?).map_err(|error| malformed(error.to_string()))?;
     let contents: Contents = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;

@@ -1,7 +1,5 @@
 //! The cluster's certificate authority.
 
-use std::fmt;
-
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
@@ -21,7 +19,8 @@ const AUTHORITY_LIFETIME: Duration = Duration::days(30 * 365);
 pub const CERTIFICATE_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_hours(10 * 365 * 24);
 
 /// The public CA certificate.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq)]
+#[debug("AuthorityCertificate({})", hex::encode(self.pin()))]
 pub struct AuthorityCertificate {
     der: CertificateDer<'static>,
     pem: String,
@@ -30,7 +29,7 @@ pub struct AuthorityCertificate {
 impl AuthorityCertificate {
     /// Parses a DER certificate.
     pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
-        super::principal::check_certificate(der)?;
+        super::principal::parse(der)?;
         Ok(Self { der: der.to_vec().into(), pem: super::certificate_pem(der) })
     }
 
@@ -55,13 +54,9 @@ impl AuthorityCertificate {
     }
 }
 
-impl fmt::Debug for AuthorityCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AuthorityCertificate({})", hex::encode(self.pin()))
-    }
-}
-
 /// The CA, including its private key. Only voters hold it.
+#[derive(derive_more::Debug)]
+#[debug("Authority({certificate:?})")]
 pub struct Authority {
     cluster: ClusterId,
     certificate: AuthorityCertificate,
@@ -167,12 +162,6 @@ impl Authority {
             .signed_by(public_key, &self.issuer)
             .map(|certificate| certificate.pem())
             .map_err(|source| PkiError::Generate { what: "a certificate", source })
-    }
-}
-
-impl fmt::Debug for Authority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Authority({:?})", self.certificate)
     }
 }
 

@@ -5,16 +5,11 @@ use types::ErrorKind;
 
 /// An error generating, parsing or accepting a key or certificate.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum PkiError {
     /// Key generation or signing failed.
     #[error("cannot generate {what}")]
-    Generate {
-        /// The object being generated.
-        what: &'static str,
-        /// The cause.
-        #[source]
-        source: rcgen::Error,
-    },
+    Generate { what: &'static str, source: rcgen::Error },
     /// The input cannot be parsed.
     #[error("{what} is malformed: {reason}")]
     Malformed {
@@ -33,16 +28,10 @@ pub enum PkiError {
     },
     /// The certificate's subject has no known role.
     #[error("certificate subject {subject:?} has no known role")]
-    NoRole {
-        /// The subject.
-        subject: String,
-    },
+    NoRole { subject: String },
     /// The private key does not match the certificate.
     #[error("private key does not match {what}")]
-    KeyMismatch {
-        /// The certificate.
-        what: &'static str,
-    },
+    KeyMismatch { what: &'static str },
 }
 
 impl PkiError {

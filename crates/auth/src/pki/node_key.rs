@@ -1,14 +1,13 @@
 //! Key pairs and certificate signing requests.
 
-use std::fmt;
-
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
 
 use super::{PkiError, sha256};
 use crate::SecretText;
 
 /// The hex SHA-256 of a public key's `SubjectPublicKeyInfo`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[debug("{_0}")]
 pub struct KeyFingerprint(String);
 
 impl KeyFingerprint {
@@ -23,19 +22,9 @@ impl KeyFingerprint {
     }
 }
 
-impl fmt::Display for KeyFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for KeyFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// A node's key pair. The private key never leaves the node.
+#[derive(derive_more::Debug)]
+#[debug("NodeKey({})", self.fingerprint())]
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
@@ -75,11 +64,5 @@ impl NodeKey {
 
     pub(super) fn into_pair(self) -> KeyPair {
         self.0
-    }
-}
-
-impl fmt::Debug for NodeKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NodeKey({})", self.fingerprint())
     }
 }

@@ -95,12 +95,7 @@ pub(super) fn validity(der: &[u8]) -> Result<(i64, i64), PkiError> {
     Ok((certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp()))
 }
 
-/// Checks that `der` is exactly one certificate.
-pub(super) fn check_certificate(der: &[u8]) -> Result<(), PkiError> {
-    parse(der).map(|_| ())
-}
-
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let malformed = |reason: String| PkiError::Malformed { what: "certificate", reason };
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|error| malformed(error.to_string()))?;
     if rest.is_empty() { Ok(certificate) } else { Err(malformed(format!("{} trailing bytes", rest.len()))) }
@@ -123,6 +118,6 @@ mod tests {
 
     #[test]
     fn rejects_malformed_certificate() {
-        assert!(matches!(check_certificate(b"no certificate"), Err(PkiError::Malformed { .. })));
+        assert!(matches!(parse(b"no certificate"), Err(PkiError::Malformed { .. })));
     }
 }

@@ -1,7 +1,5 @@
 //! Work units: the work that a worker receives from one pull.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use types::{Lin, NodeId};
 
@@ -35,7 +33,7 @@ impl Item {
 
 /// A hash of a unit's items. Lets a new coordinator skip reported units without confusing units that were split
 /// differently.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub struct UnitName(String);
 
 impl UnitName {
@@ -57,12 +55,6 @@ impl UnitName {
     /// Wraps a name from a report.
     pub fn from_report(text: &str) -> Self {
         Self(text.to_owned())
-    }
-}
-
-impl fmt::Display for UnitName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -17,30 +17,17 @@ use crate::{BackupContext, Keys, Options, Sites};
 
 /// An error that prevents this node from using a site.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum OpenError {
     /// A request to the site failed.
     #[error(transparent)]
     Site(#[from] SiteError),
     /// The keystore lacks the repository's keys.
     #[error("node {node} has no keys for site {site:?}: see `holdfast site test`, or connect to another node")]
-    NoKeys {
-        /// The site name.
-        site: String,
-        /// This node.
-        node: NodeId,
-    },
+    NoKeys { site: String, node: NodeId },
     /// The site timed out.
     #[error("site {site:?} at {url} did not respond within {limit:?} on node {node}: check the mount on that node")]
-    Timeout {
-        /// The site name.
-        site: String,
-        /// The site URL.
-        url: String,
-        /// This node.
-        node: NodeId,
-        /// The timeout.
-        limit: Duration,
-    },
+    Timeout { site: String, url: String, node: NodeId, limit: Duration },
     /// The URL does not hold the expected repository.
     #[error(
         "site {site:?} on node {node}: {url} {found}, expected repository {expected}; mount the correct volume and \

@@ -10,6 +10,7 @@ use crate::BlockStoreError;
 
 /// An error from [`Volumes`](super::Volumes).
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum VolumeError {
     /// The volume's block store failed.
     #[error(transparent)]
@@ -35,10 +36,7 @@ pub enum VolumeError {
     },
     /// The node has no such volume.
     #[error("volume {volume} is not on this node")]
-    NotFound {
-        /// The requested volume.
-        volume: VolumeId,
-    },
+    NotFound { volume: VolumeId },
     /// The volume failed to open.
     #[error(
         "volume {volume} at {} failed to open ({reason}): if the automatic retries fail, fix the disk and restart \
@@ -55,20 +53,10 @@ pub enum VolumeError {
     },
     /// The volume is not open yet.
     #[error("volume {volume} at {} is still opening: the disk is slow or the index is being rebuilt", path.display())]
-    StillOpening {
-        /// The volume's ID.
-        volume: VolumeId,
-        /// The volume's directory.
-        path: PathBuf,
-    },
+    StillOpening { volume: VolumeId, path: PathBuf },
     /// The disk is hung or overloaded.
     #[error("volume at {} did not respond within {limit:?}", path.display())]
-    Timeout {
-        /// The volume's directory.
-        path: PathBuf,
-        /// The timeout that expired.
-        limit: Duration,
-    },
+    Timeout { path: PathBuf, limit: Duration },
 }
 
 impl VolumeError {

@@ -38,7 +38,8 @@ impl Options {
 }
 
 /// A connection to the cluster; clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Client {{ .. }}")]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
 }
@@ -71,11 +72,5 @@ impl Client {
 
     pub(crate) fn router(&self) -> &Router {
         &self.shared.router
-    }
-}
-
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").finish_non_exhaustive()
     }
 }

@@ -71,12 +71,7 @@ pub enum ClientError {
     DamagedReplica { block: BlockId, pg: PgId, source: block::BlockError },
     /// A node returned the wrong block.
     #[error("a node returned block {found} instead of {expected}")]
-    WrongBlock {
-        /// The block received.
-        found: BlockId,
-        /// The block requested.
-        expected: BlockId,
-    },
+    WrongBlock { found: BlockId, expected: BlockId },
     /// An extent points outside its block.
     #[error("the extent of inode {lin} at offset {offset} points outside its block")]
     BadExtent { lin: Lin, offset: u64 },

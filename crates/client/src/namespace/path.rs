@@ -1,7 +1,6 @@
 //! Path parsing and resolution.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use bytes::Bytes;
 use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId};
@@ -17,7 +16,8 @@ const NAMES_MAX: usize = 1024;
 ///
 /// The leading `/` is optional. Empty and `.` components are ignored, except that a trailing one requires the path to
 /// name a directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", printable(&self.bytes))]
 pub struct FilePath {
     bytes: Bytes,
     steps: Vec<Step>,
@@ -142,12 +142,6 @@ impl FilePath {
             }
             _ => Err(PathError::Root { path: self.to_string() }),
         }
-    }
-}
-
-impl fmt::Display for FilePath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&printable(&self.bytes))
     }
 }
 

@@ -62,38 +62,36 @@ impl MetadataSpace {
 /// Handles, locks, pins and leases are allowed: they are small and limited per session. Hole punches and rewrites
 /// can add extents, and are not needed to free space.
 fn grows(request: &types::Request) -> bool {
-    match request.operation.change() {
-        Some(change) => match change {
-            Change::Create(_)
-            | Change::Link { .. }
-            | Change::SetXattr { .. }
-            | Change::Write { .. }
-            | Change::WriteInline { .. }
-            | Change::MarkRead { .. }
-            | Change::Clone(_)
-            | Change::Append(_)
-            | Change::Rewrite(_)
-            | Change::Patch { .. }
-            | Change::ClearRange { .. }
-            | Change::CreateSnapshot { .. } => true,
-            Change::Remove { .. }
-            | Change::Rename(_)
-            | Change::SetAttributes { .. }
-            | Change::RemoveXattr { .. }
-            | Change::OpenHandle { .. }
-            | Change::Lock { .. }
-            | Change::CloseHandle { .. }
-            | Change::Unlock { .. }
-            | Change::ReserveLins { .. }
-            | Change::AcquireLeases { .. }
-            | Change::ReleaseLeases { .. }
-            | Change::PinSnapshot { .. }
-            | Change::UnpinSnapshot { .. }
-            | Change::DeleteSnapshot { .. }
-            | Change::DropStep { .. }
-            | Change::AcknowledgeFreed { .. } => false,
-        },
-        None => false,
+    let Some(change) = request.operation.change() else { return false };
+    match change {
+        Change::Create(_)
+        | Change::Link { .. }
+        | Change::SetXattr { .. }
+        | Change::Write { .. }
+        | Change::WriteInline { .. }
+        | Change::MarkRead { .. }
+        | Change::Clone(_)
+        | Change::Append(_)
+        | Change::Rewrite(_)
+        | Change::Patch { .. }
+        | Change::ClearRange { .. }
+        | Change::CreateSnapshot { .. } => true,
+        Change::Remove { .. }
+        | Change::Rename(_)
+        | Change::SetAttributes { .. }
+        | Change::RemoveXattr { .. }
+        | Change::OpenHandle { .. }
+        | Change::Lock { .. }
+        | Change::CloseHandle { .. }
+        | Change::Unlock { .. }
+        | Change::ReserveLins { .. }
+        | Change::AcquireLeases { .. }
+        | Change::ReleaseLeases { .. }
+        | Change::PinSnapshot { .. }
+        | Change::UnpinSnapshot { .. }
+        | Change::DeleteSnapshot { .. }
+        | Change::DropStep { .. }
+        | Change::AcknowledgeFreed { .. } => false,
     }
 }
 

@@ -2,7 +2,6 @@
 //! (docs/protocols.md#failure-detection).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use namespace::View;
@@ -38,16 +37,20 @@ impl Record for NodeState {
 }
 
 /// What an administrator has decided about a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum Mode {
     /// Normal operation.
     #[default]
+    #[display("in service")]
     InService,
     /// The node is expected to return, so it is never marked out.
+    #[display("in maintenance")]
     Maintenance,
     /// Its replicas and its vote move to other nodes.
+    #[display("draining")]
     Draining,
     /// It is drained and then removed.
+    #[display("being removed")]
     Removing,
 }
 
@@ -102,17 +105,6 @@ impl Mode {
     /// Returns whether the node gives up its replicas and its vote.
     pub const fn is_leaving(self) -> bool {
         matches!(self, Self::Draining | Self::Removing)
-    }
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::InService => "in service",
-            Self::Maintenance => "in maintenance",
-            Self::Draining => "draining",
-            Self::Removing => "being removed",
-        })
     }
 }
 

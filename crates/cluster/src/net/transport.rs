@@ -1,5 +1,6 @@
 //! The Raft transport over the gRPC `Raft` service.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ const GROUP: u32 = 0;
 ///
 /// Addresses come from the registry rather than the Raft membership. Updating the membership needs a quorum, which
 /// could never form if two of three nodes changed address together.
+#[derive(derive_more::Constructor)]
 pub struct PeerTransport {
     node: NodeId,
     clock: Clock,
@@ -30,11 +32,6 @@ pub struct PeerTransport {
 }
 
 impl PeerTransport {
-    /// Creates the transport of `node`.
-    pub const fn new(node: NodeId, clock: Clock, channels: Arc<Channels>, registry: Registry) -> Self {
-        Self { node, clock, channels, registry }
-    }
-
     async fn exchange(
         &self,
         to: NodeId,
@@ -107,14 +104,8 @@ const fn wire_kind(kind: MessageKind) -> peer::RaftKind {
 
 /// Returns whether connecting failed, in which case the message was certainly not delivered.
 fn never_connected(status: &Status) -> bool {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    let mut causes = std::iter::successors(Some(status as &(dyn Error + 'static)), |&cause| cause.source());
+    causes.any(|cause| cause.is::<tonic::ConnectError>())
 }
 
 /// Returns whether the status came from the peer, which always attaches details unless its authorizer rejects the

@@ -8,6 +8,7 @@ use types::ErrorKind;
 
 /// An error from the Raft log.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum LogError {
     /// A file operation failed.
     #[error(transparent)]
@@ -38,18 +39,10 @@ pub enum LogError {
     },
     /// An expected entry is missing.
     #[error("entry {index} is missing")]
-    Missing {
-        /// The entry index.
-        index: u64,
-    },
+    Missing { index: u64 },
     /// An entry's index does not follow the previous one.
     #[error("entry {given} cannot follow entry {last:?}")]
-    NotConsecutive {
-        /// The entry index.
-        given: u64,
-        /// The previous index.
-        last: Option<u64>,
-    },
+    NotConsecutive { given: u64, last: Option<u64> },
     /// An entry exceeds the maximum record length.
     #[error("entry {index} of {bytes} bytes exceeds the record limit")]
     TooLarge {
@@ -60,10 +53,7 @@ pub enum LogError {
     },
     /// An earlier error left the log in an unknown state; it must be reopened.
     #[error("log is read-only after an earlier error: {reason}")]
-    Failed {
-        /// The first error.
-        reason: String,
-    },
+    Failed { reason: String },
     /// The writer thread has exited.
     #[error("log is closed")]
     Closed,

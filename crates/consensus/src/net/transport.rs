@@ -44,35 +44,17 @@ pub enum MessageKind {
 
 /// A failure to deliver a message or receive its response.
 #[derive(Clone, Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum TransportError {
     /// The message was not delivered.
     #[error("node {node} is unreachable at {address}: {reason}")]
-    Unreachable {
-        /// The recipient.
-        node: NodeId,
-        /// Its address.
-        address: String,
-        /// The transport's error message.
-        reason: String,
-    },
+    Unreachable { node: NodeId, address: String, reason: String },
     /// The message may have been delivered, but no response arrived.
     #[error("no response from node {node} at {address}: {reason}")]
-    NoAnswer {
-        /// The recipient.
-        node: NodeId,
-        /// Its address.
-        address: String,
-        /// The transport's error message.
-        reason: String,
-    },
+    NoAnswer { node: NodeId, address: String, reason: String },
     /// The recipient rejected the message without acting on it.
     #[error("node {node} rejected the message: {reason}")]
-    Rejected {
-        /// The recipient.
-        node: NodeId,
-        /// The recipient's error message.
-        reason: String,
-    },
+    Rejected { node: NodeId, reason: String },
 }
 
 /// A transport on which every peer is unreachable.

@@ -6,8 +6,6 @@ pub(crate) mod position;
 mod request;
 pub(crate) mod status;
 
-use std::fmt;
-
 use bytes::Bytes;
 use openraft::declare_raft_types;
 use openraft::type_config::alias;
@@ -30,7 +28,9 @@ declare_raft_types!(
 );
 
 /// An encoded [`types::Batch`]; see [`payload`].
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[debug("Payload({} bytes)", self.0.len())]
+#[display("{} bytes", self.0.len())]
 pub(crate) struct Payload(pub Bytes);
 
 /// The results of applying an entry: one per request, up to the last one applied.
@@ -64,16 +64,4 @@ pub(crate) type Unreachable = openraft::errors::Unreachable<TypeConfig>;
 /// Builds an empty append request that matches any log.
 pub(crate) fn heartbeat(vote: Vote) -> AppendRequest {
     AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
-}
-
-impl fmt::Debug for Payload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Payload({} bytes)", self.0.len())
-    }
-}
-
-impl fmt::Display for Payload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
 }

@@ -80,7 +80,7 @@ pub enum Scope {
 }
 
 /// A backup that a job restores.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub policy: String,
     pub set: SetId,
@@ -149,17 +149,7 @@ impl Scope {
 
 impl Source {
     pub fn of(backup: &repo::BackupInfo) -> Self {
-        Self {
-            policy: backup.policy.clone(),
-            set: backup.set,
-            epoch: backup.epoch,
-            interval: None,
-            time: None,
-            definition: None,
-            is_skipped: false,
-            snapshot: None,
-            is_exact: false,
-        }
+        Self { policy: backup.policy.clone(), set: backup.set, epoch: backup.epoch, ..Self::default() }
     }
 }
 

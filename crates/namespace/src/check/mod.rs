@@ -24,7 +24,6 @@ mod set_checksum;
 mod tests;
 mod tree;
 
-use std::fmt;
 use std::sync::atomic::AtomicBool;
 
 use types::{SnapshotId, SnapshotState};
@@ -46,7 +45,8 @@ const INCONSISTENCIES_MAX: usize = 100;
 const INODE_NOT_UPDATED: &str = "row changed without an update of its inode";
 
 /// A row that violates an invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{} row {key}: {reason}", self.family.name())]
 pub struct Inconsistency {
     /// The column family of the row.
     pub family: Family,
@@ -54,12 +54,6 @@ pub struct Inconsistency {
     pub key: String,
     /// A description of the violation.
     pub reason: String,
-}
-
-impl fmt::Display for Inconsistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} row {}: {}", self.family.name(), self.key, self.reason)
-    }
 }
 
 /// The result of [`View::fsck`](crate::View::fsck).

@@ -22,9 +22,10 @@ pub enum CheckDepth {
 }
 
 /// A problem found by a check.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Finding {
     /// An object is damaged or missing.
+    #[display("{name}: {reason}")]
     Object {
         /// The object.
         name: String,
@@ -49,15 +50,6 @@ impl Finding {
         match self {
             Self::Object { reason, .. } => reason.clone(),
             Self::Rows(rows) => rows.inconsistency.to_string(),
-        }
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Object { name, reason } => write!(f, "{name}: {reason}"),
-            Self::Rows(rows) => rows.fmt(f),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Fixed-size byte arrays in text formats.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
-/// A byte array serialized as lower-case hex.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// A byte array serialized as lower-case hex. `Debug` prints only the length, because the bytes may be key material.
+#[derive(Clone, Copy, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "String", into = "String")]
+#[display("{}", hex::encode(self.0))]
+#[debug("Hex({N} bytes)")]
 pub(crate) struct Hex<const N: usize>(pub(crate) [u8; N]);
 
 impl<const N: usize> Hex<N> {
@@ -15,19 +15,6 @@ impl<const N: usize> Hex<N> {
         hex::decode_to_slice(text, &mut bytes).ok()?;
         // The format allows only lower case.
         (!text.contains(char::is_uppercase)).then_some(Self(bytes))
-    }
-}
-
-impl<const N: usize> fmt::Display for Hex<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
-    }
-}
-
-/// Prints only the length, because the bytes may be key material.
-impl<const N: usize> fmt::Debug for Hex<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Hex({N} bytes)")
     }
 }
 

@@ -1,7 +1,6 @@
 //! HPKE (RFC 9180), base mode: X25519, HKDF-SHA256, AES-256-GCM.
 
 use std::convert::Infallible;
-use std::fmt;
 
 use hpke::aead::AesGcm256;
 use hpke::kdf::HkdfSha256;
@@ -16,8 +15,9 @@ use super::aead::Rejected;
 use super::{PrivateKey, Secret};
 
 /// A wrapped object key: the encapsulated X25519 key (32 bytes), then the encrypted key (48 bytes).
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
+#[debug("WrappedKey(…)")]
 pub struct WrappedKey([u8; Self::LENGTH]);
 
 impl WrappedKey {
@@ -46,12 +46,6 @@ impl TryFrom<Vec<u8>> for WrappedKey {
 impl From<WrappedKey> for Vec<u8> {
     fn from(key: WrappedKey) -> Self {
         key.0.to_vec()
-    }
-}
-
-impl fmt::Debug for WrappedKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WrappedKey(…)")
     }
 }
 

@@ -1,6 +1,5 @@
 //! The recovery kit, which is stored outside the cluster.
 
-use std::fmt;
 use std::str::FromStr;
 
 use runtime::Seed;
@@ -14,7 +13,8 @@ const TITLE: &str = "Holdfast recovery kit, version 1";
 
 /// Everything needed to restore without the cluster: site URL, repository ID and private key. Its text form can be
 /// printed and typed back in.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("RecoveryKit({repository} at {url})")]
 pub struct RecoveryKit {
     /// Site URL.
     pub url: String,
@@ -110,12 +110,6 @@ fn value(text: &str, field: &str) -> Option<String> {
 /// Normalizes typed hex digits by dropping whitespace and lowercasing.
 fn digits(text: &str) -> String {
     text.split_whitespace().collect::<String>().to_lowercase()
-}
-
-impl fmt::Debug for RecoveryKit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RecoveryKit({} at {})", self.repository, self.url)
-    }
 }
 
 #[cfg(test)]

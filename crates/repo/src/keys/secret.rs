@@ -1,12 +1,11 @@
 //! Secrets that are zeroized on drop and never printed.
 
-use std::fmt;
-
 use runtime::Seed;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 /// A 32-byte secret.
-#[derive(Clone, Zeroize, ZeroizeOnDrop)]
+#[derive(Clone, derive_more::Debug, Zeroize, ZeroizeOnDrop)]
+#[debug("Secret(…)")]
 pub struct Secret([u8; 32]);
 
 impl Secret {
@@ -25,12 +24,6 @@ impl Secret {
     /// Returns the raw bytes. They must never reach a log, a message or the Raft log (docs/protocols.md#secrets).
     pub const fn expose(&self) -> &[u8; 32] {
         &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 

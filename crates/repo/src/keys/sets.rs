@@ -1,7 +1,6 @@
 //! The key sets of writers and readers.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use types::Digest;
 use zeroize::Zeroizing;
@@ -88,20 +87,12 @@ impl ReaderKeys {
 
 /// A block digest keyed with the repository's digest key. Equal blocks have equal values, but without the key the value
 /// reveals nothing about the content (docs/protocols.md#position-binding).
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, derive_more::Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{}", hex::encode(self.0))]
+#[debug("{self}")]
 pub struct KeyedDigest(pub [u8; 32]);
-
-impl fmt::Display for KeyedDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
-    }
-}
-
-impl fmt::Debug for KeyedDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 #[cfg(test)]
 mod tests {

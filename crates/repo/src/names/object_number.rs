@@ -1,7 +1,5 @@
 //! Compact identifiers of upload objects.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use types::Epoch;
 
@@ -14,7 +12,10 @@ const FIRST_REPACKED: u64 = 1 << (ORDINAL_BITS - 1);
 ///
 /// Footers are written before those positions are known, so they use local numbers: 0 is the object itself, and n is
 /// the footer's n-th reference.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{}.{}", self.0 >> ORDINAL_BITS, self.0 & ((1 << ORDINAL_BITS) - 1))]
 pub struct ObjectNumber(pub u64);
 
 impl ObjectNumber {
@@ -42,11 +43,5 @@ impl ObjectNumber {
     /// Returns whether the number is local to one footer.
     pub const fn is_local(self) -> bool {
         self.0 >> ORDINAL_BITS == 0
-    }
-}
-
-impl fmt::Display for ObjectNumber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.0 >> ORDINAL_BITS, self.0 & ((1 << ORDINAL_BITS) - 1))
     }
 }

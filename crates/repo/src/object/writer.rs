@@ -41,6 +41,8 @@ impl Default for ObjectOptions {
 }
 
 /// Builds an upload object in memory, using at most its capacity plus one block.
+#[derive(derive_more::Debug)]
+#[debug("ObjectWriter({name}, {} bytes)", self.length())]
 pub struct ObjectWriter {
     writer: Writer,
     name: String,
@@ -422,11 +424,5 @@ impl SealedObject {
     /// Returns the object's row in the `objects` table.
     pub fn row(&self, number: ObjectNumber) -> ObjectRow {
         ObjectRow { number, ..self.row.clone() }
-    }
-}
-
-impl std::fmt::Debug for ObjectWriter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ObjectWriter({}, {} bytes)", self.name, self.length())
     }
 }

@@ -1,6 +1,5 @@
 //! Finds blocks in another repository, which has other keys and other objects.
 
-use std::fmt;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -12,7 +11,8 @@ use crate::{Backup, Inventory, Listed, RepoError, Repository, WriterKeys};
 type Open = dyn Fn() -> BoxFuture<'static, Result<Repository<Listed>, RepoError>> + Send + Sync;
 
 /// A repository that may have the blocks which another has lost. Clones share its caches.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Fallback {{ .. }}")]
 pub struct Fallback {
     open: Arc<Open>,
     /// Its blocks and any of its backups, each of which can read all its objects. `None` if it has no backups.
@@ -51,11 +51,5 @@ impl Fallback {
         let found = Box::pin(inventory.find_blocks(&digests)).await?;
         let copies = lost.iter().filter_map(|wanted| Some((wanted.0, *found.get(&own(wanted))?.last()?)));
         Ok(Some((backup.clone(), copies.collect())))
-    }
-}
-
-impl fmt::Debug for Fallback {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fallback").finish_non_exhaustive()
     }
 }

@@ -90,15 +90,11 @@ struct Read<E> {
 }
 
 /// Why reading from one repository ended early.
+#[derive(derive_more::From)]
 enum Abort<E> {
+    #[from]
     Repository(RepoError),
     Consumer(E),
-}
-
-impl<E> From<RepoError> for Abort<E> {
-    fn from(error: RepoError) -> Self {
-        Self::Repository(error)
-    }
 }
 
 impl BlockReader {

@@ -1,7 +1,6 @@
 //! Reading the rows and blocks of one backup.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,7 +26,8 @@ use crate::{BackupInfo, Interval, RepoError};
 const OBJECTS_MAX: usize = 4096;
 
 /// A read-only view of one backup, through the runs of the newest commit. Clones share caches.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Backup({} of set {})", visibility.epoch, visibility.set)]
 pub struct Backup {
     shared: Arc<Shared>,
     runs: Arc<RunSet>,
@@ -316,11 +316,5 @@ impl Backup {
         let CachedObject { row, key } = self.cached(object).await?;
         let name = || crate::names::Name::Object(row.writer).to_string();
         key.ok_or_else(|| RepoError::NeedsPrivateKey { name: name() })
-    }
-}
-
-impl fmt::Debug for Backup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Backup({} of set {})", self.visibility.epoch, self.visibility.set)
     }
 }

@@ -16,7 +16,8 @@ use crate::rows::Row;
 const CACHED_LENGTH_MAX: usize = 64 << 20;
 
 /// LRU cache of decoded row groups, so that nearby lookups decode a group only once.
-#[derive(Default)]
+#[derive(derive_more::Debug, Default)]
+#[debug("GroupCache({} bytes)", groups.lock().length)]
 pub(crate) struct GroupCache {
     groups: Mutex<Groups>,
 }
@@ -36,12 +37,6 @@ struct CachedGroup {
     rows: Arc<dyn Any + Send + Sync>,
     length: usize,
     used: u64,
-}
-
-impl std::fmt::Debug for GroupCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "GroupCache({} bytes)", self.groups.lock().length)
-    }
 }
 
 impl GroupCache {

@@ -10,39 +10,20 @@ use crate::RelativePath;
 
 /// Why an operation on the target failed.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum TargetError {
     /// The directory is not empty and overwriting was not requested.
     #[error("the target {} is not empty: choose an empty directory, or use --overwrite", path.display())]
-    NotEmpty {
-        /// The directory.
-        path: PathBuf,
-    },
+    NotEmpty { path: PathBuf },
     /// The target directory cannot be created, opened or synced.
     #[error("cannot {action} the target {}: {source}", path.display())]
-    Root {
-        /// The directory.
-        path: PathBuf,
-        /// The failed operation.
-        action: &'static str,
-        /// The OS error.
-        source: Errno,
-    },
+    Root { path: PathBuf, action: &'static str, source: Errno },
     /// An entry in the target cannot be created or modified.
     #[error("cannot {action} {path}: {source}")]
-    Entry {
-        /// The entry's path.
-        path: RelativePath,
-        /// The failed operation.
-        action: &'static str,
-        /// The OS error.
-        source: Errno,
-    },
+    Entry { path: RelativePath, action: &'static str, source: Errno },
     /// A non-empty directory occupies the path. It is never removed.
     #[error("cannot restore {path}: a directory is in the way")]
-    DirectoryInTheWay {
-        /// The entry's path.
-        path: RelativePath,
-    },
+    DirectoryInTheWay { path: RelativePath },
 }
 
 impl TargetError {

@@ -1,45 +1,60 @@
 //! File errors that carry the path and the operation.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
 /// A file system operation, as reported in errors and to a [`crate::FileHook`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum FileOperation {
     /// Opening or creating a file.
+    #[display("open")]
     Open,
     /// Reading.
+    #[display("read")]
     Read,
     /// Writing.
+    #[display("write")]
     Write,
     /// Syncing a file.
+    #[display("sync")]
     Sync,
     /// Syncing a directory.
+    #[display("sync directory")]
     SyncDir,
     /// Setting the length.
+    #[display("set the length of")]
     SetLength,
     /// Preallocating space.
+    #[display("allocate space for")]
     Allocate,
     /// Deallocating a range.
+    #[display("punch a hole in")]
     PunchHole,
     /// Reading metadata (`stat`).
+    #[display("stat")]
     Inspect,
     /// Setting the mode.
+    #[display("set the mode of")]
     SetMode,
     /// Creating directories.
+    #[display("create directory")]
     CreateDir,
     /// Renaming.
+    #[display("rename")]
     Rename,
     /// Removing a file or a tree.
+    #[display("remove")]
     Remove,
     /// Listing a directory.
+    #[display("list")]
     List,
     /// Locking.
+    #[display("lock")]
     Lock,
     /// Querying free space (`statvfs`).
+    #[display("query free space of")]
     FreeSpace,
 }
 
@@ -93,29 +108,6 @@ impl FileError {
     /// Returns whether a read reached the end of the file early.
     pub fn is_unexpected_eof(&self) -> bool {
         self.io_kind() == io::ErrorKind::UnexpectedEof
-    }
-}
-
-impl fmt::Display for FileOperation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Open => "open",
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Sync => "sync",
-            Self::SyncDir => "sync directory",
-            Self::SetLength => "set the length of",
-            Self::Allocate => "allocate space for",
-            Self::PunchHole => "punch a hole in",
-            Self::Inspect => "stat",
-            Self::SetMode => "set the mode of",
-            Self::CreateDir => "create directory",
-            Self::Rename => "rename",
-            Self::Remove => "remove",
-            Self::List => "list",
-            Self::Lock => "lock",
-            Self::FreeSpace => "query free space of",
-        })
     }
 }
 

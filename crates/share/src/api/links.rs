@@ -197,7 +197,7 @@ fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) ->
             let base = if actor.is_client() { reader.export_root() } else { Lin::ROOT };
             (v1::ShareState::Active, current_path(view, base, link.root)?)
         }
-        Err(inactive) => (inactive.state(), None),
+        Err(inactive) => (inactive, None),
     };
     let figures = figures(view, id)?;
     Ok(v1::Share {

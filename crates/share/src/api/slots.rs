@@ -139,11 +139,7 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
 
 fn require_active(view: &View, now: Timestamp, id: &str, link: &Link) -> Result<(), ClusterError> {
     link.open(view, now)?.map(drop).map_err(|inactive| {
-        failure(
-            ErrorKind::Conflict,
-            "share_inactive",
-            format!("share link {id} is not active: {}", inactive.state().name()),
-        )
+        failure(ErrorKind::Conflict, "share_inactive", format!("share link {id} is not active: {}", inactive.name()))
     })
 }
 

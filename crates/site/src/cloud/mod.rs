@@ -11,7 +11,6 @@ mod s3;
 mod transport;
 mod versions;
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,6 +43,8 @@ pub struct Config {
 
 type Load = Arc<dyn Fn() -> Result<Config, SiteError> + Send + Sync>;
 
+#[derive(derive_more::Debug)]
+#[debug("Cloud({bucket})")]
 pub struct Cloud {
     bucket: Bucket,
     load: Load,
@@ -270,11 +271,5 @@ impl Backend for Cloud {
 
     fn detects_stalls(&self) -> bool {
         true
-    }
-}
-
-impl fmt::Debug for Cloud {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Cloud({})", self.bucket)
     }
 }

@@ -2,7 +2,6 @@
 //! and listings that accept any key.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,7 +33,8 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 const CHUNK_LENGTH: usize = 64 << 10;
 
 /// Creates the HTTP clients of one site: one for the store, and one for its token service, if any.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Connector({endpoint})")]
 pub struct Connector {
     /// Requests to any other origin are for tokens.
     pub endpoint: Url,
@@ -81,12 +81,6 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(Transport { connector: self.clone(), client: OnceLock::new() }))
-    }
-}
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Connector({})", self.endpoint)
     }
 }
 

@@ -8,6 +8,7 @@ use types::ErrorKind;
 
 /// An error while tiering a block or reading a tiered one.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum TierError {
     /// The replicated state cannot be read or changed.
     #[error(transparent)]
@@ -19,25 +20,16 @@ pub enum TierError {
     #[error(
         "the cluster has no read key for site {site:?}: `holdfast fs recall` and `holdfast policy update` grant it"
     )]
-    NoReadKey {
-        /// The site name.
-        site: String,
-    },
+    NoReadKey { site: String },
     /// The site did not return a block in time.
     #[error("the site that holds the data did not respond in time")]
     Timeout,
     /// The repository's tables do not list a tiered block.
     #[error("site {site:?} has lost a tiered block: run `holdfast repo verify {site}`")]
-    Lost {
-        /// The site name.
-        site: String,
-    },
+    Lost { site: String },
     /// A prune is running, or new commits keep invalidating the verification.
     #[error("site {site:?} is being pruned or changed: try again when that has finished")]
-    Busy {
-        /// The site name.
-        site: String,
-    },
+    Busy { site: String },
 }
 
 impl TierError {

@@ -1,6 +1,5 @@
 //! IP networks in CIDR notation.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -8,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// An IPv4 or IPv6 network, such as `192.0.2.0/24`. An address without a prefix length is a single host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(into = "String", try_from = "String")]
+#[display("{address}/{prefix_length}")]
 pub struct Network {
     address: IpAddr,
     prefix_length: u32,
@@ -29,12 +29,6 @@ impl Network {
             _ => return false,
         };
         common_bits >= self.prefix_length
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix_length)
     }
 }
 

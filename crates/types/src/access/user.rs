@@ -1,6 +1,5 @@
 //! Users: the holders of client certificates.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -9,8 +8,9 @@ use thiserror::Error;
 use crate::{Credentials, Principal, Record, Timestamp};
 
 /// What a user may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+#[display("{}", self.name())]
 pub enum UserRole {
     /// Everything.
     Admin,
@@ -44,12 +44,6 @@ impl UserRole {
             Self::Viewer => Principal::Viewer(name),
             Self::Client => Principal::Client(name),
         }
-    }
-}
-
-impl fmt::Display for UserRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

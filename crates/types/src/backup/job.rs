@@ -86,12 +86,6 @@ impl Job {
     }
 }
 
-impl From<crate::JobOperation> for crate::Operation {
-    fn from(operation: crate::JobOperation) -> Self {
-        Self::Job(operation)
-    }
-}
-
 /// What a job does if its set has shrunk beyond a threshold since the previous backup
 /// (docs/protocols.md#set-membership).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

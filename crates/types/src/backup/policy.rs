@@ -1,6 +1,5 @@
 //! Backup policies: what is backed up, where to, and when.
 
-use std::fmt;
 use std::num::ParseIntError;
 use std::path::Path;
 use std::str::FromStr;
@@ -82,18 +81,13 @@ impl Target {
 }
 
 /// Identifies the target of a policy at a site. It is displayed as `POLICY-SITE`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
+#[display("{policy}-{site}")]
 pub struct TargetId {
     /// The policy.
     pub policy: PolicyId,
     /// The site.
     pub site: SiteId,
-}
-
-impl fmt::Display for TargetId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.policy, self.site)
-    }
 }
 
 impl FromStr for TargetId {

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::Record;
 
 /// A grade of reliability and performance. A better grade compares as greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 pub enum Rank {
     /// No guarantees.
     #[default]
@@ -35,12 +37,6 @@ impl FromStr for Rank {
             "C" | "c" => Ok(Self::C),
             _ => Err(ParseRankError(text.to_owned())),
         }
-    }
-}
-
-impl fmt::Display for Rank {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }
 

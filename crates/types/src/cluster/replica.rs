@@ -28,25 +28,19 @@ pub struct FreedReplica {
 
 /// An idempotent update to the set of missing replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum ReplicaOperation {
     /// Records that a node has stored blocks that it was missing. Blocks that have been freed or assigned to another
     /// volume in the meantime are ignored. Returns [`crate::Outcome::Done`].
     Repaired {
-        /// The node.
         node: NodeId,
         /// The volume that stores them.
         volume: VolumeId,
-        /// The blocks.
         blocks: Vec<BlockId>,
     },
     /// Records that a node cannot read its replicas of these blocks. Unreferenced blocks, and blocks of placement
     /// groups to which the node does not belong, are ignored. Returns [`crate::Outcome::Done`].
-    Lost {
-        /// The node.
-        node: NodeId,
-        /// The blocks.
-        blocks: Vec<BlockId>,
-    },
+    Lost { node: NodeId, blocks: Vec<BlockId> },
     /// Advances backfills: marks a batch of blocks as missing on the new replicas and, once all are marked, activates the
     /// replicas that lack none. Also removes the rows of former members. Returns [`crate::Outcome::Remaining`] with the
     /// number of unfinished backfills in these groups.

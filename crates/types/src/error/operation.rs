@@ -66,15 +66,12 @@ pub enum OperationError {
     OutOfRange {
         /// The quantity that is out of range.
         what: Quantity,
-        /// Its value.
         value: u64,
-        /// The limit.
         limit: u64,
     },
     /// No such extended attribute (`ENODATA`).
     #[error("inode {lin} has no extended attribute {name:?}")]
     NoXattr {
-        /// The inode.
         lin: Lin,
         /// The attribute's name, with non-printable bytes escaped.
         name: String,
@@ -82,7 +79,6 @@ pub enum OperationError {
     /// The extended attribute already exists (`EEXIST`).
     #[error("inode {lin} already has extended attribute {name:?}")]
     XattrExists {
-        /// The inode.
         lin: Lin,
         /// The attribute's name, with non-printable bytes escaped.
         name: String,
@@ -108,7 +104,6 @@ pub enum OperationError {
     /// The placement group's membership changed after the block was stored.
     #[error("placement group {pg} changed from version {given} to {current}: refresh the placement map and retry")]
     StalePlacement {
-        /// The placement group.
         pg: PgId,
         /// The version in the request.
         given: PgVersion,
@@ -118,7 +113,6 @@ pub enum OperationError {
     /// The block is not on a quorum of active replicas, which publishing requires (docs/protocols.md#write-quorum).
     #[error("block {block} has no write quorum: {acknowledged} of {needed} required replicas acknowledged it")]
     TooFewReplicas {
-        /// The block.
         block: BlockId,
         /// The number of active replicas that acknowledged it.
         acknowledged: u16,
@@ -138,7 +132,6 @@ pub enum OperationError {
     RecordExists {
         /// The kind of resource.
         what: RecordKind,
-        /// Its name.
         name: String,
     },
     /// The resource is in use.
@@ -146,7 +139,6 @@ pub enum OperationError {
     InUse {
         /// The kind of resource.
         what: RecordKind,
-        /// Its name.
         name: String,
         /// How it is used.
         by: UseKind,
@@ -156,7 +148,6 @@ pub enum OperationError {
     /// Another coordinator has taken over the job.
     #[error("job {job} has a new coordinator: fencing token {given} was superseded by {current}")]
     Fenced {
-        /// The job.
         job: JobId,
         /// The fencing token in the request.
         given: Fence,
@@ -170,10 +161,7 @@ pub enum OperationError {
     #[error(
         "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
     )]
-    NoRecoveryKit {
-        /// The site's name.
-        site: String,
-    },
+    NoRecoveryKit { site: String },
     /// The node is not registered.
     #[error("node {node} does not exist")]
     NoNode { node: NodeId },
@@ -206,7 +194,6 @@ pub enum OperationError {
         used: u64,
         /// The additional amount needed.
         needed: u64,
-        /// The limit.
         limit: u64,
     },
     /// An inode with contents or several links would move between directory quotas (`EXDEV`).
@@ -261,7 +248,6 @@ pub enum OperationError {
     /// Too few other replicas have all blocks of the placement group.
     #[error("placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair")]
     LastActiveReplica {
-        /// The placement group.
         pg: PgId,
         /// The node that has the replica.
         node: NodeId,
@@ -302,7 +288,6 @@ pub enum OperationError {
     /// docs/protocols.md#commit-protocol).
     #[error("job {job} cannot prepare its commit: {part} is {}, expected {}", or_none(*given), or_none(*current))]
     WrongCommit {
-        /// The job.
         job: JobId,
         /// The field that does not match.
         part: CommitPart,
@@ -319,7 +304,6 @@ pub enum OperationError {
     QuotaTooDeep {
         /// The directory being moved or given a quota.
         lin: Lin,
-        /// The limit.
         limit: u64,
     },
     /// Directories cannot be hard-linked (`EPERM`).
@@ -330,7 +314,6 @@ pub enum OperationError {
     ConditionFailed {
         /// The record's kind.
         kind: String,
-        /// Its name.
         name: String,
         /// How it violates the condition.
         fault: ConditionFault,
@@ -361,7 +344,6 @@ pub enum OperationError {
     /// The session's leases were revoked, so the rest of its change log is void.
     #[error("session {session} has lost its leases: epoch {given} of its change log was superseded by {current}")]
     LogFenced {
-        /// The session.
         session: SessionId,
         /// The epoch of the change.
         given: u64,
@@ -371,7 +353,6 @@ pub enum OperationError {
     /// An earlier change in the session's log has not been applied.
     #[error("change {given} in the log of session {session} is out of order: send change {next} first")]
     LogGap {
-        /// The session.
         session: SessionId,
         /// The index of the change.
         given: u64,

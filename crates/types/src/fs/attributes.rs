@@ -1,6 +1,5 @@
 //! File attributes, as reported by `stat(2)`.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -17,21 +16,28 @@ pub const fn without_set_id(mode: u32) -> u32 {
 }
 
 /// The type of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum FileKind {
     /// A regular file.
+    #[display("regular file")]
     File,
     /// A directory.
+    #[display("directory")]
     Directory,
     /// A symbolic link.
+    #[display("symbolic link")]
     Symlink,
     /// A named pipe (FIFO).
+    #[display("named pipe")]
     Pipe,
     /// A Unix domain socket.
+    #[display("socket")]
     Socket,
     /// A character device.
+    #[display("character device")]
     CharDevice,
     /// A block device.
+    #[display("block device")]
     BlockDevice,
 }
 
@@ -42,33 +48,16 @@ impl FileKind {
     }
 }
 
-impl fmt::Display for FileKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::File => "regular file",
-            Self::Directory => "directory",
-            Self::Symlink => "symbolic link",
-            Self::Pipe => "named pipe",
-            Self::Socket => "socket",
-            Self::CharDevice => "character device",
-            Self::BlockDevice => "block device",
-        })
-    }
-}
-
 /// A device number (`st_rdev`), formatted as `major:minor`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{major}:{minor}")]
 pub struct Device {
     /// Identifies the driver.
     pub major: u32,
     /// Identifies the device within the driver.
     pub minor: u32,
-}
-
-impl fmt::Display for Device {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.major, self.minor)
-    }
 }
 
 impl FromStr for Device {

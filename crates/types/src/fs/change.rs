@@ -11,12 +11,12 @@ use crate::{
 
 /// A file system mutation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum Change {
     /// Creates an inode with its attributes and content. Returns [`crate::Outcome::Inode`].
     Create(Create),
     /// Creates a hard link to a non-directory. Returns [`crate::Outcome::Inode`].
     Link {
-        /// The inode.
         lin: Lin,
         /// The directory of the new name.
         parent: Lin,
@@ -27,7 +27,6 @@ pub enum Change {
     Remove {
         /// The directory.
         parent: Lin,
-        /// The name.
         name: Name,
         /// The expected file type.
         expect: Removal,
@@ -36,29 +35,21 @@ pub enum Change {
     Rename(Rename),
     /// Sets attributes; a smaller size truncates, a larger one leaves a hole. Returns [`crate::Outcome::Inode`].
     SetAttributes {
-        /// The inode.
         lin: Lin,
         /// The attributes to set.
         changes: AttributeChanges,
     },
     /// Sets an extended attribute. Returns [`crate::Outcome::Done`].
     SetXattr {
-        /// The inode.
         lin: Lin,
         /// Its name, with the namespace prefix (`user.`, `trusted.`, …).
         name: Bytes,
-        /// Its value.
         value: Bytes,
         /// Whether the attribute must or must not exist already.
         mode: XattrMode,
     },
     /// Removes an extended attribute. Returns [`crate::Outcome::Done`].
-    RemoveXattr {
-        /// The inode.
-        lin: Lin,
-        /// Its name.
-        name: Bytes,
-    },
+    RemoveXattr { lin: Lin, name: Bytes },
     /// Replaces ranges of a file by published extents, or its whole content by inline bytes. Returns
     /// [`crate::Outcome::Inode`].
     Write {
@@ -70,19 +61,12 @@ pub enum Change {
         mtime: Option<Timestamp>,
     },
     /// Creates a snapshot. Returns [`crate::Outcome::Snapshot`].
-    CreateSnapshot {
-        /// Its name.
-        name: String,
-    },
+    CreateSnapshot { name: String },
     /// Marks a snapshot for deletion; rejected while it is pinned. Returns [`crate::Outcome::Done`].
-    DeleteSnapshot {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
+    DeleteSnapshot { snapshot: SnapshotId },
     /// Drops a batch of rows of a deleted snapshot. Returns [`crate::Outcome::Remaining`], which is 0 once the snapshot
     /// is gone.
     DropStep {
-        /// The snapshot.
         snapshot: SnapshotId,
         /// The batch size, at most 10,000.
         rows_max: u32,
@@ -90,7 +74,6 @@ pub enum Change {
     /// Records that a node has removed its replicas of freed blocks, which stay queued until then
     /// (docs/protocols.md#freed-blocks). Returns [`crate::Outcome::Done`].
     AcknowledgeFreed {
-        /// The node.
         node: NodeId,
         /// The removed replicas.
         replicas: Vec<FreedReplica>,
@@ -114,16 +97,10 @@ pub enum Change {
     Clone(CloneRange),
     /// Opens a handle for the requesting session, which keeps the inode alive after its last link is removed. A removed
     /// directory is empty and accepts no new entries. Returns [`crate::Outcome::Inode`].
-    OpenHandle {
-        /// The inode.
-        lin: Lin,
-    },
+    OpenHandle { lin: Lin },
     /// Closes the session's handle, if it has one. An unlinked inode is deleted with its last handle. Returns
     /// [`crate::Outcome::Done`].
-    CloseHandle {
-        /// The inode.
-        lin: Lin,
-    },
+    CloseHandle { lin: Lin },
     /// Appends atomically: concurrent appends never overlap. Returns [`crate::Outcome::Inode`], whose size is the end
     /// of the appended content.
     Append(Append),
@@ -135,7 +112,6 @@ pub enum Change {
     Lock {
         /// The file.
         lin: Lin,
-        /// The lock.
         lock: Lock,
     },
     /// Releases the owner's locks on a range, if any. Returns [`crate::Outcome::Done`].
@@ -151,16 +127,12 @@ pub enum Change {
     },
     /// Prevents deletion of a snapshot until the session unpins it or ends. Returns [`crate::Outcome::Snapshot`].
     PinSnapshot {
-        /// The snapshot.
         snapshot: SnapshotId,
         /// A human-readable reason for the pin.
         label: String,
     },
     /// Removes the session's pin, if it has one. Returns [`crate::Outcome::Done`].
-    UnpinSnapshot {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
+    UnpinSnapshot { snapshot: SnapshotId },
     /// Writes at offset 0 and stores the bytes in the inode. Rejected if the file is longer than they are, because its
     /// remainder would be lost. Returns [`crate::Outcome::Inode`].
     WriteInline {
@@ -192,7 +164,6 @@ pub enum Change {
     AcquireLeases {
         /// The directories. Only the first [`crate::ACQUIRED_LEASES_MAX`] are considered.
         directories: Vec<Lin>,
-        /// The mode.
         mode: LeaseMode,
     },
     /// Releases or downgrades leases, and clears the recalls that this satisfies. Returns [`crate::Outcome::Done`], and is

@@ -3,7 +3,6 @@
 //! A lease on a directory covers its inode, its entries, and the non-directories in it that have at most
 //! [`LEASED_LINKS_MAX`] links. Subdirectories are covered by their own leases only.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,21 +19,14 @@ pub const LEASES_MAX: u64 = 16_384;
 pub const ACQUIRED_LEASES_MAX: usize = 256;
 
 /// What a lease entitles its holder to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum LeaseMode {
     /// Nobody else changes what the lease covers, so the holder may cache it.
+    #[display("shared")]
     Shared,
     /// Nobody else reads it either, so the holder may buffer changes in its log.
+    #[display("exclusive")]
     Exclusive,
-}
-
-impl fmt::Display for LeaseMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Shared => "shared",
-            Self::Exclusive => "exclusive",
-        })
-    }
 }
 
 /// The position of a change in a session's change log.

@@ -20,11 +20,13 @@ pub enum LockKind {
 }
 
 /// The mode of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum LockMode {
     /// Compatible with other shared locks (`F_RDLCK`, `LOCK_SH`).
+    #[display("shared")]
     Shared,
     /// Conflicts with every other lock (`F_WRLCK`, `LOCK_EX`).
+    #[display("exclusive")]
     Exclusive,
 }
 
@@ -32,15 +34,6 @@ impl LockMode {
     /// Returns whether two owners may hold overlapping locks in these modes.
     pub const fn is_compatible_with(self, other: Self) -> bool {
         matches!((self, other), (Self::Shared, Self::Shared))
-    }
-}
-
-impl fmt::Display for LockMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Shared => "shared",
-            Self::Exclusive => "exclusive",
-        })
     }
 }
 

@@ -21,8 +21,9 @@ pub const XATTRS_MAX: usize = 1024;
 pub const XATTR_CAPABILITY: &str = "security.capability";
 
 /// The name of a directory entry: 1 to 255 bytes without `/` or NUL, and neither `.` nor `..`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
+#[debug("\"{}\"", self.0.escape_ascii())]
 pub struct Name(Bytes);
 
 /// The reason why a file name is invalid.
@@ -90,12 +91,6 @@ impl From<Name> for Bytes {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&String::from_utf8_lossy(&self.0), f)
-    }
-}
-
-impl fmt::Debug for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.0.escape_ascii())
     }
 }
 

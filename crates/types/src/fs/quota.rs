@@ -7,39 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::Lin;
 
 /// An entity whose usage is tracked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum Account {
     /// Everything below a directory, excluding the directory itself.
+    #[display("directory {_0}")]
     Directory(Lin),
     /// Everything owned by a UID.
+    #[display("user {_0}")]
     User(u32),
 }
 
-impl fmt::Display for Account {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(lin) => write!(f, "directory {lin}"),
-            Self::User(uid) => write!(f, "user {uid}"),
-        }
-    }
-}
-
 /// A resource that a quota limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum Resource {
     /// The sum of file lengths.
+    #[display("bytes")]
     Bytes,
     /// The number of inodes.
+    #[display("inodes")]
     Inodes,
-}
-
-impl fmt::Display for Resource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Bytes => "bytes",
-            Self::Inodes => "inodes",
-        })
-    }
 }
 
 /// The hard limits of a quota. A quota without limits only tracks usage.
@@ -95,20 +81,13 @@ impl Quota {
 
 /// An operation on quotas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum QuotaOperation {
     /// Creates a quota or changes its limits. A new quota on a non-empty directory is enforced only once the existing
     /// usage has been counted. Returns [`Outcome::Done`](crate::Outcome::Done).
-    Set {
-        /// The account.
-        account: Account,
-        /// The limits.
-        limits: Limits,
-    },
+    Set { account: Account, limits: Limits },
     /// Removes a quota. Returns [`Outcome::Done`](crate::Outcome::Done).
-    Remove {
-        /// The account.
-        account: Account,
-    },
+    Remove { account: Account },
     /// Counts a batch of entries below directories whose quota was set or removed. Returns
     /// [`Outcome::Remaining`](crate::Outcome::Remaining), which is 0 once counting is complete.
     Count {

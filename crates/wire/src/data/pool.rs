@@ -3,7 +3,6 @@
 //! A connection returns to the pool only after a complete response, so a call that is cancelled or fails closes it. A call is
 //! never repeated here: its caller knows whether that is safe.
 
-use std::fmt;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -37,6 +36,8 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 type Stream = Box<TlsStream<BufferedStream>>;
 
+#[derive(derive_more::Debug)]
+#[debug("Pool {{ address: {address:?}, .. }}")]
 pub(crate) struct Pool {
     address: String,
     tls: ClientTls,
@@ -140,11 +141,5 @@ impl Reserved<'_> {
                 Err(Status::unavailable(format!("the connection to {} broke: {error}", self.pool.address)))
             }
         }
-    }
-}
-
-impl fmt::Debug for Pool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool").field("address", &self.address).finish_non_exhaustive()
     }
 }

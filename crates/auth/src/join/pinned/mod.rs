@@ -4,7 +4,6 @@
 //! that certificate, and `webpki` then performs full verification (signature, validity period, cluster name) with it as
 //! the only root. Later connections use ordinary TLS with the fetched CA certificate.
 
-use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -101,15 +100,11 @@ fn find_pinned<'a, 'der>(chain: &'a [CertificateDer<'der>], pin: &[u8; 32]) -> O
 }
 
 /// Verifies a server using the pinned certificate from its chain as the only root.
+#[derive(derive_more::Debug)]
+#[debug("PinnedVerifier")]
 struct PinnedVerifier {
     pin: [u8; 32],
     provider: Arc<CryptoProvider>,
-}
-
-impl fmt::Debug for PinnedVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PinnedVerifier")
-    }
 }
 
 impl ServerCertVerifier for PinnedVerifier {

@@ -13,6 +13,7 @@ use crate::sites::OpenError;
 
 /// An error that stops a maintenance operation.
 #[derive(Debug, Error)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum MaintenanceError {
     /// The replicated state cannot be read or changed.
     #[error(transparent)]
@@ -26,33 +27,25 @@ pub enum MaintenanceError {
     /// Another operation holds the lock.
     #[error("node {node} is pruning or repairing site {site:?}: try again when it has finished")]
     Busy {
-        /// The site name.
         site: String,
         /// The holder.
         node: NodeId,
     },
     /// Another node took over the lock.
     #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
-    LockLost {
-        /// The site name.
-        site: String,
-    },
+    LockLost { site: String },
     /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
     #[error(
         "the newest commit at site {site:?} is not the one that this cluster wrote last: another cluster wrote to the \
          site, or the commit is damaged; run `holdfast repo check`"
     )]
-    UnexpectedHead {
-        /// The site name.
-        site: String,
-    },
+    UnexpectedHead { site: String },
     /// The blocks of lost objects could not be uploaded or committed.
     #[error("cannot heal the lost data objects: {0}")]
     Heal(#[source] Box<Self>),
     /// A rebuild cannot start.
     #[error("cannot rebuild site {site:?}: {reason}")]
     CannotRebuild {
-        /// The site name.
         site: String,
         /// Why, and what to do.
         reason: String,
@@ -63,19 +56,13 @@ pub enum MaintenanceError {
          keep any old contents of the site, and try `holdfast fs recall / --kit FILE` with the kit of another site"
     )]
     TieredBlocksLost {
-        /// The site name.
         site: String,
         /// The number of blocks.
         blocks: usize,
     },
     /// The repository has no such backup.
     #[error("site {site:?} has no backup {epoch}: `holdfast backup list` shows the retained backups")]
-    NoBackup {
-        /// The site name.
-        site: String,
-        /// The backup.
-        epoch: Epoch,
-    },
+    NoBackup { site: String, epoch: Epoch },
     /// The backup may not be deleted.
     #[error("backup {epoch} cannot be deleted ({reason}): {}", advice(*reason))]
     Protected {

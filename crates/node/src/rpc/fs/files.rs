@@ -218,21 +218,10 @@ impl<T> Sink<T> {
     }
 }
 
+#[derive(derive_more::From)]
 enum Error {
     File(vfs::Error),
     Stream(Status),
-}
-
-impl From<vfs::Error> for Error {
-    fn from(error: vfs::Error) -> Self {
-        Self::File(error)
-    }
-}
-
-impl From<Status> for Error {
-    fn from(status: Status) -> Self {
-        Self::Stream(status)
-    }
 }
 
 fn status(path: &str, vfs::Error(errno): vfs::Error) -> Status {

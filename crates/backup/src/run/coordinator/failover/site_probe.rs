@@ -3,8 +3,6 @@
 //! Site access differs between nodes, so the other live nodes are probed. The job fails only if all of them report a
 //! problem, and the error lists each one. The job waits while a live node has not responded.
 
-use std::fmt;
-
 use tracing::{debug, warn};
 use types::{Job, NodeId, Site};
 
@@ -17,7 +15,8 @@ use crate::run::coordinator::CoordinatorError;
 const TAKEOVERS_MAX: u32 = 8;
 
 /// The reason why one node cannot use a site.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("node {node}: {reason}")]
 pub struct SiteProblem {
     /// The node.
     pub node: NodeId,
@@ -84,10 +83,4 @@ async fn probe_node(context: &BackupContext, node: NodeId, site: &Site) -> Resul
         return Ok(Some("no keys for the repository".to_owned()));
     }
     context.peers.site_problem(node, site.clone()).await
-}
-
-impl fmt::Display for SiteProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {}: {}", self.node, self.reason)
-    }
 }
