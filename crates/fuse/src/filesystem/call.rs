@@ -6,13 +6,11 @@
 //! `EINTR` from a file system, so a signal ends the wait only once the request seems to be stuck. The operation itself is never
 //! cancelled: it runs to its end, as it would after a timeout.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use fuser::RequestId;
-use runtime::{Clock, OnError, Shutdown};
+use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use types::Credentials;
 use vfs::{Requester, Result};
@@ -97,16 +95,16 @@ impl Call {
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
         let mut operation = Box::pin(Requester::scope_of(requester, operation));
-        if let std::task::Poll::Ready(result) = operation.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return respond(&state, result);
-        }
-        state.waiting.lock().insert(id, signal.clone());
         let tasks = state.tasks.clone();
-        tasks.spawn("request", OnError::Log, async move {
+        let request = async move {
+            let interruption = async {
+                state.waiting.lock().insert(id, signal.clone());
+                give_up(&signal, || state.vfs.is_connected()).await;
+            };
             let result = tokio::select! {
                 biased;
                 result = &mut operation => Some(result),
-                () = pin!(give_up(&signal, || state.vfs.is_connected())) => None,
+                () = interruption => None,
             };
             state.waiting.lock().remove(&id);
             let is_interrupted = result.is_none();
@@ -114,7 +112,8 @@ impl Call {
             if is_interrupted {
                 drop(operation.await);
             }
-        });
+        };
+        tasks.start("request", Box::pin(request));
     }
 }
 

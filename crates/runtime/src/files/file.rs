@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
+use rustix::io::Errno;
 
 use super::error::ErrorContext;
 use super::hook::OptionalHook;
@@ -73,17 +75,21 @@ impl File {
     pub fn read_direct_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         let skipped = (offset % Self::PAGE_LENGTH as u64) as usize;
         let pages_length = (skipped + length).next_multiple_of(Self::PAGE_LENGTH);
-        let mut buffer = vec![0; pages_length + Self::PAGE_LENGTH];
+        // The read fills the spare capacity, which needs no zeroing but must consist of whole pages.
+        let mut buffer = Vec::<u8>::with_capacity(pages_length + Self::PAGE_LENGTH);
         let padding = buffer.as_ptr().addr().wrapping_neg() % Self::PAGE_LENGTH;
+        buffer.resize(padding, 0);
+        buffer.shrink_to(padding + pages_length);
         let start = padding + skipped;
         self.run(FileOperation::Read, |file| {
-            let pages = buffer.split_at_mut(padding).1.split_at_mut(pages_length).0;
-            match self.direct().map(|direct| direct.read_at(pages, offset - skipped as u64)) {
+            let read = |direct| rustix::io::pread(direct, spare_capacity(&mut buffer), offset - skipped as u64);
+            match self.direct().map(read) {
                 Some(Ok(read)) if read >= skipped + length => Ok(()),
-                Some(Err(error)) if !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => {
-                    Err(error)
+                Some(Err(error)) if !matches!(error, Errno::INVAL | Errno::INTR) => Err(error.into()),
+                _ => {
+                    buffer.resize(start + length, 0);
+                    file.read_exact_at(buffer.split_at_mut(start).1, offset)
                 }
-                _ => file.read_exact_at(pages.split_at_mut(skipped).1.split_at_mut(length).0, offset),
             }
         })?;
         Ok(Bytes::from(buffer).slice(start..start + length))

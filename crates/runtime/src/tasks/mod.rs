@@ -5,6 +5,7 @@
 //! those of its children, waits for them, and names any that did not exit.
 
 mod blocking;
+mod dormant;
 mod output;
 mod shutdown;
 
@@ -15,15 +16,18 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::{Instrument, Span, error, error_span, warn};
 
 pub use self::blocking::blocking;
+use self::dormant::Dormant;
 pub use self::output::TaskOutput;
 pub use self::shutdown::Shutdown;
 
@@ -128,6 +132,20 @@ impl Tasks {
         let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
         // Without `boxed`, Tokio's task code is compiled, and `Send` proved throughout it, for every caller.
         tokio::spawn(task.boxed().instrument(span));
+    }
+
+    /// Runs a future on the calling thread until it first waits, and the rest of it as a task. Must be called within a Tokio
+    /// runtime's context.
+    pub fn start(&self, name: &str, mut future: BoxFuture<'static, ()>) {
+        let dormant = Dormant::new();
+        let waker = Waker::from(Arc::clone(&dormant));
+        if future.poll_unpin(&mut Context::from_waker(&waker)).is_ready() {
+            return;
+        }
+        let registration = Registration::new(&self.group, name, OnError::Log);
+        let span = registration.span();
+        let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
+        dormant.spawn_when_woken(task.instrument(span).boxed());
     }
 
     /// Spawns short blocking work on the blocking pool.
@@ -308,6 +326,26 @@ mod tests {
         root.wait_idle().await;
         assert!(!root.shutdown().is_cancelled());
         assert_eq!(root.failure(), None);
+    }
+
+    #[tokio::test]
+    async fn started_future_becomes_a_task_when_it_is_woken() {
+        let root = Tasks::new("mount");
+        let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        root.start("ready", async {}.boxed());
+        root.start("waiting", wait_for(root.shutdown()).boxed());
+        assert_eq!(root.running(), ["mount/waiting"]);
+        assert_eq!(alive(), 0);
+        root.shutdown().cancel();
+        assert_eq!(alive(), 1);
+        root.wait_idle().await;
+    }
+
+    #[tokio::test]
+    async fn started_future_may_be_woken_during_its_first_poll() {
+        let root = Tasks::new("mount");
+        root.start("yielding", tokio::task::yield_now().boxed());
+        assert_eq!(root.close(DEADLINE).await, Ok(()));
     }
 
     #[tokio::test]
