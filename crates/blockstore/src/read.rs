@@ -22,6 +22,8 @@ use crate::{BlockStoreError, Damage};
 /// Reads of at least this size bypass the page cache. Clients cache such blocks themselves, and a backup or a scrub would
 /// only evict the small ones.
 const DIRECT_BYTES_MIN: usize = 256 << 10;
+/// Longer reads take too long to be polled.
+const POLLED_BYTES_MAX: u32 = 32 << 10;
 
 /// How thoroughly a block is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +100,20 @@ impl Reader {
 
     /// Reads only the frames that cover `range`, and verifies their CRC-32s.
     pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
-        self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| excerpt(segment, id, row, range))
+        self.read_with_retry(id, self.index.cached_row(id)?, |segment, row| {
+            excerpt(segment, id, row, range, |offset, length| Ok(segment.file.read_exact_at(offset, length)?))
+        })
+    }
+
+    /// Like [`Self::excerpt`] for a short range of a recently read block, but never sleeps. Returns `None` if it would have to, and
+    /// leaves every failure to that method.
+    pub(crate) fn poll_excerpt(&self, id: BlockId, range: BlockRange) -> Option<(Row, Bytes)> {
+        let row = self.index.recent_row(id).filter(|row| row.is_live() && range.length <= POLLED_BYTES_MAX)?;
+        let segment = self.segments.get_if_open(row.segment)?;
+        let poll = |offset, length| segment.file.poll_exact_at(offset, length).ok_or(None);
+        let excerpt = excerpt(&segment, id, &row, range, poll).ok()?;
+        self.completed_reads.fetch_add(1, Ordering::Relaxed);
+        Some((row, excerpt))
     }
 
     /// Runs `read` on the block's `current` row, retrying if the block was concurrently relocated or removed.
@@ -221,35 +236,46 @@ pub(crate) fn verify(row: &Row, stored: &[u8], depth: ScrubDepth) -> Result<(), 
 
 /// Reads a record's payload and verifies its CRC-32.
 pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
-    let (header, payload) = read_prefix(segment, id, row, row.payload_length as usize)?;
+    let record = match RECORD_HEADER_LENGTH + row.payload_length as usize {
+        length @ ..DIRECT_BYTES_MIN => segment.file.read_exact_at(row.offset, length)?.into(),
+        length => segment.file.read_direct_at(row.offset, length)?,
+    };
+    let (header, payload) = parse_record(segment, id, row, &record)?;
     let expected = header.payload_crc;
     let found = crc32fast::hash(&payload);
     if expected == found { Ok(payload) } else { Err(Damage::Payload { expected, found }.into()) }
 }
 
-fn excerpt(segment: &Segment, id: BlockId, row: &Row, range: BlockRange) -> Result<Bytes, ReadFailure> {
+/// `read` returns the bytes of the segment at an offset, with a length.
+fn excerpt<E: From<ReadFailure>>(
+    segment: &Segment,
+    id: BlockId,
+    row: &Row,
+    range: BlockRange,
+    read: impl Fn(u64, usize) -> Result<Vec<u8>, E>,
+) -> Result<Bytes, E> {
     let BlockRange { offset, length } = range;
     let head_length = FrameTable::head_length_max(row.plain_length).min(row.payload_length as usize);
-    let (_, head) = read_prefix(segment, id, row, head_length)?;
-    let table = FrameTable::parse(&head)?;
+    let (_, head) = parse_record(segment, id, row, &read(row.offset, RECORD_HEADER_LENGTH + head_length)?.into())?;
+    let table = FrameTable::parse(&head).map_err(ReadFailure::from)?;
     let stored = table.stored_range(offset, length).map_err(|error| match error.kind() {
         ErrorKind::InvalidRequest => ReadFailure::InvalidRange(error),
         _ => error.into(),
     })?;
     let begin = row.offset + (RECORD_HEADER_LENGTH + stored.start) as u64;
-    let excerpt =
-        [head.slice(..table.head_length()).as_ref(), &segment.file.read_exact_at(begin, stored.len())?].concat();
-    block::check_excerpt(&excerpt, offset, length)?;
+    let excerpt = [head.slice(..table.head_length()).as_ref(), &read(begin, stored.len())?].concat();
+    block::check_excerpt(&excerpt, offset, length).map_err(ReadFailure::from)?;
     Ok(excerpt.into())
 }
 
-/// Reads a record's header and the first `length` bytes of its payload.
-fn read_prefix(segment: &Segment, id: BlockId, row: &Row, length: usize) -> Result<(RecordHeader, Bytes), ReadFailure> {
-    let record = match RECORD_HEADER_LENGTH + length {
-        length @ ..DIRECT_BYTES_MIN => segment.file.read_exact_at(row.offset, length)?.into(),
-        length => segment.file.read_direct_at(row.offset, length)?,
-    };
-    let header = RecordHeader::parse(&record, segment.location(row.offset)).ok_or(Damage::Header)?;
+/// Splits the start of a record into its header, which must match the row, and its payload.
+fn parse_record(
+    segment: &Segment,
+    id: BlockId,
+    row: &Row,
+    record: &Bytes,
+) -> Result<(RecordHeader, Bytes), ReadFailure> {
+    let header = RecordHeader::parse(record, segment.location(row.offset)).ok_or(Damage::Header)?;
     if header.id != id || header.kind != RecordKind::Block {
         return Err(Damage::OtherBlock { found: header.id }.into());
     }
@@ -288,12 +314,20 @@ mod tests {
             })
         };
 
+        let range = BlockRange { offset: 10, length: 100 };
+        let poll = || store.read(move |reader| Ok(reader.poll_excerpt(id, range)));
+        assert_eq!(poll().await.unwrap(), None, "the row is not cached yet");
+        let read = store.read(move |reader| reader.excerpt(id, range)).await.unwrap();
+        // Not every file system can be polled.
+        assert!(poll().await.unwrap().is_none_or(|polled| Some(polled) == read));
+
         fail().await.unwrap();
         assert_eq!(store.suspect_blocks(None, 2), [id]);
         let cached = || store.read(move |reader| reader.index.cached_row(id));
         assert_eq!(cached().await.unwrap(), Some(row));
         store.remove(vec![id]).await.unwrap();
         assert_eq!(cached().await.unwrap(), None);
+        assert_eq!(poll().await.unwrap(), None);
         fail().await.unwrap();
         assert_eq!(store.suspect_blocks(None, 2), []);
         store.close().await;

@@ -176,7 +176,12 @@ impl BlockStore {
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, BlockStoreError> {
         let BlockPart { id, range } = part.into();
         let read = move |reader: &Reader| range.map_or_else(|| reader.payload(id), |range| reader.excerpt(id, range));
-        let found = self.read(read).await?;
+        // A busy or hung disk would not answer in time, and its full queue could block even a poll.
+        let is_idle = self.inner.reads.available_permits() == self.inner.options.reads_max;
+        let found = match range.filter(|_| is_idle).and_then(|range| self.inner.reader.poll_excerpt(id, range)) {
+            None => self.read(read).await?,
+            polled => polled,
+        };
         self.metrics().get_bytes.inc_by(found.as_ref().map_or(0, |(_, stored)| stored.len() as u64));
         Ok(found.map(|(row, stored)| StoredBlock { pg: row.pg, digest: row.digest, stored }))
     }

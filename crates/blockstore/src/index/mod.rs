@@ -134,6 +134,11 @@ impl Index {
         Ok(row)
     }
 
+    /// Returns a row that [`Index::cached_row`] has cached. Does not block.
+    pub(crate) fn recent_row(&self, id: BlockId) -> Option<Row> {
+        self.recent.lock().rows.get(&id).copied()
+    }
+
     /// Removes cached rows after the database has changed.
     fn invalidate(&self, remove: impl FnOnce(&mut HashMap<BlockId, Row>)) {
         let mut recent = self.recent.lock();

@@ -75,8 +75,8 @@ impl SegmentFiles {
 
     /// Opens an existing segment, or returns the cached descriptor.
     pub(crate) fn get(&self, number: SegmentNumber) -> Result<Segment, FileError> {
-        if let Some(file) = self.open.lock().files.get(&number).cloned() {
-            return Ok(self.segment(number, file));
+        if let Some(segment) = self.get_if_open(number) {
+            return Ok(segment);
         }
         let path = self.path(number);
         let file = match self.files.open_update(&path) {
@@ -92,6 +92,12 @@ impl SegmentFiles {
             open.insert(number, &file);
         }
         Ok(self.segment(number, file))
+    }
+
+    /// Does not block.
+    pub(crate) fn get_if_open(&self, number: SegmentNumber) -> Option<Segment> {
+        let file = self.open.lock().files.get(&number).cloned()?;
+        Some(self.segment(number, file))
     }
 
     pub(crate) fn is_retired(&self, number: SegmentNumber) -> bool {

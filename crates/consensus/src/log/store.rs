@@ -12,7 +12,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
 use parking_lot::RwLock;
 use runtime::{Clock, Files, OnError, Tasks, blocking};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use types::NodeId;
 
@@ -29,6 +29,8 @@ use crate::raft::{BusyTimer, Entry, IoFlushed, LeaderId, LogId, LogState, TypeCo
 
 /// The maximum size of one read, which bounds a replication message and an apply step.
 const CHUNK_BYTES: usize = 8 << 20;
+/// Waking the writer for each commit would delay its reply. Followers learn of a commit this late anyway.
+const HINT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The paths of a log's files.
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ struct Shared {
     tail: RwLock<TailCache>,
     table: SharedTable,
     vote: RwLock<Option<Vote>>,
-    committed: RwLock<Option<Position>>,
+    committed: watch::Sender<Option<Position>>,
     writer: mpsc::Sender<Command>,
     progress: BusyTimer,
 }
@@ -102,6 +104,12 @@ impl LogStore {
         let (writer, queue) = mpsc::channel(QUEUE);
         let progress = BusyTimer::default();
         let shared_progress = progress.clone();
+        let committed = watch::Sender::new(committed);
+        tasks.spawn(
+            "commit hint",
+            OnError::Exit,
+            save_commit_hints(committed.subscribe(), writer.clone(), clock.clone()),
+        );
         let thread =
             Writer { journal, vote: vote_file, committed: committed_file, metrics, clock, progress, failed: None };
         tasks.spawn_thread("log-writer", OnError::Exit, move || thread.run(queue)).map_err(|_| LogError::Closed)?;
@@ -109,7 +117,7 @@ impl LogStore {
             tail: RwLock::new(TailCache::new(first, last, purged)),
             table,
             vote: RwLock::new(vote),
-            committed: RwLock::new(committed),
+            committed,
             writer,
             progress: shared_progress,
         };
@@ -129,7 +137,7 @@ impl LogStore {
 
     /// Returns the last known committed position. The hint is persisted only after that entry is synced.
     pub fn committed(&self) -> Option<Position> {
-        *self.shared.committed.read()
+        *self.shared.committed.borrow()
     }
 
     /// Returns the committed position, capped at the end of the log. An installed snapshot can be ahead of the log
@@ -264,11 +272,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let Some(committed) = committed else { return Ok(()) };
-        let position = Position::from(committed);
-        *self.shared.committed.write() = Some(position);
-        let command = Command::Committed { position };
-        Ok(self.shared.writer.send(command).await.map_err(|_| LogError::Closed)?)
+        if let Some(committed) = committed {
+            self.shared.committed.send_replace(Some(committed.into()));
+        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
@@ -316,6 +323,21 @@ impl From<Vote> for VoteRecord {
 impl From<VoteRecord> for Vote {
     fn from(vote: VoteRecord) -> Self {
         Self { leader_id: LeaderId { term: vote.term, node_id: vote.leader }, committed: vote.elected }
+    }
+}
+
+/// Queues the newest commit hint at most once per [`HINT_INTERVAL`], until the log is dropped. It follows the append of its entry.
+async fn save_commit_hints(
+    mut committed: watch::Receiver<Option<Position>>,
+    writer: mpsc::Sender<Command>,
+    clock: Clock,
+) {
+    while committed.changed().await.is_ok() {
+        let Some(position) = *committed.borrow_and_update() else { continue };
+        if writer.send(Command::Committed { position }).await.is_err() {
+            return;
+        }
+        clock.sleep(HINT_INTERVAL).await;
     }
 }
 

@@ -37,6 +37,9 @@ impl EncodedRequests {
 
     /// Returns the requests after the first `first`, or `None` if there are fewer or the bytes are invalid.
     pub fn skip(&self, first: usize) -> Option<Self> {
+        if first == self.count {
+            return Self::received(0, Bytes::new());
+        }
         let mut rest: &[u8] = &self.bytes;
         for _ in 0..first {
             rest = encoding::take::<Request>(rest).ok()?.1;

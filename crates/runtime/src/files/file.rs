@@ -1,6 +1,6 @@
 //! An open file with positional reads and writes.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSliceMut};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags};
 
 use super::error::ErrorContext;
 use super::hook::OptionalHook;
@@ -17,7 +17,7 @@ use crate::{FileChange, FileError, FileOperation};
 
 /// An open file with positional I/O. Clones share the descriptor and can be used from several threads.
 ///
-/// All methods block; call them through [`crate::blocking()`] from async code.
+/// Methods block unless they say otherwise; call them through [`crate::blocking()`] from async code.
 #[derive(Clone, Debug)]
 pub struct File {
     open: Arc<Open>,
@@ -68,6 +68,31 @@ impl File {
         let mut buffer = vec![0; length];
         self.run(FileOperation::Read, |file| file.read_exact_at(&mut buffer, offset))?;
         Ok(buffer)
+    }
+
+    /// Like [`File::read_exact_at`], but never sleeps, so async code may call it. Returns `None` on any error, and unless the bytes
+    /// are cached or the disk delivers them in about 0.1 ms.
+    ///
+    /// On recent kernels, a read with `RWF_NOWAIT` (preadv2(2)) that misses the cache starts the disk's read. Polling an SSD for it
+    /// takes less time than waking another thread and being woken by it.
+    pub fn poll_exact_at(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
+        const POLLS_MAX: usize = 128;
+        // A hook may block.
+        if self.open.hook.0.is_some() {
+            return None;
+        }
+        let mut buffer = vec![0; length];
+        let mut done = 0;
+        for _ in 0..POLLS_MAX {
+            let rest = &mut [IoSliceMut::new(buffer.split_at_mut(done).1)];
+            match rustix::io::preadv2(&self.open.inner, rest, offset + done as u64, ReadWriteFlags::NOWAIT) {
+                Ok(read) if done + read == length => return Some(buffer),
+                Ok(read @ 1..) => done += read,
+                Err(Errno::AGAIN) => {}
+                Ok(0) | Err(_) => break,
+            }
+        }
+        None
     }
 
     /// Like [`File::read_exact_at`], but bypasses the page cache if the file system has direct I/O. That takes a third of the
