@@ -279,6 +279,19 @@ impl ClusterOptions {
         }
     }
 
+    /// Adds new nodes to the context and drops former ones, keeping its order. A context that lists none of the nodes'
+    /// own addresses, such as one with a tunnel's, stays as it is.
+    pub fn follow_nodes(&self, cluster: &str, addresses: &[String]) -> Result<(), CliError> {
+        let Some((_, context)) = self.selected()? else { return Ok(()) };
+        let mut endpoints = context.endpoints.clone();
+        endpoints.retain(|endpoint| addresses.contains(endpoint));
+        if endpoints.is_empty() {
+            return Ok(());
+        }
+        endpoints.extend(addresses.iter().filter(|address| !context.endpoints.contains(address)).cloned());
+        self.update_endpoints(cluster, &endpoints)
+    }
+
     fn file(&self) -> Result<PathBuf, CliError> {
         if let Some(file) = &self.config {
             return Ok(file.clone());

@@ -14,6 +14,10 @@ use crate::ui::output::Output;
 
 /// Time allowed for closing the session of a failed or interrupted command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Long enough to ask the other nodes, one of which may be on the majority's side of a partition.
+const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The command's own requests report a node that does not respond.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster selection, output and tasks of a command.
 pub struct Invocation {
@@ -49,7 +53,21 @@ impl Invocation {
 
     /// Connects to the selected cluster.
     pub async fn connect(&self) -> Result<Client, CliError> {
-        self.connect_with(Options::new(self.cluster.endpoints()?, self.tasks.clone())).await
+        let defaults = Options::new(self.cluster.endpoints()?, self.tasks.clone());
+        let client = self.connect_with(Options { no_quorum_timeout: Some(NO_QUORUM_TIMEOUT), ..defaults }).await?;
+        self.update_context(&client).await;
+        Ok(client)
+    }
+
+    /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now. Best
+    /// effort, since the configuration may be read-only.
+    pub async fn update_context(&self, client: &Client) {
+        if self.cluster.socket.is_none()
+            && let Ok(Some(_)) = self.cluster.selected()
+            && let Ok(Ok(nodes)) = tokio::time::timeout(DISCOVERY_TIMEOUT, client.node_addresses()).await
+        {
+            let _ = self.cluster.follow_nodes(&nodes.cluster, &nodes.addresses);
+        }
     }
 
     /// Like [`Self::connect`], with other endpoints or timeouts.

@@ -91,6 +91,7 @@ impl From<ClusterError> for Failure {
         let code = match error {
             ClusterError::Rpc(failure) => return failure,
             ClusterError::Operation(error) => return error.into(),
+            ClusterError::Consensus(ConsensusError::NoQuorum) => wire::code::QUORUM_LOST,
             ClusterError::Consensus(_) => "consensus",
             ClusterError::State(_) => "state_store",
             ClusterError::Keystore(_) => "keystore",
@@ -143,6 +144,9 @@ impl From<ClusterError> for StateError {
             ClusterError::Operation(error) => Self::Rejected(error),
             ClusterError::State(error) => Self::Read(error),
             ClusterError::Consensus(ConsensusError::TooLarge { .. }) => Self::TooLarge { source: Box::new(error) },
+            ClusterError::Consensus(ConsensusError::NoQuorum) => {
+                Self::Unavailable { source: Box::new(Failure::from(error)) }
+            }
             ClusterError::Consensus(_) => Self::Unavailable { source: Box::new(error) },
             other => Self::Query(other.into()),
         }

@@ -20,6 +20,16 @@ pub enum ConsensusError {
     /// No leader was reachable before the deadline. Nothing was proposed.
     #[error("no leader within {waited:?}: a majority of voters must be running and able to reach each other")]
     NoLeader { waited: Duration },
+    /// Too many voters have long been unreachable. Nothing was proposed.
+    #[error(
+        "no quorum: this node cannot reach a majority of the voters. Start them, or list their addresses in \
+         `[network.peers]` if those have changed. If they are lost for good, restart one surviving node with \
+         `holdfastd --force-new-cluster`; see docs/runbooks.md"
+    )]
+    NoQuorum,
+    /// A message came from a member of the group that this one has replaced.
+    #[error("the sender belongs to a cluster that was replaced with --force-new-cluster")]
+    Superseded,
     /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
     #[error(
         "no response within {waited:?}: the leader has lost its quorum, or it or this node is overloaded or has a hung \
@@ -155,6 +165,7 @@ impl ConsensusError {
         match self {
             Self::NotLeader { .. } => ErrorKind::NotLeader,
             Self::NoLeader { .. }
+            | Self::NoQuorum
             | Self::Stalled { .. }
             | Self::OutcomeUnknown
             | Self::Overloaded { .. }
@@ -164,6 +175,7 @@ impl ConsensusError {
                 ErrorKind::InvalidRequest
             }
             Self::Membership { .. }
+            | Self::Superseded
             | Self::ChangeInProgress { .. }
             | Self::AlreadyInitialized { .. }
             | Self::LogExists { .. } => ErrorKind::Conflict,

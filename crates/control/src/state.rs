@@ -236,6 +236,9 @@ impl From<StateError> for Failure {
         let code = match error {
             StateError::Rejected(error) => return error.into(),
             StateError::Query(failure) => return failure,
+            StateError::Unavailable { ref source } if let Some(failure) = source.downcast_ref::<Self>() => {
+                return failure.clone();
+            }
             StateError::Unavailable { .. } | StateError::TooLarge { .. } => "consensus",
             StateError::Contended => "contended",
             StateError::Read(_) => "state_store",

@@ -32,7 +32,7 @@ const EXIT_CONFIG: u8 = 78;
 const EXIT_CODES: &str = "\
 Exit codes:
    0  clean shutdown after SIGTERM or SIGINT, or valid configuration
-  64  invalid command line
+  64  invalid command line, or --force-new-cluster was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -40,6 +40,8 @@ Exit codes:
 /// Returns the exit code for a fatal error.
 pub fn exit_code(error: &NodeError) -> u8 {
     match error {
+        // The service manager must not retry this until the other nodes happen to be unreachable.
+        NodeError::CannotForce { .. } => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
         NodeError::Lock(runtime::LockError::Held { .. }) => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,
@@ -55,6 +57,12 @@ pub struct Arguments {
     /// Path of the configuration file
     #[arg(long, value_name = "FILE", required = true)]
     pub config: Option<PathBuf>,
+    /// Continue as the only member, after a majority of the voters was lost for good
+    ///
+    /// Fences all other nodes, and loses the changes that have not reached this one. Refused while another node runs. It
+    /// takes effect once, and is then ignored until the node has started without it. See docs/runbooks.md.
+    #[arg(long)]
+    pub force_new_cluster: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
 }

@@ -53,6 +53,8 @@ pub enum NodeError {
     Cluster(#[from] ClusterError),
     #[error("this node is already {identity}")]
     AlreadyMember { identity: String },
+    #[error("--force-new-cluster was refused and nothing has changed; start without it: {reason}")]
+    CannotForce { reason: String },
     #[error("a cluster must bootstrap with 1, 3 or 5 nodes, not {bootstrap_expect}")]
     BootstrapExpect { bootstrap_expect: u32 },
     #[error("the admin name must be 1 to 64 bytes long, not {length}")]
@@ -96,7 +98,7 @@ impl From<NodeError> for Failure {
             NodeError::Pinned { source } => (source.kind(), "cluster_not_found"),
             NodeError::Pki(error) => (error.kind(), "node"),
             NodeError::Config(error) => (error.kind(), "node"),
-            NodeError::AdminName { .. } => (ErrorKind::InvalidRequest, "node"),
+            NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, "node"),
             NodeError::Lock(LockError::Held { .. }) => (ErrorKind::Conflict, "node"),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, "node"),
             NodeError::Telemetry(_)

@@ -11,3 +11,4 @@ mod monitoring;
 mod placement;
 mod power;
 mod rebalancing;
+mod runbooks;

@@ -201,7 +201,7 @@ impl SiteAdmin {
         Ok(Some(id))
     }
 
-    fn repositories(&self) -> Repositories {
+    pub(super) fn repositories(&self) -> Repositories {
         let requests = (PROBE_TIMEOUT, Retry::new(&self.context().clock, PROBE_RETRIES, PROBE_RETRY_FIRST));
         Repositories { requests, ..self.context().repositories(&self.maintainer.options) }
     }

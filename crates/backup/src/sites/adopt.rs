@@ -4,9 +4,11 @@
 //! and the head, and a commit of that generation fixes the head. A failed adoption can be repeated.
 
 use repo::{CommitKind, RepoError, Repository, WriterKeys};
+use serde::{Deserialize, Serialize};
 use site::Credentials;
 use types::{
-    Action, ClusterId, CommitReference, Epoch, Generation, JobOperation, MaintenanceStep, RecordUpdate, SiteId,
+    Action, ClusterId, CommitReference, Condition, Epoch, Generation, JobOperation, MaintenanceStep, Operation, Record,
+    RecordUpdate, SiteId,
 };
 use wire::Failure;
 
@@ -14,7 +16,57 @@ use super::SiteAdmin;
 use super::maintenance::session::ClaimedSite;
 use super::maintenance::{Maintainer, MaintenanceError};
 
+/// A site that the former members of a forced cluster can still write to (docs/protocols.md#forced-new-cluster).
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct UnfencedSite {
+    site: SiteId,
+    /// The generation that they write with.
+    generation: Generation,
+}
+
+impl Record for UnfencedSite {
+    const KIND: &'static str = "unfenced site";
+}
+
+impl UnfencedSite {
+    /// Returns the operation that stores the record for a site.
+    pub fn mark(site: &types::Site) -> Operation {
+        let record = Self { site: site.id, generation: site.generation };
+        RecordUpdate::default().put(&site.id.to_string(), &record, Condition::Any).into()
+    }
+}
+
 impl SiteAdmin {
+    /// Adopts this cluster's own repository under a new generation, and then deletes the record. Can be repeated.
+    pub async fn fence_former_members(&self, unfenced: UnfencedSite) -> Result<(), Failure> {
+        let state = &self.context().state;
+        let sites = state.read(|view| view.sites()).await?;
+        let is_written = |site: &&types::Site| site.id == unfenced.site && unfenced.generation != Generation::READ_ONLY;
+        if let Some(record) = sites.iter().find(is_written) {
+            Box::pin(self.supersede(record, unfenced.generation)).await?;
+        }
+        let done = RecordUpdate::default().delete::<UnfencedSite>(&unfenced.site.to_string(), Condition::Any);
+        state.submit(None, done.into()).await?;
+        Ok(())
+    }
+
+    async fn supersede(&self, record: &types::Site, former: Generation) -> Result<(), Failure> {
+        let site = self.open(record).await?;
+        match repo::check_owner(&site, record.repository, record.generation).await {
+            // Another cluster has recovered from the repository, which has fenced the former members too.
+            Err(RepoError::Fenced { cluster, .. }) if cluster != self.context().cluster => return Ok(()),
+            Ok(()) | Err(RepoError::Fenced { .. }) => {}
+            Err(error) => return Err(failed(error)),
+        }
+        if record.generation == former {
+            let keys = self.repositories().keys(record).await;
+            let keys = keys.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+            let step = Box::pin(self.readopt(record, &site, &keys)).await?;
+            return self.record_adoption(record, step).await;
+        }
+        self.commit_adoption(record.id).await
+    }
+
     /// Adopts the repository of a site that a recovery has registered, or that another cluster has adopted since.
     pub async fn adopt(
         &self,
@@ -29,16 +81,22 @@ impl SiteAdmin {
         } else {
             return Ok(self.record(record.id).await?);
         };
+        self.record_adoption(&record, step).await?;
+        Ok(self.record(record.id).await?)
+    }
+
+    async fn record_adoption(&self, record: &types::Site, step: MaintenanceStep) -> Result<(), Failure> {
         let needs_commit = !matches!(step, MaintenanceStep::Adopt { head: None, .. });
         let state = &self.context().state;
-        let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name);
+        let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name.clone());
         state.submit(Some(self.principal.clone()), audit.into()).await?;
         state.propose(JobOperation::Maintain { site: record.id, step }).await?;
-        if needs_commit {
-            let committed = Box::pin(self.maintainer.commit_adoption(record.id)).await;
-            committed.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
-        }
-        Ok(self.record(record.id).await?)
+        if needs_commit { self.commit_adoption(record.id).await } else { Ok(()) }
+    }
+
+    async fn commit_adoption(&self, site: SiteId) -> Result<(), Failure> {
+        let committed = Box::pin(self.maintainer.commit_adoption(site)).await;
+        committed.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))
     }
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.
@@ -51,7 +109,8 @@ impl SiteAdmin {
         let writable = types::Site { generation: Generation(1), ..record.clone() };
         let site = self.open_unless_occupied(&writable, credentials.clone()).await?;
         let repository = Repository::with_keys(&site, record.repository, keys);
-        let (generation, epoch, head) = take_over(repository, self.context().cluster).await.map_err(failed)?;
+        let (generation, epoch, head) =
+            take_over(repository, self.context().cluster, Generation(0)).await.map_err(failed)?;
         let credentials = self.distribute(record, keys, &credentials).await?;
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
     }
@@ -63,8 +122,19 @@ impl SiteAdmin {
             Err(RepoError::Fenced { .. }) => {}
             owned => return owned.map(|()| None).map_err(failed),
         }
-        let repository = Repository::with_keys(&site, record.repository, keys);
-        let (generation, epoch, head) = take_over(repository.clone(), self.context().cluster).await.map_err(failed)?;
+        self.readopt(record, &site, keys).await.map(Some)
+    }
+
+    /// Takes a generation above the site's current one, and returns the step that records it.
+    async fn readopt(
+        &self,
+        record: &types::Site,
+        site: &site::Site,
+        keys: &WriterKeys,
+    ) -> Result<MaintenanceStep, Failure> {
+        let repository = Repository::with_keys(site, record.repository, keys);
+        let (generation, epoch, head) =
+            take_over(repository.clone(), self.context().cluster, record.generation).await.map_err(failed)?;
         let repository = repository.list().await.map_err(failed)?;
         let policies = self.context().state.read(|view| view.policies()).await?;
         let manifest = repository.manifest();
@@ -73,7 +143,7 @@ impl SiteAdmin {
         let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
             && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
         let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
-        Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
+        Ok(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) })
     }
 }
 
@@ -93,9 +163,10 @@ impl Maintainer {
 async fn take_over(
     repository: Repository,
     cluster: ClusterId,
+    above: Generation,
 ) -> Result<(Generation, Epoch, Option<CommitReference>), RepoError> {
     let newest = repository.clone().list().await?.head().map_or(Generation(0), |head| head.writer.generation);
-    let generation = repo::adopt(repository.site(), repository.id(), cluster, newest).await?;
+    let generation = repo::adopt(repository.site(), repository.id(), cluster, newest.max(above)).await?;
     let repository = repository.list().await?;
     if let Some(lost) = repository.lost().first() {
         return Err(lost.error());

@@ -10,6 +10,7 @@ mod storage_system;
 pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
+pub use adopt::UnfencedSite;
 pub(crate) use open::Repositories;
 pub use open::{OpenError, OpenRepository};
 pub use read_keys::ReadKey;

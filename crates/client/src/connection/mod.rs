@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use runtime::{Clock, Seed, Tasks};
-use wire::Endpoint;
+use wire::{Endpoint, v1};
 
 use crate::connection::placement::PlacementTable;
 use crate::connection::router::{Limits, Router};
@@ -22,6 +22,8 @@ pub struct Options {
     pub endpoints: Vec<Endpoint>,
     /// How long to retry an RPC. It should outlast a leader election and a node restart.
     pub retry_timeout: Duration,
+    /// Shortens `retry_timeout` once a node has reported that the quorum is lost, for callers that a person waits for.
+    pub no_quorum_timeout: Option<Duration>,
     /// The time source.
     pub clock: Clock,
     /// The source of randomness for backoff jitter and request IDs.
@@ -33,7 +35,14 @@ pub struct Options {
 impl Options {
     /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
     pub fn new(endpoints: Vec<Endpoint>, tasks: Tasks) -> Self {
-        Self { endpoints, retry_timeout: Duration::from_secs(30), clock: Clock::real(), seed: Seed::from_os(), tasks }
+        Self {
+            endpoints,
+            retry_timeout: Duration::from_secs(30),
+            no_quorum_timeout: None,
+            clock: Clock::real(),
+            seed: Seed::from_os(),
+            tasks,
+        }
     }
 }
 
@@ -58,8 +67,10 @@ impl Client {
     /// # Errors
     /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
     pub async fn connect(options: Options) -> Result<Self, ClientError> {
-        let Options { endpoints, retry_timeout, clock, seed, tasks } = options;
-        let router = Router::new(endpoints, Limits::with_retry_timeout(retry_timeout), clock.clone(), seed);
+        let Options { endpoints, retry_timeout, no_quorum_timeout, clock, seed, tasks } = options;
+        let no_quorum_timeout = no_quorum_timeout.unwrap_or(retry_timeout);
+        let limits = Limits { no_quorum_timeout, ..Limits::with_retry_timeout(retry_timeout) };
+        let router = Router::new(endpoints, limits, clock.clone(), seed);
         router.connect_nearest().await?;
         let shared = Shared { router, placement: PlacementTable::default(), attachment: OnceLock::new(), clock, tasks };
         Ok(Self { shared: Arc::new(shared) })
@@ -68,6 +79,12 @@ impl Client {
     /// Lets the client fail over to these nodes too, given as `host:port`. Has no effect on a client of a Unix socket.
     pub fn add_addresses(&self, addresses: &[String]) {
         self.router().add_addresses(addresses);
+    }
+
+    /// Returns the addresses of all nodes. Needs no quorum.
+    pub async fn node_addresses(&self) -> Result<v1::ListAddressesResponse, ClientError> {
+        let send = |to: wire::Connection| async move { to.cluster().list_addresses(v1::ListAddressesRequest {}).await };
+        self.router().call("list the addresses of the nodes", send).await
     }
 
     pub(crate) fn router(&self) -> &Router {

@@ -61,6 +61,8 @@ pub enum TimeoutClass {
 pub struct Limits {
     /// The total time to keep retrying.
     pub retry_timeout: Duration,
+    /// The time to keep retrying after a node has reported that the quorum is lost.
+    pub no_quorum_timeout: Duration,
     /// [`TimeoutClass::Call`].
     pub call: Duration,
     /// [`TimeoutClass::Transfer`].
@@ -72,7 +74,7 @@ pub struct Limits {
 impl Limits {
     /// Returns the default per-attempt timeouts with the given retry timeout.
     pub const fn with_retry_timeout(retry_timeout: Duration) -> Self {
-        Self { retry_timeout, call: CALL_MAX, transfer: TRANSFER_MAX, long: LONG_MAX }
+        Self { retry_timeout, no_quorum_timeout: retry_timeout, call: CALL_MAX, transfer: TRANSFER_MAX, long: LONG_MAX }
     }
 
     const fn of(&self, class: TimeoutClass) -> Duration {
@@ -457,6 +459,10 @@ impl Retries<'_> {
             self.deadline = self.router.clock.now() + self.router.limits.retry_timeout;
             return Ok(());
         }
+        if error.code() == wire::code::QUORUM_LOST {
+            let limit = self.router.clock.now().checked_add(self.router.limits.no_quorum_timeout);
+            self.deadline = self.deadline.min(limit.unwrap_or(self.deadline));
+        }
         let has_others = (self.number as usize + 1) < self.router.endpoints().len();
         let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }
@@ -500,6 +506,7 @@ mod tests {
 
     const LIMITS: Limits = Limits {
         retry_timeout: Duration::from_secs(10),
+        no_quorum_timeout: Duration::from_secs(10),
         call: Duration::from_millis(100),
         transfer: Duration::from_millis(100),
         long: Duration::from_millis(100),

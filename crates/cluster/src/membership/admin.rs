@@ -39,6 +39,11 @@ impl NodeAdmin<'_> {
     /// The node does not exist, or the change would lose data or quorum.
     pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<(), ClusterError> {
         let cluster = self.inspect().await?;
+        if cluster.states.of(self.node).fenced {
+            let reason = format!("node {} was fenced by --force-new-cluster", cluster.node.name);
+            let advice = "it is removed once the files with lost blocks are healed or deleted; see docs/runbooks.md";
+            return Err(refusal("fenced", format!("{reason}: {advice}")));
+        }
         let resource = format!("{}: {mode}", cluster.node.name);
         let mut accept_loss = BTreeSet::new();
         if mode.is_leaving() {

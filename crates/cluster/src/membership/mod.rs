@@ -7,6 +7,7 @@
 mod admin;
 mod controller;
 mod detector;
+mod force;
 mod node_state;
 mod plan;
 mod revocations;
@@ -16,6 +17,7 @@ mod voters;
 pub use admin::{NodeAdmin, drain_progress};
 pub use controller::MembershipController;
 pub use detector::FailureDetector;
+pub use force::{continue_alone, running_nodes};
 pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use placement::Disposition;
 pub use revocations::RevocationSync;

@@ -20,6 +20,8 @@ pub struct NodeState {
     pub mode: Mode,
     /// Set by the failure detector.
     pub health: Health,
+    /// Whether a new cluster was forced without the node. No node talks to it, although it is still registered.
+    pub fenced: bool,
     /// Volumes that are being emptied for removal.
     pub retiring: BTreeSet<VolumeId>,
     /// Volumes that have been failing for longer than the down timeout, as reported by the node itself.

@@ -24,13 +24,18 @@ use crate::ClusterError;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node is offline after this long without a heartbeat, counted from startup if there has been none.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A node is lost once its heartbeats have failed for this long.
+const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// Each node's last heartbeat. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     clock: Clock,
-    started: Instant,
+    started: Arc<RwLock<Instant>>,
     last_seen: Arc<RwLock<BTreeMap<NodeId, Seen>>>,
+    /// When a heartbeat first failed, for the nodes that have not been heard from since. Unlike silence, a failure
+    /// cannot be due to this process being paused, or to a node having just joined.
+    failing_since: Arc<RwLock<BTreeMap<NodeId, Instant>>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +48,17 @@ struct Seen {
 impl Liveness {
     /// Creates a detector that considers all nodes alive for one timeout.
     pub fn new(clock: Clock) -> Self {
-        Self { started: clock.now(), clock, last_seen: Arc::default() }
+        Self {
+            started: Arc::new(RwLock::new(clock.now())),
+            clock,
+            last_seen: Arc::default(),
+            failing_since: Arc::default(),
+        }
+    }
+
+    /// Considers all nodes alive for another timeout, after a startup that may have taken minutes.
+    pub fn restart_grace_period(&self) {
+        *self.started.write() = self.clock.now();
     }
 
     /// Records a heartbeat from `node`.
@@ -51,6 +66,21 @@ impl Liveness {
         let unreachable = response.unreachable.into_iter().map(NodeId).collect();
         let seen = Seen { at: self.clock.now(), unreachable, is_data_dir_full: response.data_dir_full };
         self.last_seen.write().insert(node, seen);
+        self.record_contact(node);
+    }
+
+    /// Records that `node` is running.
+    pub fn record_contact(&self, node: NodeId) {
+        self.failing_since.write().remove(&node);
+    }
+
+    fn record_failure(&self, node: NodeId) {
+        self.failing_since.write().entry(node).or_insert_with(|| self.clock.now());
+    }
+
+    /// Returns whether the heartbeats to `node` have failed for longer than a restart takes.
+    pub(super) fn is_lost(&self, node: NodeId) -> bool {
+        self.failing_since.read().get(&node).is_some_and(|since| self.clock.now() - *since >= LOST_AFTER)
     }
 
     /// Returns whether `node` has recently reported free space in its data directory.
@@ -60,7 +90,7 @@ impl Liveness {
 
     /// Returns whether `node` has responded recently.
     pub fn is_alive(&self, node: NodeId) -> bool {
-        self.is_recent(self.last_seen.read().get(&node).map_or(self.started, |seen| seen.at))
+        self.is_recent(self.last_seen.read().get(&node).map_or_else(|| *self.started.read(), |seen| seen.at))
     }
 
     /// Returns the nodes that have responded before, but have missed their latest heartbeat.
@@ -127,7 +157,7 @@ async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
     match result {
         Ok(Ok(response)) => peers.liveness.record_heartbeat(peer.id, response.into_inner()),
         Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_removed(),
-        Ok(Err(_)) | Err(_) => {}
+        Ok(Err(_)) | Err(_) => peers.liveness.record_failure(peer.id),
     }
 }
 

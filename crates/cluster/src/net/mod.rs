@@ -14,3 +14,4 @@ pub use registry::Registry;
 pub use survey::{LocalStatus, Survey};
 pub(crate) use survey::{node_id, reliable_volumes, working_volumes};
 pub use transport::PeerTransport;
+pub(crate) use transport::is_from_peer;

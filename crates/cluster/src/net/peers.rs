@@ -83,7 +83,7 @@ impl Peers {
 
     /// Returns whether `node` is this node or has responded recently.
     pub fn is_online(&self, node: NodeId) -> bool {
-        node == self.node || self.liveness.is_alive(node)
+        node == self.node || (self.liveness.is_alive(node) && !self.registry.is_fenced(node))
     }
 
     /// Returns the registered nodes that have not responded recently.
@@ -109,7 +109,16 @@ impl Peers {
     /// Returns the channel to a node, preferring the address that it last announced.
     pub fn channel(&self, node: &Node, traffic: Traffic) -> Result<Connection, ConnectError> {
         let known = self.registry.node(node.id);
-        self.channels.get(node.id, &known.as_ref().unwrap_or(node).address, traffic)
+        self.channel_at(node.id, &known.as_ref().unwrap_or(node).address, traffic)
+    }
+
+    /// Returns the channel to a node at `address`, unless the node is fenced: it may be running with another history.
+    pub(super) fn channel_at(&self, node: NodeId, address: &str, traffic: Traffic) -> Result<Connection, ConnectError> {
+        if self.registry.is_fenced(node) {
+            let reason = format!("node {node} was fenced by --force-new-cluster");
+            return Err(ConnectError::Unreachable { address: address.to_owned(), reason });
+        }
+        self.channels.get(node, address, traffic)
     }
 
     /// Returns the channel to a registered node.
@@ -118,7 +127,7 @@ impl Peers {
     /// The node is unknown or its address is invalid.
     pub fn connect(&self, node: NodeId, traffic: Traffic) -> Result<Connection, ClusterError> {
         let known = self.registry.node(node).ok_or(OperationError::NoNode { node })?;
-        Ok(self.channels.get(node, &known.address, traffic)?)
+        Ok(self.channel_at(node, &known.address, traffic)?)
     }
 
     /// Awaits an RPC to `node` and returns its response.

@@ -5,7 +5,7 @@
 //! announce their address to each other directly. An announced address overrides the registered one until the
 //! registered address changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use auth::{KnownKey, Membership};
@@ -13,6 +13,7 @@ use namespace::View;
 use parking_lot::RwLock;
 use types::{Node, NodeId};
 
+use crate::membership::NodeStates;
 use crate::{ClusterError, ReplicatedState};
 
 /// The registered nodes, as last read from the local state. Clones share the cache.
@@ -25,6 +26,8 @@ pub struct Registry {
 struct Cache {
     nodes: BTreeMap<NodeId, Node>,
     announced: BTreeMap<NodeId, Announced>,
+    /// Only grows, because a fenced node stays a Raft learner for a moment after its records are deleted.
+    fenced: BTreeSet<NodeId>,
     /// The highest node ID ever assigned.
     last_id: u64,
     /// Whether a peer has reported that this node was removed.
@@ -42,10 +45,22 @@ struct Announced {
 impl Registry {
     /// Reloads the nodes from the locally applied state.
     pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
-        let read = |view: View| view.nodes().map(|nodes| (nodes, view.last_node_id()));
-        let (nodes, last_id) = state.read_local(read).await?;
-        self.replace(nodes, last_id);
+        let registry = self.clone();
+        state.read_local(move |view| registry.load(&view)).await
+    }
+
+    /// Reloads the nodes from a view.
+    pub fn load(&self, view: &View) -> Result<(), ClusterError> {
+        let nodes = view.nodes()?;
+        let states = NodeStates::read(view)?;
+        self.known.write().fenced.extend(nodes.iter().map(|node| node.id).filter(|node| states.of(*node).fenced));
+        self.replace(nodes, view.last_node_id());
         Ok(())
+    }
+
+    /// Returns whether a new cluster was forced without a node (docs/protocols.md#forced-new-cluster).
+    pub fn is_fenced(&self, id: NodeId) -> bool {
+        self.known.read().fenced.contains(&id)
     }
 
     fn replace(&self, nodes: Vec<Node>, last_id: NodeId) {
@@ -113,6 +128,7 @@ impl Membership for Registry {
     fn key_of(&self, id: NodeId) -> KnownKey {
         let known = self.known.read();
         match known.nodes.get(&id) {
+            Some(_) if known.fenced.contains(&id) => KnownKey::Removed,
             Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
             None if id.0 > known.last_id => KnownKey::Pending,
             None => KnownKey::Removed,

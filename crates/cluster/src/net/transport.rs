@@ -1,7 +1,6 @@
 //! The Raft transport over the gRPC `Raft` service.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use types::NodeId;
 use wire::data::Method as _;
 use wire::{RequestId, peer};
 
-use super::{Channels, Registry, Traffic};
+use super::{Peers, Traffic};
 
 /// The only Raft group so far.
 const GROUP: u32 = 0;
@@ -27,8 +26,7 @@ const GROUP: u32 = 0;
 pub struct PeerTransport {
     node: NodeId,
     clock: Clock,
-    channels: Arc<Channels>,
-    registry: Registry,
+    peers: Peers,
 }
 
 impl PeerTransport {
@@ -43,7 +41,7 @@ impl PeerTransport {
         let unreachable =
             |reason: String| TransportError::Unreachable { node: to, address: address.to_owned(), reason };
         let connection =
-            self.channels.get(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
+            self.peers.channel_at(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
         let message =
             peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
         let exchange = match kind {
@@ -75,10 +73,14 @@ impl Transport for PeerTransport {
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         async move {
-            let registered = self.registry.node(to).map(|node| node.address);
+            let registered = self.peers.registry.node(to).map(|node| node.address);
             self.exchange(to, registered.as_deref().unwrap_or(address), kind, message, deadline).await
         }
         .boxed()
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.peers.liveness.is_lost(node)
     }
 
     fn request_name(&self) -> Option<String> {
@@ -110,7 +112,7 @@ fn never_connected(status: &Status) -> bool {
 
 /// Returns whether the status came from the peer, which always attaches details unless its authorizer rejects the
 /// request.
-fn is_from_peer(status: &Status) -> bool {
+pub fn is_from_peer(status: &Status) -> bool {
     !status.details().is_empty()
         || matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated)
 }

@@ -161,7 +161,7 @@ impl LogStore {
         self.shared.table.read().index_with_bytes_behind(bytes)
     }
 
-    fn vote(&self) -> Option<Vote> {
+    pub fn vote(&self) -> Option<Vote> {
         *self.shared.vote.read()
     }
 

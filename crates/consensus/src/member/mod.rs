@@ -1,6 +1,7 @@
 //! The running member, which connects all other parts of the crate.
 
 mod erased;
+mod force;
 mod handle;
 mod monitor;
 mod purge;
@@ -10,7 +11,7 @@ pub(crate) mod start;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,9 +109,22 @@ impl LocalMember {
     pub fn timeout_error(&self) -> ConsensusError {
         let waited = self.options.timing.request_deadline;
         match self.status().leader {
+            _ if self.is_quorum_lost() => ConsensusError::NoQuorum,
             Some(_) => ConsensusError::Stalled { waited },
             None => ConsensusError::NoLeader { waited },
         }
+    }
+
+    /// Returns whether half of the voters or more have long been unreachable, and no other node is known to lead.
+    pub fn is_quorum_lost(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_lost = |node: &u64| self.transport.is_lost(NodeId(*node));
+        let has_leader = metrics.current_leader.is_some_and(|leader| leader != metrics.id && !is_lost(&leader));
+        let lacks_majority = |voters: &BTreeSet<u64>| {
+            !voters.is_empty() && 2 * voters.iter().filter(|voter| is_lost(voter)).count() >= voters.len()
+        };
+        !has_leader && metrics.membership_config.membership().get_joint_config().iter().any(lacks_majority)
     }
 
     pub async fn transfer_leadership(&self, deadline: Duration) -> Result<(), ConsensusError> {

@@ -17,6 +17,8 @@ use crate::{ConsensusError, MessageKind, TransportError};
 
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often a request that waits for a leader checks whether the quorum is lost.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a former leader has to answer a request that cannot be retried.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
@@ -121,6 +123,9 @@ impl LocalMember {
         let deadline = self.clock.now() + waited;
         let mut attempts = Attempts::new(retry);
         loop {
+            if self.is_quorum_lost() {
+                return Err(self.failure(attempts.last, waited));
+            }
             // Boxed to keep the futures of all proposals and reads small.
             match Box::pin(self.attempt(request, retry, deadline)).await {
                 Ok(response) => return Ok(response),
@@ -246,7 +251,7 @@ impl LocalMember {
     /// Waits for a leader change, or for [`RETRY_DELAY`] if a leader is known.
     async fn wait_for_leader(&self, deadline: Instant) -> Result<(), ConsensusError> {
         let started = *self.leader.borrow();
-        let limit = if started.is_some() { RETRY_DELAY } else { self.remaining(deadline) };
+        let limit = if started.is_some() { RETRY_DELAY } else { self.remaining(deadline).min(QUORUM_CHECK_INTERVAL) };
         // The caller retries whether or not this times out.
         let _ = self.clock.timeout(limit, self.leader_changed(started)).await;
         self.check_running()
@@ -275,6 +280,9 @@ impl LocalMember {
     /// Converts a rejection to the public error.
     pub fn failure(&self, rejection: Rejection, waited: Duration) -> ConsensusError {
         match rejection {
+            Rejection::NotLeader { .. } | Rejection::Unreachable | Rejection::Stalled if self.is_quorum_lost() => {
+                ConsensusError::NoQuorum
+            }
             Rejection::NotLeader { .. } | Rejection::Unreachable => ConsensusError::NoLeader { waited },
             Rejection::OutcomeUnknown => ConsensusError::OutcomeUnknown,
             Rejection::Stalled => ConsensusError::Stalled { waited },

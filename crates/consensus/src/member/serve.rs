@@ -11,6 +11,7 @@ use crate::ConsensusError;
 use crate::apply::snapshot_of;
 use crate::error::stopped;
 use crate::member::LocalMember;
+use crate::member::force::generation;
 use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode};
 use crate::net::message::{Message, Part, Response, decode_message, encode_response};
 use crate::raft::payload::EncodedRequests;
@@ -21,7 +22,9 @@ use crate::state::Manifest;
 impl LocalMember {
     /// Handles one message and returns the encoded response.
     pub async fn serve(&self, message: Bytes) -> Result<Bytes, ConsensusError> {
-        let response = match decode_message(self.options.node, &message)? {
+        let message = decode_message(self.options.node, &message)?;
+        self.check_generation(&message)?;
+        let response = match message {
             Message::Append(request) => {
                 Response::Append(self.raft.append_entries(request).await.map_err(core_stopped)?)
             }
@@ -48,6 +51,21 @@ impl LocalMember {
             Message::ProposeAll(parts) => self.propose_all(parts).await?,
         };
         Ok(encode_response(&response))
+    }
+
+    /// Rejects a leader or candidate of a replaced group before Raft sees it. Raft would answer with the current term,
+    /// which the sender could then exceed (docs/protocols.md#forced-new-cluster).
+    fn check_generation(&self, message: &Message) -> Result<(), ConsensusError> {
+        let vote = match message {
+            Message::Append(request) => &request.vote,
+            Message::Vote(request) | Message::PreVote(request) => &request.vote,
+            Message::Offer { vote, .. } | Message::Install { vote, .. } => vote,
+            _ => return Ok(()),
+        };
+        if generation(vote) < generation(&self.raft.metrics().borrow_watched().vote) {
+            return Err(ConsensusError::Superseded);
+        }
+        Ok(())
     }
 
     async fn propose_for(&self, count: usize, bytes: Bytes) -> Result<Response, ConsensusError> {

@@ -72,29 +72,53 @@ pub fn create(options: &Options, files: &Files) -> Result<(), ConsensusError> {
 /// # Errors
 /// The log or state store is corrupt, missing, or belongs to another node.
 pub async fn start(options: Options, context: Context) -> Result<Handle, ConsensusError> {
-    start_with_flush(options, context, |store| Arc::new(move || store.flush())).await
+    Stopped::open(options, context).await?.start().await
 }
 
-/// Like [`start`], with an injectable state store flush.
-pub(crate) async fn start_with_flush(
-    options: Options,
+/// A member that has replayed its log, but takes no part in the protocol yet.
+pub struct Stopped {
+    pub(super) options: Options,
+    pub(super) log: LogStore,
+    pub(super) machine: StateMachine,
+    config: Arc<Config>,
     context: Context,
+    cache: SnapshotCache,
+    applying: BusyTimer,
+}
+
+impl Stopped {
+    /// Performs the first half of [`start`].
+    pub async fn open(options: Options, context: Context) -> Result<Self, ConsensusError> {
+        let config = Arc::new(config(&options)?);
+        let context = Context { tasks: context.tasks.child("consensus"), ..context };
+        let log_config = options.clone();
+        let log_context = context.clone();
+        let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
+        let metrics = Metrics::new(&context.metrics);
+        let cache = SnapshotCache::new(context.clock.clone());
+        let applying = BusyTimer::default();
+        let mut machine = StateMachine::new(store, cache.clone(), context.clock.clone(), metrics, applying.clone())?;
+        apply_committed(&log, &mut machine).await?;
+        Ok(Self { options, log, machine, config, context, cache, applying })
+    }
+
+    /// Joins the protocol.
+    pub async fn start(self) -> Result<Handle, ConsensusError> {
+        start_with_flush(self, |store| Arc::new(move || store.flush())).await
+    }
+}
+
+/// Like [`Stopped::start`], with an injectable state store flush.
+pub(crate) async fn start_with_flush(
+    member: Stopped,
     flush: impl FnOnce(StateStore) -> Flush,
 ) -> Result<Handle, ConsensusError> {
-    let config = Arc::new(config(&options)?);
-    let context = Context { tasks: context.tasks.child("consensus"), ..context };
-    let log_config = options.clone();
-    let log_context = context.clone();
-    let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
-    let Context { tasks, clock, files, metrics, transport } = context;
-    let metrics = Metrics::new(&metrics);
+    let Stopped { options, log, machine, config, context, cache, applying } = member;
+    let Context { tasks, clock, files, transport, .. } = context;
+    let store = machine.store.clone();
+    let metrics = machine.metrics.clone();
     let Options { node, timing, retention, .. } = options;
     let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
-    let cache = SnapshotCache::new(clock.clone());
-    let applying = BusyTimer::default();
-    let mut machine =
-        StateMachine::new(store.clone(), cache.clone(), clock.clone(), metrics.clone(), applying.clone())?;
-    apply_committed(&log, &mut machine).await?;
     let applied_end = machine.applied_end.subscribe();
     let (read_requested, read_requests) = watch::channel(());
     let network = Network::new(&transport, timing, &clock, &metrics, read_requests, &lagging);

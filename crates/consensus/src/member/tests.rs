@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use types::{NodeId, Operation, Request};
 
 use crate::member::purge::Flush;
-use crate::member::start::{create, start_with_flush};
+use crate::member::start::{Stopped, create, start_with_flush};
 use crate::net::NoPeers;
 use crate::net::message::{Message, Response, decode_message, decode_response, encode_message, encode_response};
 use crate::raft::AppendResponse;
@@ -81,7 +81,7 @@ impl SingleMember {
         let metrics = Metrics::new();
         create(&options, &files).unwrap();
         let context = Context { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
-        let handle = start_with_flush(options, context, flush).await.unwrap();
+        let handle = start_with_flush(Stopped::open(options, context).await.unwrap(), flush).await.unwrap();
         handle.initialize().await.unwrap();
         Self { handle, tasks, metrics, _dir: dir }
     }

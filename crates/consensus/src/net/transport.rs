@@ -27,6 +27,12 @@ pub trait Transport: Send + Sync + 'static {
     fn request_name(&self) -> Option<String> {
         None
     }
+
+    /// Returns whether a node has been unreachable for much longer than an election or a restart takes. Requests fail at
+    /// once while that is true of half of the voters.
+    fn is_lost(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 /// The traffic class of a message, so that a transport can use a separate channel for each.

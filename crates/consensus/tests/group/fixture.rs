@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{Batching, ConsensusError, Context, Handle, Options, RequestResult, Retention, Timing};
+use consensus::{Batching, ConsensusError, Context, Handle, Options, RequestResult, Retention, Stopped, Timing};
 use namespace::View;
 use runtime::{Clock, EntryKind, FileError, Files, Metrics, Tasks};
 use tempfile::TempDir;
@@ -78,6 +78,17 @@ impl Default for Setup {
 impl Node {
     /// Starts a member from an existing directory.
     pub async fn start_in(net: &Net, id: u64, dir: TempDir, setup: &Setup) -> Result<Self, ConsensusError> {
+        Self::start_prepared(net, id, dir, setup, async |_| ()).await
+    }
+
+    /// Like [`Self::start_in`], but calls `prepare` before the member joins the protocol.
+    pub async fn start_prepared(
+        net: &Net,
+        id: u64,
+        dir: TempDir,
+        setup: &Setup,
+        prepare: impl AsyncFnOnce(&mut Stopped),
+    ) -> Result<Self, ConsensusError> {
         let id = NodeId(id);
         let tasks = Tasks::new("test");
         let clock = setup.clock.clone();
@@ -97,7 +108,9 @@ impl Node {
             Arc::new(MemberTransport { from: id, net: net.clone(), clock: clock.clone(), tasks: Tasks::new("wire") });
         let files = setup.files.clone();
         let context = Context { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
-        let handle = consensus::start(options, context).await?;
+        let mut member = Stopped::open(options, context).await?;
+        prepare(&mut member).await;
+        let handle = member.start().await?;
         net.join(id, handle.clone());
         let guard = StopGuard { net: net.clone(), id, tasks: tasks.clone() };
         Ok(Self { id, handle, tasks, metrics, dir, guard })

@@ -5,6 +5,7 @@
 mod clock_jumps;
 mod disks;
 mod fixture;
+mod forcing;
 mod forwarding;
 mod lagging;
 mod leader_transfer;

@@ -83,7 +83,9 @@ pub enum JobError {
 impl From<Failure> for JobError {
     fn from(failure: Failure) -> Self {
         // A site that is unavailable has been retried already.
-        if failure.kind == ErrorKind::Unavailable && failure.code == "consensus" {
+        if failure.kind == ErrorKind::Unavailable
+            && ["consensus", wire::code::QUORUM_LOST].contains(&failure.code.as_str())
+        {
             return Self::Interrupted(failure.message);
         }
         Self::Failed(failure)

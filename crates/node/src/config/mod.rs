@@ -6,6 +6,7 @@
 mod error;
 mod validate;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -74,6 +75,9 @@ pub struct NetworkConfig {
     /// wildcard address.
     #[serde(default)]
     pub advertise: String,
+    /// The `host:port` of other nodes, by name. Needed only after all addresses have changed at once.
+    #[serde(default)]
+    pub peers: BTreeMap<String, String>,
     /// The lifetime of the node's certificate in seconds. It is renewed halfway.
     #[serde(default = "certificate_seconds")]
     pub certificate_seconds: u32,

@@ -134,12 +134,17 @@ fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
     }
 }
 
-fn check_network(config: &Config) -> Result<(), InvalidValue> {
-    let advertise = &config.network.advertise;
-    let is_address = advertise.rsplit_once(':').is_some_and(|(host, port)| {
+fn check_address(key: &'static str, address: &str) -> Result<(), InvalidValue> {
+    let is_address = address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    require(is_address, "network.advertise", || format!("{advertise:?} is not host:port"))?;
+    require(is_address, key, || format!("{address:?} is not host:port"))
+}
+
+fn check_network(config: &Config) -> Result<(), InvalidValue> {
+    let advertise = &config.network.advertise;
+    check_address("network.advertise", advertise)?;
+    config.network.peers.values().try_for_each(|address| check_address("network.peers", address))?;
     let reachable = !advertise.starts_with("0.0.0.0:") && !advertise.starts_with("[::]:");
     require(reachable, "network.advertise", || format!("{advertise:?} is a wildcard address that peers cannot reach"))?;
     require_in(CERTIFICATE_SECONDS, "network.certificate_seconds", config.network.certificate_seconds)?;

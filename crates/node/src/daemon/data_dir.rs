@@ -37,6 +37,11 @@ impl DataDir {
         self.path.join("raft.marker")
     }
 
+    /// Returns the marker file that keeps `--force-new-cluster` from taking effect twice.
+    pub fn force_marker(&self) -> PathBuf {
+        self.path.join("forced.marker")
+    }
+
     /// Returns the keystore directory.
     pub fn keystore(&self) -> PathBuf {
         self.path.join("keystore")

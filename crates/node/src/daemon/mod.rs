@@ -28,6 +28,8 @@ pub use self::requests::RequestTracker;
 pub struct Daemon {
     pub platform: Platform,
     pub config: Config,
+    /// Whether `--force-new-cluster` was given.
+    pub force_new_cluster: bool,
     pub dir: DataDir,
     /// The queue of the task that changes the identity file.
     pub commands: mpsc::Sender<Command>,
@@ -77,13 +79,20 @@ impl Stage {
 
 impl Daemon {
     /// Creates a daemon in the starting stage.
-    pub fn new(platform: Platform, config: Config, dir: DataDir, commands: mpsc::Sender<Command>) -> Self {
+    pub fn new(
+        platform: Platform,
+        config: Config,
+        force_new_cluster: bool,
+        dir: DataDir,
+        commands: mpsc::Sender<Command>,
+    ) -> Self {
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let requests = RequestTracker::new(&platform.metrics, &platform.seed);
         let listeners = platform.tasks.child("listeners");
         Self {
             platform,
             config,
+            force_new_cluster,
             dir,
             commands,
             requests,
@@ -126,7 +135,7 @@ impl Daemon {
     /// Rejects all further requests, because the node has been removed from its cluster.
     pub fn set_removed(&self, identity: &auth::Identity) {
         let message = format!(
-            "{identity} has been removed: to reuse this machine, stop holdfastd, empty {} and the volumes, and join again",
+            "{identity} has been removed, or fenced by --force-new-cluster: to reuse this machine, stop holdfastd, empty {} and the volumes, and join again",
             self.dir.path().display()
         );
         tracing::error!("{message}");

@@ -20,6 +20,7 @@ use runtime::OnError;
 use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
+use super::force::SiteFencer;
 use crate::backups::{BackupHost, BackupLauncher};
 use crate::config::mebibytes;
 use crate::daemon::Member;
@@ -34,6 +35,7 @@ const READ_KEY_GRACE_TICKS: u32 = 10;
 pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
+    runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
     let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));

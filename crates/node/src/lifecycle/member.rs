@@ -13,13 +13,13 @@ use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
-use consensus::{Context, Options, Retention};
+use consensus::{Context, Options, Retention, Stopped};
 use parking_lot::Mutex;
 use runtime::{OnError, blocking};
 use tokio::net::TcpListener;
 use types::NodeId;
 
-use super::{background, certificate, file_access};
+use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
@@ -47,12 +47,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let clock_tracker = open_clock_tracker(daemon).await;
 
     let channels = Arc::new(channels(&identity, &keys));
-    let registry = Registry::default();
-    let transport = Arc::new(PeerTransport::new(node, clock.clone(), Arc::clone(&channels), registry.clone()));
-    let state = start_raft(daemon, node, transport).await?;
-    registry.refresh(&state).await?;
+    let peers = Peers::new(node, channels, Registry::default(), clock.clone());
+    let state = start_raft(daemon, node, &peers).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
-    let peers = Peers::new(node, channels, registry, clock.clone());
 
     let background = tasks.child("background");
     let secrets = Arc::new(backup::sites::Secrets::new(Arc::new(state.clone()), keys.keystore.clone(), clock.clone()));
@@ -120,14 +117,28 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     }))
 }
 
-async fn start_raft(
-    daemon: &Daemon,
-    node: NodeId,
-    transport: Arc<PeerTransport>,
-) -> Result<ReplicatedState, NodeError> {
+async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
+    let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
-    Ok(ReplicatedState::new(node, consensus::start(raft_options(daemon, node), context).await?, clock))
+    let mut raft = Stopped::open(raft_options(daemon, node), context).await?;
+    peers.registry.load(&raft.view()?)?;
+    use_configured_addresses(daemon, peers);
+    Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
+    peers.liveness.restart_grace_period();
+    Ok(ReplicatedState::new(node, raft.start().await?, clock))
+}
+
+/// Treats `network.peers` like announcements, which the nodes' own replace.
+fn use_configured_addresses(daemon: &Daemon, peers: &Peers) {
+    let nodes = peers.registry.nodes();
+    for (name, address) in &daemon.config.network.peers {
+        match nodes.iter().find(|node| node.name == *name) {
+            Some(node) if node.name == daemon.config.name => {}
+            Some(node) => peers.registry.announce(node.id, address),
+            None => tracing::warn!(name, "ignoring an entry of network.peers: no node has that name"),
+        }
+    }
 }
 
 /// Publishes the member to the RPC handlers, serves the TLS port, and starts the background tasks.

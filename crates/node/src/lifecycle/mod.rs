@@ -6,6 +6,7 @@ pub mod candidate;
 mod certificate;
 mod commands;
 mod file_access;
+mod force;
 mod join;
 mod member;
 mod readiness;

@@ -25,7 +25,7 @@ const OPEN_FILES: u64 = 4096;
 const OPEN_FILES_PER_VOLUME: u64 = 512;
 
 /// Runs a node until SIGTERM or SIGINT.
-pub fn run(config: &Path) -> Result<(), NodeError> {
+pub fn run(config: &Path, force_new_cluster: bool) -> Result<(), NodeError> {
     let platform = Platform::real();
     let config = Config::read(&platform.files, config)?;
     runtime::telemetry::init(&config.telemetry())?;
@@ -34,7 +34,7 @@ pub fn run(config: &Path) -> Result<(), NodeError> {
         .enable_all()
         .build()
         .map_err(|source| NodeError::Runtime { source })?;
-    let result = threads.block_on(serve(platform, config));
+    let result = threads.block_on(serve(platform, config, force_new_cluster));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
     threads.shutdown_timeout(THREADS_TIMEOUT);
     result
@@ -52,13 +52,13 @@ fn raise_open_file_limit(config: &Config) {
     }
 }
 
-async fn serve(platform: Platform, config: Config) -> Result<(), NodeError> {
+async fn serve(platform: Platform, config: Config, force_new_cluster: bool) -> Result<(), NodeError> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
     let mut signals = Signals::watch()?;
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
-    let daemon = Arc::new(Daemon::new(platform, config, dir, sender));
+    let daemon = Arc::new(Daemon::new(platform, config, force_new_cluster, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
     daemon.listeners.spawn("admin", OnError::Exit, serving);
     let result = tokio::select! {
@@ -121,6 +121,9 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let file = daemon.identity_file();
     let found = blocking(move || file.read()).await?;
+    if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
+        return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });
+    }
     match found.filter(|identity| identity.state != MembershipState::Joining) {
         None => {
             daemon.set_unjoined();

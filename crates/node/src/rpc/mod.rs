@@ -107,10 +107,10 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
 }
 
-/// Returns the `host:port` of every node, starting with this one.
+/// Returns the `host:port` of every node that is not fenced, starting with this one.
 fn node_addresses(member: &crate::daemon::Member) -> Vec<String> {
-    let others = member.peers.others().into_iter().map(|node| node.address);
-    std::iter::once(member.config.network.advertise.clone()).chain(others).collect()
+    let others = member.peers.others().into_iter().filter(|node| !member.peers.registry.is_fenced(node.id));
+    std::iter::once(member.config.network.advertise.clone()).chain(others.map(|node| node.address)).collect()
 }
 
 /// Rejects an invalid setting of a policy, schedule, export or user.

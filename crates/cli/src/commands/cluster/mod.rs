@@ -113,6 +113,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Status { wait, check } => {
             let client = invocation.connect().await?;
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
+            if wait {
+                invocation.update_context(&client).await;
+            }
             show_status(&status, invocation)?;
             if check && status.health() != v1::ClusterHealth::Healthy {
                 return Err(CliError::Unhealthy { subjects: format!("cluster ({})", status.health_name()) });
@@ -199,8 +202,6 @@ async fn wait_until_ready(client: &Client) -> Result<v1::ClusterStatus, CliError
 }
 
 fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Result<(), CliError> {
-    let addresses: Vec<_> = status.nodes.iter().filter_map(|node| Some(node.node.as_ref()?.address.clone())).collect();
-    invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
     if invocation.output.format() == Format::Json {
         return invocation.output.result("", &value(status));
     }

@@ -119,8 +119,8 @@ async fn discover_nodes(client: &Client, context: &ClusterOptions) -> Result<(),
     let (cluster, addresses) = if let Some(export) = client.current_attachment().await? {
         (export.cluster, export.addresses)
     } else {
-        let status = client.status().await?;
-        (status.cluster, status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect())
+        let nodes = client.node_addresses().await?;
+        (nodes.cluster, nodes.addresses)
     };
     client.add_addresses(&addresses);
     // Lets the next mount start while a node is down. The configuration may be read-only.

@@ -9,7 +9,7 @@ use wire::{RpcResult, v1};
 
 use super::fsck;
 use crate::daemon::Command;
-use crate::rpc::{AdminService, is_from_node, principal, too_many};
+use crate::rpc::{AdminService, is_from_node, node_addresses, principal, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
@@ -54,6 +54,12 @@ impl Cluster for AdminService {
     async fn fsck(&self, _: Request<v1::FsckRequest>) -> RpcResult<Self::FsckStream> {
         let member = self.daemon.member()?;
         Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
+    }
+
+    async fn list_addresses(&self, _: Request<v1::ListAddressesRequest>) -> RpcResult<v1::ListAddressesResponse> {
+        let member = self.daemon.member()?;
+        let cluster = member.identity.cluster.to_string();
+        Ok(Response::new(v1::ListAddressesResponse { cluster, addresses: node_addresses(member) }))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {

@@ -17,6 +17,7 @@ impl Liveness for LivenessService {
         let member = self.daemon.member()?;
         let peers = &member.peers;
         peers.registry.announce(caller, &address);
+        peers.liveness.record_contact(caller);
         let unreachable = peers.unreachable().into_iter().map(types::NodeId::get).collect();
         let data_dir_full = member.metadata_space.check_growth().is_err();
         Ok(Response::new(peer::AnnounceResponse { unreachable, data_dir_full }))

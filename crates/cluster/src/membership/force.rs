@@ -1,0 +1,65 @@
+//! What a survivor checks and changes to continue alone (docs/protocols.md#forced-new-cluster).
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use namespace::View;
+use runtime::Clock;
+use types::{Action, Node, NodeId, Operation, PoolOperation};
+use wire::peer;
+
+use super::{Health, Mode, NodeState, NodeStates};
+use crate::ClusterError;
+use crate::net::{Peers, Traffic, is_from_peer};
+
+/// Several rounds, so that a lost packet or a restart does not pass for a lost node.
+const PROBE_ROUNDS: usize = 3;
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the names of the other nodes that respond to this one, which advertises `address`.
+pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<String> {
+    let probe = |node: Node| async move {
+        let mut client = peers.channel(&node, Traffic::Urgent).ok()?.liveness();
+        let request = peer::AnnounceRequest { address: address.to_owned() };
+        let response = clock.timeout(PROBE_TIMEOUT, client.announce(request)).await.ok()?;
+        response.err().is_none_or(|status| is_from_peer(&status)).then_some(node.name)
+    };
+    for _ in 0..PROBE_ROUNDS {
+        let running: Vec<_> = join_all(peers.others().into_iter().map(probe)).await.into_iter().flatten().collect();
+        if !running.is_empty() {
+            return running;
+        }
+        clock.sleep(PROBE_PAUSE).await;
+    }
+    Vec::new()
+}
+
+/// Returns the operations that fence all nodes but `survivor`, and let that accept writes alone. The controllers then
+/// remove the fenced nodes like any other whose data has been given up.
+pub fn continue_alone(view: &View, survivor: NodeId) -> Result<Vec<Operation>, ClusterError> {
+    let states = NodeStates::read(view)?;
+    let mut operations = Vec::new();
+    for node in view.nodes()? {
+        let before = states.of(node.id).clone();
+        if node.id == survivor {
+            let state = NodeState { mode: Mode::InService, health: Health::Up, ..before };
+            operations.push(states.update(node.id, &state).into());
+        } else if !before.fenced {
+            let accept_loss = node.volumes.into_iter().collect();
+            let state = NodeState { fenced: true, mode: Mode::Removing, health: Health::Out, accept_loss, ..before };
+            let resource = format!("{}: fenced by --force-new-cluster", node.name);
+            operations.push(states.update(node.id, &state).audited(Action::SetNodeMode, resource).into());
+        }
+    }
+    for pool in view.pools()? {
+        if pool.replicas_fixed && pool.replicas > 1 {
+            let name = pool.name();
+            let replicas = pool.replicas;
+            tracing::warn!("once nodes have joined, run `holdfast pool set {name} --replicas {replicas}`");
+        }
+        let set = PoolOperation::SetReplicas { pool: pool.id, replicas: 1, fixed: pool.replicas_fixed };
+        operations.push(Operation::Pool(set));
+    }
+    Ok(operations)
+}

@@ -1,0 +1,104 @@
+//! `holdfastd --force-new-cluster` (docs/protocols.md#forced-new-cluster).
+//!
+//! The Raft log is changed first, then a marker file is written. While the marker exists the option is ignored, and a
+//! start without the option removes it. After a crash, Raft's vote shows whether the change had begun.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use backup::sites::{SiteAdmin, UnfencedSite};
+use cluster::ClusterError;
+use cluster::membership::{continue_alone, running_nodes};
+use cluster::net::Peers;
+use consensus::Stopped;
+use control::Task;
+use runtime::{Clock, blocking};
+use types::{NodeId, Principal};
+
+use crate::NodeError;
+use crate::daemon::{Daemon, Member};
+
+const MARKER: &[u8] = b"--force-new-cluster has been used, and is ignored until holdfastd has started without it\n";
+/// Only a survivor's start finds work, so this is merely the delay until another leader takes over.
+const FENCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Forces a new cluster if that was requested or interrupted.
+///
+/// # Errors
+/// Another node is running, or this one is a quorum by itself. Nothing has changed then.
+pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+    let files = daemon.platform.files.clone();
+    let marker = daemon.dir.force_marker();
+    let is_requested = daemon.force_new_cluster;
+    if !raft.is_forcing() {
+        let was_used = {
+            let files = files.clone();
+            let marker = marker.clone();
+            blocking(move || files.exists(&marker)).await?
+        };
+        match (is_requested, was_used) {
+            (false, false) => return Ok(()),
+            (false, true) => return Ok(blocking(move || files.remove(&marker)).await?),
+            (true, true) => {
+                tracing::warn!("ignoring --force-new-cluster, which has already taken effect: remove the option");
+                return Ok(());
+            }
+            (true, false) => check(daemon, raft, peers).await?,
+        }
+    }
+    raft.force_new_group(|view| {
+        let mut operations = continue_alone(view, node)?;
+        operations.extend(view.sites()?.iter().map(UnfencedSite::mark));
+        Ok::<_, ClusterError>(operations)
+    })
+    .await?;
+    peers.registry.load(&raft.view()?)?;
+    blocking(move || files.write_atomic(&marker, MARKER, 0o600)).await?;
+    tracing::warn!("forced a new cluster: all other nodes are fenced; continue with docs/runbooks.md");
+    Ok(())
+}
+
+async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+    if raft.is_only_voter().await? {
+        return Err(NodeError::CannotForce { reason: "this node is the only voter, so it has a quorum".to_owned() });
+    }
+    let running = running_nodes(peers, &daemon.config.network.advertise, &daemon.platform.clock).await;
+    if running.is_empty() {
+        return Ok(());
+    }
+    let advice = "If `holdfast cluster status` shows no leader there and the other voters are lost for good, stop all \
+                  nodes and try again";
+    Err(NodeError::CannotForce { reason: format!("other nodes are running ({}). {advice}", running.join(", ")) })
+}
+
+/// The task that locks the former members out of the backup repositories.
+pub struct SiteFencer {
+    pub member: Arc<Member>,
+}
+
+impl Task for SiteFencer {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let member = &self.member;
+        if member.state.read_local(|view| view.records::<UnfencedSite>()).await?.is_empty() {
+            return Ok(FENCE_INTERVAL);
+        }
+        let sites = member.state.read(|view| view.records::<UnfencedSite>()).await?;
+        if !member.state.consensus.is_leader() {
+            return Ok(FENCE_INTERVAL);
+        }
+        let admin = SiteAdmin {
+            maintainer: member.backups()?.maintainer.clone(),
+            keystore: member.keystore.clone(),
+            keyring: Arc::new(member.keyring.clone()),
+            principal: Principal::Node(member.node()),
+        };
+        for site in sites {
+            if let Err(error) = Box::pin(admin.fence_former_members(site.value)).await {
+                tracing::warn!(%error, "failed to fence the former members at a site; retrying");
+            }
+        }
+        Ok(FENCE_INTERVAL)
+    }
+}

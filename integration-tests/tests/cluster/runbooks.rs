@@ -1,0 +1,223 @@
+//! Runs the commands of docs/runbooks.md, and checks the rule on a forced cluster
+//! (docs/protocols.md#forced-new-cluster).
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+use testkit::cluster::{Cli, Cluster, eventually, wait_for};
+
+use crate::support::files_under;
+
+const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
+const DEADLINE: Duration = Duration::from_mins(2);
+
+/// Returns the code blocks of a runbook, without comments.
+fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
+    let section = RUNBOOKS.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let code = |line: &'static str| line.split(" # ").next().map(str::trim).filter(|line| !line.is_empty());
+    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.lines().skip(1).filter_map(code).collect());
+    blocks.collect::<Vec<_>>().try_into().unwrap()
+}
+
+/// Runs lines in a shell, and returns their output.
+#[track_caller]
+fn shell(cli: &Cli, lines: &[&str]) -> String {
+    let output = cli.other_program("bash").args(["-ec", &lines.join("\n")]).output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{lines:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
+    stdout
+}
+
+/// Appends options to a node's command line, from its next start.
+fn set_options(cluster: &mut Cluster, node: usize, options: &str) {
+    let script = cluster.path(&format!("start-{node}"));
+    fs::write(&script, format!("exec \"$@\" {options}\n")).unwrap();
+    cluster.node(node).run_through(&format!("sh {}", script.display()));
+}
+
+fn stop(cluster: &mut Cluster, nodes: &[usize]) {
+    for node in nodes {
+        cluster.node(*node).terminate(DEADLINE).unwrap();
+    }
+}
+
+fn start(cluster: &mut Cluster, nodes: &[usize]) {
+    nodes.iter().for_each(|node| cluster.node(*node).start().unwrap());
+}
+
+/// Stores a local file of random bytes under the same name in the cluster.
+fn put(cli: &Cli, name: &str) {
+    shell(cli, &[&format!("head -c 100000 /dev/urandom > {name}")]);
+    cli.ok(&format!("fs put {name} /{name}"));
+}
+
+#[track_caller]
+fn assert_stored(cli: &Cli, name: &str) {
+    assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
+}
+
+/// Forms a cluster of the first three nodes.
+fn form(cluster: &Cluster) {
+    cluster.cli(1).ok("cluster init --bootstrap-expect 3");
+    [2, 3].into_iter().for_each(|node| cluster.join(node, 1).unwrap());
+    cluster.wait_until_ready().unwrap();
+}
+
+fn until_healthy(cli: &Cli, names: &[&str]) {
+    let poll = || {
+        let nodes = cli.run_json("node list").rows();
+        let status = cli.run_json("cluster status").rows();
+        let has_nodes = nodes.iter().map(|node| node["name"].as_str().unwrap()).eq(names.iter().copied());
+        let is_healthy = status.iter().any(|status| status["health"] == "healthy");
+        if has_nodes && is_healthy { Ok(()) } else { Err(format!("{status:?}")) }
+    };
+    wait_for("a healthy cluster", DEADLINE, poll).unwrap();
+}
+
+fn until_error(cli: &Cli, message: &str) {
+    let poll = || {
+        let stderr = cli.run("fs ls /").stderr;
+        if stderr.contains(message) { Ok(()) } else { Err(stderr) }
+    };
+    wait_for(message, DEADLINE, poll).unwrap();
+}
+
+/// Destroys the first node's replica of a file.
+fn corrupt_replica(cluster: &Cluster, name: &str) {
+    let content = fs::read(cluster.path(name)).unwrap();
+    for path in files_under(&cluster.path("n1/volume")).into_iter().filter(|path| path.is_file()) {
+        if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {
+            fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
+        }
+    }
+}
+
+#[track_caller]
+fn assert_refused(cluster: &mut Cluster, node: usize, reason: &str) {
+    assert_eq!(cluster.node(node).start_another().unwrap().code(), Some(64));
+    let log = cluster.node(node).log_tail();
+    assert!(log.contains("nothing has changed") && log.contains(reason), "{log}");
+}
+
+#[test]
+fn survivor_continues_alone_and_fences_the_former_members() {
+    let [force, heal, join, check] = blocks("Lost quorum");
+    let option = force[0].strip_prefix("holdfastd --config node.toml ").unwrap();
+    let mut cluster = Cluster::start(5).unwrap();
+    form(&cluster);
+    let survivor = cluster.cli(1);
+    let context = cluster.cli_without_cluster().clone();
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    survivor.add_site("file://DIR/bucket");
+    ["intact", "damaged"].into_iter().for_each(|name| put(&survivor, name));
+    survivor.all_ok(&["policy create daily --site cloud /", "backup run daily"]);
+    until_healthy(&context, &["n1", "n2", "n3"]);
+
+    stop(&mut cluster, &[1]);
+    set_options(&mut cluster, 1, option);
+    assert_refused(&mut cluster, 1, "other nodes are running (n2, n3)");
+    // The survivor misses a file and a backup, and loses a block.
+    put(&cluster.cli(2), "late");
+    cluster.cli(2).ok("backup run daily");
+    [2, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+    corrupt_replica(&cluster, "damaged");
+
+    set_options(&mut cluster, 1, "");
+    start(&mut cluster, &[1]);
+    survivor.fails("fs ls /", "--force-new-cluster");
+    stop(&mut cluster, &[1]);
+
+    set_options(&mut cluster, 1, option);
+    start(&mut cluster, &[1]);
+    assert_stored(&survivor, "intact");
+    survivor.exits(7, "fs cat /damaged");
+    put(&survivor, "alone");
+    let report = shell(&context, &heal);
+    assert!(report.contains("/damaged: healed"), "{report}");
+    until_healthy(&context, &["n1"]);
+    assert_eq!(context.json("context list")["endpoints"].as_array().unwrap().len(), 1);
+    eventually("the repository to be fenced", || survivor.ok("audit").contains("site.adopt"));
+
+    // The old majority returns while it cannot reach the survivor.
+    stop(&mut cluster, &[1]);
+    start(&mut cluster, &[2, 3]);
+    cluster.cli(2).fails("backup run daily", "this cluster is fenced");
+    start(&mut cluster, &[1]);
+    [2, 3].into_iter().for_each(|node| until_error(&cluster.cli(node), "and join again"));
+
+    for node in [4, 5] {
+        let token = shell(&context, &join[..1]);
+        cluster.cli(node).ok(&join[1].replace("holdfast ", "").replace("TOKEN", token.trim()));
+    }
+    let has_everything = |node: &serde_json::Value| node["block_bytes"].as_u64() >= Some(300_000);
+    eventually("three replicas", || survivor.rows("node list").iter().all(has_everything));
+    until_healthy(&context, &["n1", "n4", "n5"]);
+    shell(&context, &check);
+    let late = survivor.download("restore --kit DIR/kit --backup 2");
+    assert!(fs::read(late.join("late")).unwrap() == fs::read(cluster.path("late")).unwrap());
+    assert!(!survivor.download("restore --kit DIR/kit").join("late").exists());
+
+    // After a power failure, the node that still has the option starts first.
+    [1, 4, 5].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+    start(&mut cluster, &[1]);
+    eventually("the option to be ignored", || cluster.node(1).log().matches("ignoring --force").count() == 2);
+    start(&mut cluster, &[4, 5]);
+    until_healthy(&context, &["n1", "n4", "n5"]);
+    cluster.node(1).kill().unwrap();
+    ["intact", "damaged", "alone"].into_iter().for_each(|name| assert_stored(&context, name));
+}
+
+#[test]
+fn forcing_is_refused_without_a_cluster_and_on_the_only_voter() {
+    let mut cluster = Cluster::start(2).unwrap();
+    cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+    stop(&mut cluster, &[1, 2]);
+    for (node, reason) in [(1, "only voter"), (2, "not a member")] {
+        set_options(&mut cluster, node, "--force-new-cluster");
+        assert_refused(&mut cluster, node, reason);
+    }
+}
+
+#[test]
+fn cluster_forms_again_after_all_addresses_changed() {
+    let [peers, commands] = blocks("All addresses changed");
+    let mut cluster = Cluster::formed(3).unwrap();
+    let context = cluster.cli_without_cluster().clone();
+    put(&context, "before");
+    stop(&mut cluster, &[1, 2, 3]);
+    let mut peers = peers.join("\n");
+    let mut commands = commands.join("\n");
+    for node in 1..=3 {
+        cluster.node(node).move_to_another_port().unwrap();
+        let example = format!("192.0.2.{node}:7400");
+        let address = format!("127.0.0.1:{}", cluster.node(node).port());
+        peers = peers.replace(&example, &address);
+        commands = commands.replace(&example, &address);
+    }
+    (1..=3).for_each(|node| cluster.node(node).configure(&peers).unwrap());
+    start(&mut cluster, &[1, 2, 3]);
+    cluster.wait_until_ready().unwrap();
+    shell(&context, &[&commands]);
+    assert_stored(&context, "before");
+
+    let addresses: Vec<_> = cluster.nodes().iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
+    for node in 1..=3 {
+        let registered = || cluster.cli(node).ok("cluster status");
+        eventually("the addresses to be registered", || addresses.iter().all(|address| registered().contains(address)));
+    }
+    stop(&mut cluster, &[1, 2, 3]);
+    (1..=3).for_each(|node| cluster.node(node).reconfigure(&peers, "").unwrap());
+    start(&mut cluster, &[1, 2, 3]);
+    put(&context, "after");
+}
+
+#[test]
+fn context_learns_of_new_nodes_from_any_command() {
+    let mut cluster = Cluster::formed(3).unwrap();
+    let context = cluster.cli_without_cluster().clone();
+    assert_eq!(context.json("context list")["endpoints"].as_array().unwrap().len(), 1);
+    context.ok("fs mkdir /made");
+    cluster.node(1).kill().unwrap();
+    assert!(context.ok("fs ls /").contains("made"));
+}
