@@ -11,7 +11,7 @@ use tonic::transport::{self, ClientTlsConfig};
 use super::{Certificate, DENIED};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
-const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
+const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
