@@ -27,7 +27,7 @@ use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, Failure, JobName, peer, v1};
 
 use crate::daemon::Platform;
-use crate::snapshot_restore::{SnapshotRestore, SnapshotRestorer};
+use crate::snapshot_restore::{Rollback, SnapshotRestore, SnapshotRestorer};
 
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.
@@ -152,6 +152,7 @@ impl BackupLauncher {
             .register::<Rebuild>(rebuilder.clone())
             .register::<Tier>(self.tiering.clone())
             .register::<Recall>(self.tiering.clone())
+            .register::<Rollback>(self.snapshot_restorer.clone())
             .register::<SnapshotRestore>(self.snapshot_restorer.clone());
         self.services.get_or_init(|| BackupServices {
             maintainer: runner.maintainer(),

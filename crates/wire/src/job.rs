@@ -95,7 +95,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, VerifyReport);
+job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, RollbackJob, VerifyReport);
 
 impl v1::Job {
     /// Returns the details, if they are an `M`.

@@ -6,3 +6,4 @@ mod leases;
 mod paths;
 mod sessions;
 mod sharing;
+mod trees;

@@ -1,11 +1,13 @@
-//! Copies directory trees between the local file system and the cluster, for `fs put` and `fs get`.
+//! Copies directory trees between the local file system and the cluster, for `fs put`, `fs sync` and `fs get`.
 //!
 //! Both directions preserve modes, owners, times, extended attributes, hard links and holes.
 
 mod download;
 mod local;
+mod remove;
 mod upload;
 
 pub use download::{Download, DownloadReport};
 pub use local::source::read_stream;
-pub use upload::{Report, Upload, write_all};
+pub use remove::Remover;
+pub use upload::{Report, SyncOptions, SyncReport, TreeSync, Upload, write_all};

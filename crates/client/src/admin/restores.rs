@@ -15,6 +15,22 @@ impl Client {
         call!(self, "start the restore", restores.start(request), Long).await
     }
 
+    /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs.
+    ///
+    /// # Errors
+    /// `NotFound` if the snapshot lacks the path; `InvalidRequest` if it leads through a symbolic link or `..`.
+    pub async fn start_rollback(
+        &self,
+        snapshot: SnapshotId,
+        path: &FilePath,
+        dry_run: bool,
+    ) -> Result<v1::Job, ClientError> {
+        // A mistyped path should not leave a failed job behind.
+        self.find_in_snapshot(path, snapshot).await?;
+        let request = v1::StartRollbackRequest { snapshot: snapshot.0, path: path.as_bytes().to_vec().into(), dry_run };
+        call!(self, "start the rollback", restores.start_rollback(request)).await
+    }
+
     /// Starts a job that restores `source` of a snapshot as `destination`.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use types::{
 
 use super::restore_paths::{create_parents, entry, split_destination};
 use super::temporary::TEMPORARY_PREFIX;
-use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent};
+use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent, metadata_changes};
 
 const RESTORE: &str = "restore";
 /// Entries that are read and created together.
@@ -47,6 +47,19 @@ pub struct SnapshotRestore {
     resume: bool,
 }
 
+/// An inode of a snapshot, and the name that it is to get.
+#[derive(Clone, Debug)]
+pub struct RestoreEntry {
+    /// The inode in the snapshot.
+    pub source: Lin,
+    /// The live directory.
+    pub parent: Lin,
+    /// An unused name in it.
+    pub name: Name,
+    /// The resulting path, for messages.
+    pub path: FilePath,
+}
+
 struct Directory {
     source: Attributes,
     copy: Lin,
@@ -65,6 +78,19 @@ struct Item {
 }
 
 impl Session {
+    /// Returns a restore with nothing to do yet, to fill the gaps of a tree with [`SnapshotRestore::add`]. `kept` maps each
+    /// hard-linked file of the snapshot that still has a live copy to that copy. The caller pins the snapshot.
+    pub fn restore_entries(&self, snapshot: SnapshotId, kept: BTreeMap<Lin, Lin>) -> SnapshotRestore {
+        SnapshotRestore {
+            session: self.clone(),
+            snapshot,
+            pending: Vec::new(),
+            links: kept.into_iter().map(|(source, copy)| (source, (copy, u32::MAX))).collect(),
+            restored: Restored::default(),
+            resume: false,
+        }
+    }
+
     /// Pins a snapshot until the session ends, and restores its `source` as `destination`, whose missing parents are
     /// created as the snapshot has them. A directory is still empty; the result fills it. With `resume`, what an
     /// interrupted restore has created counts as restored.
@@ -85,8 +111,7 @@ impl Session {
         let inode = self.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
         let parent = create_parents(self, destination, &parents, snapshot).await?;
         let item = Item::new(inode, parent, name, destination.clone());
-        let (pending, links, restored) = Default::default();
-        let mut restore = SnapshotRestore { session: self.clone(), snapshot, pending, links, restored, resume };
+        let mut restore = SnapshotRestore { resume, ..self.restore_entries(snapshot, BTreeMap::new()) };
         let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
@@ -152,6 +177,55 @@ impl SnapshotRestore {
             self.restore_times(directory).await?;
         }
         Ok(true)
+    }
+
+    /// Restores further entries. Directories are still empty; [`Self::step`] fills them.
+    pub async fn add(&mut self, entries: &[RestoreEntry]) -> Result<(), ClientError> {
+        for page in entries.chunks(PAGE as usize) {
+            let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
+            let parts = Parts { xattrs: true, content: true };
+            let inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
+            let mut items = Vec::new();
+            for (RestoreEntry { parent, name, path, .. }, inode) in page.iter().cloned().zip(inodes) {
+                match inode {
+                    Ok(inode) => items.push(Item::new(inode, parent, name, path)),
+                    Err(failure) => self.fail(&path, ClientError::Rejected { action: RESTORE, failure })?,
+                }
+            }
+            Box::pin(self.create_all(items)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the live directory `copy` the owner, mode, extended attributes and times of `source` in the snapshot.
+    pub async fn restore_metadata(&mut self, source: Lin, copy: Lin, path: &FilePath) -> Result<(), ClientError> {
+        let client = self.session.client();
+        let parts = Parts { xattrs: true, content: false };
+        let saved = client.describe(source, parts, Some(self.snapshot)).await?;
+        let current = match client.describe(copy, parts, None).await {
+            Ok(current) => current,
+            Err(error) => return self.fail(path, error),
+        };
+        let Attributes { kind, mode, uid, gid, atime, mtime, .. } = saved.attributes;
+        let wanted = NewInode { uid, gid, xattrs: saved.xattrs, ..NewInode::new(kind, mode) };
+        let mut changes = metadata_changes(&current, &wanted);
+        let times = AttributeChanges { atime: Some(atime), mtime: Some(mtime), ..AttributeChanges::default() };
+        changes.push(Change::SetAttributes { lin: copy, changes: times });
+        match self.session.execute(changes).await?.into_iter().find_map(Result::err) {
+            Some(failure) => self.fail(path, ClientError::Rejected { action: RESTORE, failure }),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies [`Change::Remove`]s that make room for the restore. An entry that is gone already is no failure.
+    pub async fn remove(&mut self, removals: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
+        let (paths, changes): (Vec<_>, Vec<_>) = removals.into_iter().unzip();
+        for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
+            if let Some(failure) = result.err().filter(|failure| failure.kind != ErrorKind::NotFound) {
+                self.fail(path, ClientError::Rejected { action: "remove", failure })?;
+            }
+        }
+        Ok(())
     }
 
     async fn create_all(&mut self, items: Vec<Item>) -> Result<(), ClientError> {

@@ -51,7 +51,8 @@ pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Resul
     if entry(client, parent, &name, None).await?.is_none() {
         return Ok(());
     }
-    let message = format!("{path} already exists: restore to a new path, then rename it");
+    let message =
+        format!("{path} already exists: restore to a new path, or replace it with `holdfast snapshot rollback`");
     Err(ClientError::Rejected { action: "restore", failure: Failure::new(ErrorKind::AlreadyExists, "exists", message) })
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod export;
 pub(crate) mod handles;
 pub(crate) mod inode;
 pub(crate) mod locks;
+pub(crate) mod metadata;
 pub(crate) mod path;
 pub(crate) mod pins;
 
@@ -221,6 +222,21 @@ impl Client {
         let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
         let links = call!(self, "list the links", namespace.list_links(request)).await?.links;
         Ok(links.into_iter().map(|link| Lin(link.parent)).collect())
+    }
+
+    /// Returns the usage of each entry of a directory, in pages, as the cluster sums it.
+    pub async fn disk_usage(
+        &self,
+        directory: Lin,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<impl futures::Stream<Item = Result<Vec<v1::EntryUsage>, ClientError>> + use<>, ClientError> {
+        let action = "sum the usage";
+        let request = v1::DiskUsageRequest { directory: directory.0, snapshot: snapshot.map(SnapshotId::get) };
+        let pages = call!(self, action, namespace.disk_usage(request)).await?;
+        Ok(futures::StreamExt::map(pages, move |page| match page {
+            Ok(page) => Ok(page.entries),
+            Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
+        }))
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.

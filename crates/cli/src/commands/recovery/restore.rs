@@ -66,7 +66,8 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Copies { sources, opened } = Box::pin(find_copies(&arguments.source, &invocation.output)).await?;
+    let wanted = arguments.source.for_path(arguments.path.as_deref().map(OsStrExt::as_bytes));
+    let Copies { sources, opened } = Box::pin(find_copies(&wanted, &invocation.output)).await?;
     if let (Arguments { to_cluster: true, path, target, .. }, Some(source)) = (&arguments, sources.first()) {
         return Box::pin(crate::commands::recovery::import::restore(
             source,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use tokio::sync::mpsc;
-use types::Name;
+use types::{Name, NewInode};
 
 use super::long_path::with_short_path;
 use super::source::{self, FileId, LocalInode};
@@ -18,6 +18,15 @@ use crate::error::CliError;
 
 /// Channel capacity. Each entry may hold up to 1 MiB of file data.
 const QUEUE_CAPACITY: usize = 64;
+
+/// What a scan yields.
+pub enum Scanned {
+    Entry(Box<ScannedEntry>),
+    /// All entries of the directory with this index in the window have been yielded.
+    Complete(usize),
+    /// A directory could not be listed.
+    Unlisted(CliError),
+}
 
 /// A scanned directory entry.
 pub struct ScannedEntry {
@@ -39,16 +48,17 @@ impl SeenFiles {
     }
 }
 
-/// Scans a window of directories. A directory that cannot be listed yields an error item.
+/// Scans a window of directories. Reads the small files for which `is_needed` holds, given their directory's index.
 pub fn scan(
     tasks: &Tasks,
     window: Vec<PathBuf>,
     seen_files: SeenFiles,
-) -> mpsc::Receiver<Result<ScannedEntry, CliError>> {
+    is_needed: impl Fn(usize, &Name, &NewInode) -> bool + Send + 'static,
+) -> mpsc::Receiver<Scanned> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read directories", OnError::Log, move || {
         for (directory, path) in window.iter().enumerate() {
-            if scan_one(directory, path, &seen_files, &sender).is_err() {
+            if scan_one(directory, path, &seen_files, &is_needed, &sender).is_err() {
                 // The receiver was dropped.
                 return;
             }
@@ -63,20 +73,21 @@ fn scan_one(
     directory: usize,
     path: &Path,
     seen_files: &SeenFiles,
-    sender: &mpsc::Sender<Result<ScannedEntry, CliError>>,
+    is_needed: &impl Fn(usize, &Name, &NewInode) -> bool,
+    sender: &mpsc::Sender<Scanned>,
 ) -> Result<(), ReceiverClosed> {
     let send = |found| sender.blocking_send(found).map_err(|_| ReceiverClosed);
     let names = match names(path) {
         Ok(names) => names,
-        Err(error) => return send(Err(error)),
+        Err(error) => return send(Scanned::Unlisted(error)),
     };
     for name in names {
         let path = path.join(&name);
         let Ok(name) = Name::new(Bytes::copy_from_slice(name.as_bytes())) else { continue };
-        let result = load(&path, seen_files);
-        send(Ok(ScannedEntry { directory, name, path, result }))?;
+        let result = load(&path, seen_files, |inode| is_needed(directory, &name, inode));
+        send(Scanned::Entry(Box::new(ScannedEntry { directory, name, path, result })))?;
     }
-    Ok(())
+    send(Scanned::Complete(directory))
 }
 
 /// Returns the entry names sorted, so that uploads are deterministic.
@@ -88,9 +99,9 @@ fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
     Ok(names)
 }
 
-fn load(path: &Path, seen_files: &SeenFiles) -> Result<LocalInode, CliError> {
+fn load(path: &Path, seen_files: &SeenFiles, is_needed: impl Fn(&NewInode) -> bool) -> Result<LocalInode, CliError> {
     let mut inode = source::inspect(path)?;
-    if inode.link_id.is_none_or(|id| seen_files.insert(id)) {
+    if inode.link_id.is_none_or(|id| seen_files.insert(id)) && is_needed(&inode.inode) {
         source::read(path, &mut inode)?;
     }
     Ok(inode)
@@ -108,18 +119,20 @@ mod tests {
         std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
         std::os::unix::net::UnixListener::bind(dir.path().join("c")).unwrap();
         let tasks = Tasks::new("test");
-        let mut found = scan(&tasks, vec![dir.path().to_owned(), "/nowhere".into()], SeenFiles::default());
+        let mut found =
+            scan(&tasks, vec![dir.path().to_owned(), "/nowhere".into()], SeenFiles::default(), |_, _, _| true);
         let mut seen = Vec::new();
         while let Some(found) = found.recv().await {
             seen.push(match found {
-                Err(_) => "unlisted".to_owned(),
-                Ok(ScannedEntry { name, result, .. }) => match result {
-                    Err(_) => format!("{name} unreadable"),
-                    Ok(LocalInode { body: source::Body::Buffered(_), .. }) => format!("{name} buffered"),
-                    Ok(_) => format!("{name} none"),
+                Scanned::Unlisted(_) => "unlisted".to_owned(),
+                Scanned::Complete(directory) => format!("{directory} complete"),
+                Scanned::Entry(entry) => match entry.result {
+                    Err(_) => format!("{} unreadable", entry.name),
+                    Ok(LocalInode { body: source::Body::Buffered(_), .. }) => format!("{} buffered", entry.name),
+                    Ok(_) => format!("{} none", entry.name),
                 },
             });
         }
-        assert_eq!(seen, ["a buffered", "b none", "c none", "unlisted"]);
+        assert_eq!(seen, ["a buffered", "b none", "c none", "0 complete", "unlisted"]);
     }
 }

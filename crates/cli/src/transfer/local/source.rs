@@ -90,6 +90,11 @@ pub fn read(path: &Path, inode: &mut LocalInode) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Fails if a regular file cannot be opened.
+pub fn check_readable(path: &Path) -> Result<(), CliError> {
+    LocalFile::open(path).map(drop)
+}
+
 /// Identifies one version of a file. It includes the ctime, which a writer cannot reset as it can the mtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {

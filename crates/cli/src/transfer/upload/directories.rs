@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use client::{Parts, Session};
+use client::{Parts, Session, metadata_changes};
 use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome};
 
-use super::metadata::metadata_changes;
 use super::tally::Tally;
 use crate::error::CliError;
 
@@ -60,7 +59,7 @@ pub async fn create_all(
 }
 
 /// Returns whether the cluster checks permissions and keeps the caller from giving files away.
-fn is_unprivileged(session: &Session) -> bool {
+pub fn is_unprivileged(session: &Session) -> bool {
     session.client().credentials().is_some_and(|who| !who.is_root())
 }
 

@@ -38,6 +38,15 @@ impl Links {
         }
     }
 
+    pub fn is_registered(&self, id: FileId) -> bool {
+        self.uploaded.contains_key(&id)
+    }
+
+    /// Returns the LIN of a file, once its upload has finished.
+    pub fn uploaded(&self, id: FileId) -> Option<Lin> {
+        self.uploaded.get(&id).copied().flatten()
+    }
+
     /// Records the LIN of an uploaded file.
     pub fn set_uploaded(&mut self, id: FileId, lin: Lin) {
         self.uploaded.insert(id, Some(lin));
@@ -55,7 +64,7 @@ impl Links {
     pub fn take(&mut self) -> Vec<(PendingLink, Option<Lin>)> {
         let pending = std::mem::take(&mut self.pending);
         let with_lin = |link: PendingLink| {
-            let lin = self.uploaded.get(&link.id).copied().flatten();
+            let lin = self.uploaded(link.id);
             (link, lin)
         };
         pending.into_iter().map(with_lin).collect()

@@ -8,10 +8,11 @@
 mod directories;
 mod large;
 mod links;
-mod metadata;
+mod sync;
 mod tally;
 
 pub use large::write_all;
+pub use sync::{SyncOptions, SyncReport, TreeSync};
 pub use tally::Report;
 
 use std::collections::VecDeque;
@@ -26,7 +27,7 @@ use types::{AttributeChanges, Attributes, Create, ErrorKind, FileKind, Lin, Name
 use self::directories::{Directory, NewDirectory, times_of};
 use self::links::{Links, PendingLink};
 use self::tally::Tally;
-use super::local::scan::{ScannedEntry, SeenFiles, scan};
+use super::local::scan::{Scanned, ScannedEntry, SeenFiles, scan};
 use super::local::source::{self, Body, FileId, LocalInode, Stamp};
 use crate::error::CliError;
 use crate::ui::progress::Progress;
@@ -132,12 +133,13 @@ impl Upload {
     /// Uploads the files in `window` and returns the subdirectories to create.
     async fn window(&mut self, window: &[Directory]) -> Result<Vec<NewDirectory>, CliError> {
         let paths = window.iter().map(|directory| directory.path.clone()).collect();
-        let mut entries = scan(&self.tasks, paths, self.seen_files.clone());
+        let mut entries = scan(&self.tasks, paths, self.seen_files.clone(), |_, _, _| true);
         let mut subdirectories = Vec::new();
         while let Some(found) = entries.recv().await {
             let ScannedEntry { directory, name, path, result } = match found {
-                Ok(found) => found,
-                Err(error) => {
+                Scanned::Entry(found) => *found,
+                Scanned::Complete(_) => continue,
+                Scanned::Unlisted(error) => {
                     self.tally.failed(&error);
                     continue;
                 }
@@ -159,9 +161,17 @@ impl Upload {
         path: PathBuf,
         parent: Lin,
         name: Name,
-        found: LocalInode,
+        mut found: LocalInode,
         directory: Option<AttributeChanges>,
     ) -> Result<(), CliError> {
+        // The scan skips the further names of a file, even if it could not read the first.
+        if matches!(found.body, Body::None)
+            && !found.link_id.is_some_and(|id| self.links.is_registered(id))
+            && let Err(error) = source::read(&path, &mut found)
+        {
+            self.tally.failed(&error);
+            return Ok(());
+        }
         let LocalInode { inode, link_id, body, stamp, has_changed } = found;
         if has_changed {
             self.tally.changed(&path);

@@ -123,6 +123,12 @@ impl Namespace for Node {
         Err(Status::unimplemented("not needed by these tests"))
     }
 
+    type DiskUsageStream = futures::stream::Empty<Result<v1::DiskUsageResponse, Status>>;
+
+    async fn disk_usage(&self, _: Request<v1::DiskUsageRequest>) -> Result<Response<Self::DiskUsageStream>, Status> {
+        Err(Status::unimplemented("not needed by these tests"))
+    }
+
     async fn stat_fs(&self, _request: Request<v1::StatFsRequest>) -> Result<Response<v1::StatFsResponse>, Status> {
         Err(Status::unimplemented("not needed by these tests"))
     }

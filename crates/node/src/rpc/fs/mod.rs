@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod blocks;
+mod disk_usage;
 #[cfg(debug_assertions)]
 mod early_ack;
 mod files;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cluster::ClusterError;
+use futures::stream::BoxStream;
 use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
@@ -12,7 +13,7 @@ use wire::v1::seek_file_response::Found;
 use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::{Admission, admit};
-use super::reads;
+use super::{disk_usage, reads};
 use crate::daemon::Member;
 use crate::rpc::{principal, service, too_many};
 
@@ -81,6 +82,8 @@ impl NamespaceService {
 
 #[tonic::async_trait]
 impl Namespace for NamespaceService {
+    type DiskUsageStream = BoxStream<'static, Result<v1::DiskUsageResponse, Status>>;
+
     async fn open_session(&self, request: Request<v1::OpenSessionRequest>) -> RpcResult<v1::OpenSessionResponse> {
         let member = self.member()?;
         member.require_formed().await?;
@@ -275,6 +278,18 @@ impl Namespace for NamespaceService {
             None => (usage.bytes, usage.inodes),
         };
         Ok(Response::new(v1::StatFsResponse { capacity_bytes, available_bytes, used_bytes, inodes, quota: None }))
+    }
+
+    async fn disk_usage(&self, request: Request<v1::DiskUsageRequest>) -> RpcResult<Self::DiskUsageStream> {
+        let admission = self.admit(&request).await?;
+        let v1::DiskUsageRequest { directory, snapshot } = request.into_inner();
+        // One view serves the whole walk, so leases cannot be recalled along the way. A client may not disturb the mounts of
+        // other exports, and so misses what is still buffered in subdirectories.
+        if snapshot.is_none() && admission.client.is_none() {
+            self.member()?.state.flush_holders().await?;
+        }
+        let start = move |view| disk_usage::Walk::start(view, admission, Lin(directory));
+        Ok(Response::new(self.read_at(snapshot, start).await?.into_stream()))
     }
 
     async fn placement_groups(

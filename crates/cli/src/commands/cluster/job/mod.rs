@@ -14,6 +14,7 @@ pub use self::describe::{status_line, value};
 use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::commands::files::fs;
+use crate::commands::protection::snapshot::rollback;
 use crate::commands::protection::{backup, site};
 use crate::commands::recovery::import::{self, Until};
 use crate::commands::recovery::repo;
@@ -135,6 +136,8 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
         site::print_rebuilt(&job, &report, output)
     } else if let Some(report) = job.unpack() {
         fs::print_moved(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
+        rollback::print(&job, &report, output)
     } else {
         show(&job, client, output).await
     }

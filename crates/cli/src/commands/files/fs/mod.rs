@@ -6,6 +6,7 @@ mod cat;
 mod clone;
 mod destination;
 mod df;
+mod du;
 mod get;
 mod leases;
 mod link;
@@ -16,6 +17,7 @@ mod put;
 mod remove;
 mod rename;
 mod stat;
+mod sync;
 mod tier;
 
 use std::ffi::OsString;
@@ -47,6 +49,15 @@ pub enum Command {
     /// Copy local files into the cluster, replacing existing files
     #[command(after_help = examples(&["holdfast fs put -r photos /photos", "tar c src | holdfast fs put - /src.tar"]))]
     Put(put::Arguments),
+    /// Make a directory in the cluster equal to a local one, copying only what changed
+    ///
+    /// A file with the same size and modification time is not copied. Owners, modes, times, extended attributes, ACLs, links,
+    /// special files and holes are preserved. Nothing is deleted because the source could not be read.
+    #[command(after_help = examples(&[
+        "holdfast fs sync /srv/old /projects",
+        "holdfast fs sync --delete --dry-run /srv/old /projects",
+    ]))]
+    Sync(sync::Arguments),
     /// Copy files from the cluster, replacing existing local files
     #[command(after_help = examples(&[
         "holdfast fs get /photos/cat.jpg .",
@@ -86,6 +97,12 @@ pub enum Command {
     /// Show file system capacity and usage
     #[command(after_help = examples(&["holdfast fs df", "holdfast fs df /photos"]))]
     Df(df::Arguments),
+    /// Show the size of each entry of a directory, with everything below it
+    ///
+    /// The cluster does the counting. SIZE is the sum of the file lengths, as in quotas; ALLOCATED leaves out holes. A file
+    /// with several hard links counts once.
+    #[command(after_help = examples(&["holdfast fs du /projects", "holdfast fs du --at monday /projects"]))]
+    Du(du::Arguments),
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
     Locks(locks::Arguments),
@@ -126,6 +143,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Stat(arguments) => stat::run(arguments, invocation).await,
         Command::Mkdir(arguments) => mkdir::run(arguments, invocation).await,
         Command::Put(arguments) => Box::pin(put::run(arguments, invocation)).await,
+        Command::Sync(arguments) => Box::pin(sync::run(arguments, invocation)).await,
         Command::Get(arguments) => Box::pin(get::run(arguments, invocation)).await,
         Command::Cat(arguments) => cat::run(arguments, invocation).await,
         Command::Append(arguments) => append::run(arguments, invocation).await,
@@ -134,6 +152,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Clone(arguments) => clone::run(arguments, invocation).await,
         Command::Ln(arguments) => link::run(arguments, invocation).await,
         Command::Df(arguments) => df::run(arguments, invocation).await,
+        Command::Du(arguments) => Box::pin(du::run(arguments, invocation)).await,
         Command::Locks(arguments) => locks::run(arguments, invocation).await,
         Command::Leases(arguments) => leases::run(arguments, invocation).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,

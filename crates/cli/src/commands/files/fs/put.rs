@@ -52,6 +52,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     progress.finish();
     session.close().await?;
     show(&report, &mut invocation.output)?;
+    outcome(&report)
+}
+
+/// Fails if any file has failed.
+pub fn outcome(report: &Report) -> Result<(), CliError> {
     match report.failed {
         0 => Ok(()),
         failed if failed == report.over_quota => Err(CliError::OverQuota { failed }),

@@ -2,6 +2,7 @@
 
 mod diff;
 mod restore;
+pub mod rollback;
 mod schedule;
 
 use clap::Subcommand;
@@ -52,6 +53,15 @@ pub enum Command {
         "holdfast snapshot restore monday /photos --to /photos.monday",
     ]))]
     Restore(restore::Arguments),
+    /// Make a file or directory equal to its version in a snapshot
+    ///
+    /// Only what differs is changed, and what was created since is removed. A snapshot is taken first; roll back to that one
+    /// to undo the rollback. Stop the programs that write below the path before you start.
+    #[command(after_help = examples(&[
+        "holdfast snapshot rollback monday /projects/film --dry-run",
+        "holdfast snapshot rollback monday /projects/film",
+    ]))]
+    Rollback(rollback::Arguments),
     /// Delete a snapshot; its space is reclaimed in the background
     #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
     Delete {
@@ -86,6 +96,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             diff::run(&client, &from, &to, &mut invocation.output).await
         }
         Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
+        Command::Rollback(arguments) => Box::pin(rollback::run(arguments, invocation)).await,
         Command::Delete { name } => Ok(client.delete_snapshot(client.get_snapshot(&name).await?.id).await?),
     }
 }

@@ -117,6 +117,9 @@ pub struct BackupSelector {
     /// Use the newest backup or journal interval at or before this time, such as 2027-01-05T10:41:07Z or '2027-01-05 10:41'
     #[arg(long, value_name = "TIME", conflicts_with = "epoch", value_parser = text::parse_local_time)]
     at: Option<Timestamp>,
+    /// The path that is wanted. If only one of several policies covers it, that one is used.
+    #[arg(skip)]
+    wanted_path: Option<Vec<u8>>,
 }
 
 impl RepositoryOptions {
@@ -269,6 +272,12 @@ impl BackupOptions {
         Self { repository, backup }
     }
 
+    /// Lets `path` choose among several policies.
+    pub fn for_path(&self, path: Option<&[u8]>) -> Self {
+        let backup = BackupSelector { wanted_path: path.map(<[u8]>::to_vec), ..self.backup.clone() };
+        Self { repository: self.repository.clone(), backup }
+    }
+
     /// Returns whether the backup is selected by its number, which is specific to one repository.
     pub const fn is_numbered(&self) -> bool {
         self.backup.epoch.is_some()
@@ -339,12 +348,28 @@ impl BackupSelector {
         self.check_not_lost(repository, matching.last().copied())?;
         let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
         if policies.len() > 1 {
+            if let Some(policy) = self.only_covering_policy(&matching) {
+                return Self { policy: Some(policy.to_owned()), ..self.clone() }.find(repository);
+            }
             let policies = Vec::from_iter(policies).join(", ");
             let message =
                 format!("the repository has backups of several policies: choose one with --policy ({policies})");
             return Err(CliError::usage(message));
         }
         matching.pop().cloned().ok_or_else(|| self.not_found())
+    }
+
+    /// Returns the policy that has a root at, above or below the wanted path, if there is exactly one.
+    fn only_covering_policy<'a>(&self, backups: &[&'a BackupInfo]) -> Option<&'a str> {
+        let path = self.wanted_path.as_ref()?;
+        let overlaps = |root: &[u8]| {
+            let wanted = types::path_components(path).filter(|name| *name != b".");
+            types::path_components(root).zip(wanted).all(|(left, right)| left == right)
+        };
+        let covering = backups.iter().filter(|backup| backup.roots.iter().any(|root| overlaps(&root.path)));
+        let mut policies = covering.map(|backup| backup.policy.as_str());
+        let first = policies.next()?;
+        policies.all(|policy| policy == first).then_some(first)
     }
 
     /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
@@ -444,7 +469,7 @@ mod tests {
     #[test]
     fn missing_backup_error_repeats_the_selection() {
         let message = |epoch, policy: Option<&str>| {
-            let choice = BackupSelector { epoch, policy: policy.map(str::to_owned), at: None };
+            let choice = BackupSelector { epoch, policy: policy.map(str::to_owned), ..BackupSelector::default() };
             choice.not_found().to_string().split(" in the").next().unwrap_or_default().to_owned()
         };
         assert_eq!(message(None, None), "no backup");

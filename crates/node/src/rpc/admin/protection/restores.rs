@@ -1,14 +1,14 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
 use import::ImportError;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 use types::SnapshotId;
 use wire::v1::restores_server::Restores;
 use wire::{RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
 use crate::rpc::{AdminService, invalid_setting, principal};
-use crate::snapshot_restore::SnapshotRestore;
+use crate::snapshot_restore::{Rollback, SnapshotRestore};
 
 /// Linux's `PATH_MAX`, which bounds the size of a job's record.
 const PATH_LENGTH_MAX: usize = 4096;
@@ -27,18 +27,38 @@ impl Restores for AdminService {
     async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request.into_inner();
+        let restore = self.snapshot_restore(request.into_inner()).await?;
+        Ok(Response::new(member.jobs().start(principal, &restore).await?))
+    }
+
+    async fn start_rollback(&self, request: Request<v1::StartRollbackRequest>) -> RpcResult<v1::Job> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::StartRollbackRequest { snapshot, path, dry_run } = request.into_inner();
+        let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
+        let rollback = Rollback {
+            restore: self.snapshot_restore(in_place).await?,
+            undo_snapshot: format!("before-rollback-{:012x}", member.platform.seed.u64() >> 16),
+            dry_run,
+        };
+        Ok(Response::new(member.jobs().start(principal, &rollback).await?))
+    }
+}
+
+impl AdminService {
+    async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Status> {
+        let member = self.daemon.member()?;
+        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
         if path.len().max(destination.len()) > PATH_LENGTH_MAX {
             return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")).into());
         }
         let snapshot = member.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
-        let restore = SnapshotRestore {
+        Ok(SnapshotRestore {
             snapshot: snapshot.id,
             snapshot_name: snapshot.name,
             path: path.into(),
             destination: destination.into(),
             session_label: format!("snapshot restore {:016x}", member.platform.seed.u64()),
-        };
-        Ok(Response::new(member.jobs().start(principal, &restore).await?))
+        })
     }
 }

@@ -1,10 +1,11 @@
-//! Updates the metadata of an existing directory to match its source, as `cp -a` and `rsync -aAX` do.
+//! Updates the metadata of an existing inode to match its source, as `cp -a` and `rsync -aAX` do.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::Inode;
-use types::{AttributeChanges, Change, NewInode, XattrMode};
+use types::{AttributeChanges, Change, NewInode, XATTR_CAPABILITY, XattrMode};
+
+use crate::Inode;
 
 /// Returns the changes that give `current` the mode, owner and extended attributes (including ACLs) of `wanted`. Times
 /// are set later, after all entries exist.
@@ -16,6 +17,10 @@ pub fn metadata_changes(current: &Inode, wanted: &NewInode) -> Vec<Change> {
         let NewInode { mode, uid, gid, .. } = *wanted;
         let set = AttributeChanges { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..AttributeChanges::default() };
         changes.push(Change::SetAttributes { lin, changes: set });
+        // Setting the owner removes the capabilities of a file.
+        if let Some((name, value)) = wanted.xattrs.iter().find(|(name, _)| name == XATTR_CAPABILITY) {
+            changes.push(Change::SetXattr { lin, name: name.clone(), value: value.clone(), mode: XattrMode::Any });
+        }
     }
     changes
 }

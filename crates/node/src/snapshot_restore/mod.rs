@@ -1,4 +1,10 @@
-//! The job that restores a file or tree from a snapshot. It is a client of its own node, like the gateway.
+//! The jobs that restore a file or tree from a snapshot, to a new path or in place. Each is a client of its own node, like
+//! the gateway.
+
+mod comparison;
+mod rollback;
+
+pub use rollback::Rollback;
 
 use client::{Client, ClientError, FilePath, Restored, Session};
 use cluster::{ClusterError, ReplicatedState};
@@ -34,6 +40,16 @@ pub struct SnapshotRestorer {
 /// Closes the session of an attempt that is dropped, which would otherwise keep the snapshot until it expires.
 struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
 
+impl CloseOnDrop<'_> {
+    async fn close(mut self) {
+        if let Some(session) = self.0.clone()
+            && session.close().await.is_ok()
+        {
+            self.0 = None;
+        }
+    }
+}
+
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.0.take() {
@@ -58,16 +74,9 @@ impl JobKind for SnapshotRestore {
     }
 
     async fn run(&self, restorer: &SnapshotRestorer, progress: &Progress) -> Result<RestoreJob, JobError> {
-        let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
-        if progress.is_repeated() {
-            self.close_earlier_sessions(&restorer.state).await.map_err(Failure::from)?;
-        }
-        let session = client.open_session(&self.session_label).await.map_err(job_error)?;
-        let mut guard = CloseOnDrop(Some(session.clone()), &restorer.client.tasks);
+        let (session, guard) = Box::pin(self.open_session(restorer, progress)).await?;
         let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
-        if session.close().await.is_ok() {
-            guard.0 = None;
-        }
+        guard.close().await;
         let Restored { counts, failed, failures } = result?;
         let path = v1::RestorePath {
             path: self.path.clone().into(),
@@ -88,6 +97,19 @@ impl JobKind for SnapshotRestore {
 }
 
 impl SnapshotRestore {
+    async fn open_session<'a>(
+        &self,
+        restorer: &'a SnapshotRestorer,
+        progress: &Progress,
+    ) -> Result<(Session, CloseOnDrop<'a>), JobError> {
+        let client = Client::connect(restorer.client.clone()).await.map_err(job_error)?;
+        if progress.is_repeated() {
+            self.close_earlier_sessions(&restorer.state).await.map_err(Failure::from)?;
+        }
+        let session = client.open_session(&self.session_label).await.map_err(job_error)?;
+        Ok((session.clone(), CloseOnDrop(Some(session), &restorer.client.tasks)))
+    }
+
     /// The session of a lost node would keep the snapshot until it expires. Closing it also fences a node that is only cut off.
     async fn close_earlier_sessions(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         let mut after = None;
