@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use serde_json::{Value, json};
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, eventually};
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, change, make};
 
@@ -266,4 +266,26 @@ fn restore_of_a_path_chooses_the_only_policy_that_covers_it() {
         assert_eq!(fs::read_to_string(cluster.path(&format!("back/{name}/file"))).unwrap(), content);
     }
     cli.exits(2, "restore --kit DIR/kit --path /tree DIR/both").assert_stderr("--policy");
+}
+
+#[test]
+fn rollback_that_loses_its_node_finishes_with_one_undo_snapshot() {
+    let mut cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    shell(
+        &cluster,
+        "for tree in old new; do mkdir $tree; head -c 1000000 /dev/urandom | split -b 5000 - $tree/$tree-; done",
+    );
+    cli.all_ok(&["fs sync DIR/old /tree", "snapshot create monday", "fs sync --delete DIR/new /tree"]);
+    cli.ok("snapshot rollback monday /tree --detach");
+    eventually("the first file", || cli.try_json("fs stat /tree/old-aa").is_ok());
+    cluster.node(1).kill().unwrap();
+    cluster.node(1).start().unwrap();
+
+    let done = cli.json("job wait snapshot-rollback-1");
+
+    assert_tree(&cluster, "old", "rolled-back");
+    cli.ok("snapshot delete monday");
+    cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
+    assert_tree(&cluster, "new", "undone");
 }
