@@ -12,6 +12,7 @@
 //!
 //! No two modules depend on each other, which `cargo xtask verify` checks.
 
+mod alerts;
 mod catalog;
 mod configuration;
 mod context;
@@ -35,6 +36,7 @@ pub mod scheduler;
 pub mod sites;
 pub mod verify;
 
+pub use alerts::alerts;
 pub use catalog::CatalogService;
 pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};

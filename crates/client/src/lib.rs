@@ -25,7 +25,6 @@ mod namespace;
 mod session;
 
 pub use admin::quotas::NamedQuota;
-pub use admin::system_status::{Alert, SystemStatus};
 pub use admin::verification::LostBlocks;
 pub use connection::background::Pending;
 pub use connection::{Client, Options};

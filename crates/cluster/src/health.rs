@@ -1,8 +1,9 @@
 //! Judges whether the cluster is healthy, degraded or unavailable, and exports the result as metrics.
 //!
 //! The cluster is *unavailable* if some data cannot be read or written, and *degraded* if it can but with less than the
-//! configured redundancy. Moves between working volumes lower neither.
+//! configured redundancy or with a full disk. Moves between working volumes lower neither. The most severe alert decides.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use auth::Identity;
@@ -11,7 +12,8 @@ use namespace::{Repair, View};
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
-use wire::v1::{self, ClusterHealth};
+use wire::AlertCode;
+use wire::v1::{self, ClusterHealth, Severity};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
@@ -30,27 +32,25 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// During recovery, bounds how long repair takes to notice the clients of other nodes.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sets the health, its reasons and the progress of recovery in a status that covers all nodes.
+/// Adds the alerts about replicas to a status that covers all nodes, and sets the health and the progress of recovery.
 pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
     let topology = &with_space(read_topology(view)?, &status.nodes);
     let mut redundancy = topology.redundancy(&topology.pools);
     let plan = topology.plan();
     redundancy.unreadable_groups = redundancy.unreadable_groups.max(unreadable_groups(view, topology)?);
-    let mut reasons = control_failures(status);
-    status.ready = reasons.is_empty() && redundancy.writable_groups > 0;
-    reasons.extend(data_failures(topology, redundancy));
+    let has_quorum = !status.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
+    status.ready = has_quorum && redundancy.writable_groups > 0;
+    status.alerts.extend(data_failures(topology, redundancy));
     if has_lost_blocks(view, topology)? {
-        reasons.push("Some blocks are missing from all their replicas: see `holdfast repo heal --help`.".to_owned());
+        status.alerts.push(AlertCode::BlocksLost.alert("", "Some blocks are missing from all their replicas."));
     }
-    let is_available = reasons.is_empty();
-    reasons.extend(status.nodes.iter().flat_map(node_problems));
-    reasons.extend(redundancy_problems(status, topology, redundancy, &plan));
-    status.set_health(match (is_available, reasons.is_empty()) {
-        (false, _) => ClusterHealth::Unavailable,
-        (true, false) => ClusterHealth::Degraded,
-        (true, true) => ClusterHealth::Healthy,
+    status.alerts.extend(redundancy_problems(status, topology, redundancy, &plan));
+    status.alerts.sort_by_key(|alert| Reverse(alert.severity));
+    status.set_health(match status.alerts.first().map(v1::Alert::severity) {
+        Some(Severity::Critical) => ClusterHealth::Unavailable,
+        Some(Severity::Error) => ClusterHealth::Degraded,
+        _ => ClusterHealth::Healthy,
     });
-    status.reasons = reasons;
     status.recovery = Some(progress(&status.nodes, redundancy, &plan));
     Ok(())
 }
@@ -81,75 +81,51 @@ fn has_lost_blocks(view: &View, topology: &Topology) -> Result<bool, ClusterErro
     Ok(false)
 }
 
-/// Returns the reasons why the metadata is unavailable.
-fn control_failures(status: &v1::ClusterStatus) -> Vec<String> {
-    let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    let online = voters().filter(|node| node.reachable).count();
-    let voters = voters().count();
-    let mut reasons = Vec::new();
-    if 2 * online <= voters {
-        reasons.push(format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1));
-    } else if status.leader.is_none() {
-        reasons.push("No leader: a majority of the voters must be up and connected.".to_owned());
-    }
-    if status.pools.is_empty() {
-        let joined = status.nodes.len();
-        let expected = status.bootstrap_expect;
-        reasons.push(format!("The cluster is forming: {joined} of {expected} expected nodes have joined."));
-    }
-    reasons
-}
-
 /// Returns the reasons why blocks cannot be read or written.
-fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<String> {
-    let mut reasons = Vec::new();
+fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<v1::Alert> {
+    let mut alerts = Vec::new();
     if redundancy.unreadable_groups > 0 {
         let groups = count(redundancy.unreadable_groups.into(), "placement group");
-        reasons.push(format!("Some data cannot be read: no online replica has all blocks of {groups}."));
+        let summary = format!("Some data cannot be read: no online replica has all blocks of {groups}.");
+        alerts.push(AlertCode::DataUnreadable.alert("", summary));
     }
     for pool in topology.pools.iter().filter(|pool| topology.groups_of(pool).next().is_some()) {
         if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
-            reasons.push(format!("Pool {} accepts no writes: too few of its replicas are online.", pool.name()));
+            let name = pool.name();
+            let summary = format!("Pool {name} accepts no writes: too few of its replicas are online.");
+            alerts.push(AlertCode::PoolUnwritable.alert(&name, summary));
         }
     }
-    reasons
+    alerts
 }
 
-fn node_problems(status: &v1::NodeStatus) -> Vec<String> {
-    let node = status.node.as_ref().map_or("", |node| node.name.as_str());
-    let mut reasons = Vec::new();
-    if !status.reachable && !status.unused {
-        reasons.push(format!("Node {node} is unreachable."));
-    }
-    if status.diverged {
-        reasons.push(format!("The metadata of node {node} differs from that of the others."));
-    }
-    if status.damaged_blocks > 0 {
-        reasons.push(format!("Node {node} has {}.", count(status.damaged_blocks, "corrupt block")));
-    }
-    reasons.extend(status.failed_volumes.iter().map(|failed| format!("Node {node}: {}.", failed.reason)));
-    reasons
-}
-
-fn redundancy_problems(status: &v1::ClusterStatus, topology: &Topology, found: Redundancy, plan: &Plan) -> Vec<String> {
+fn redundancy_problems(
+    status: &v1::ClusterStatus,
+    topology: &Topology,
+    found: Redundancy,
+    plan: &Plan,
+) -> Vec<v1::Alert> {
     let now = status.state_time.unwrap_or_default().seconds;
     let is_overdue = |node: &v1::NodeStatus| {
         node.missing_since.is_some_and(|since| now.saturating_sub(since.seconds) > REPAIR_GRACE_SECONDS)
     };
     let grace_bytes = if status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
-    let mut reasons = Vec::new();
+    let mut alerts = Vec::new();
     if found.degraded_groups > 0 {
-        reasons.push(format!("Too few replicas in {}.", count(found.degraded_groups.into(), "placement group")));
+        let groups = count(found.degraded_groups.into(), "placement group");
+        alerts.push(AlertCode::UnderReplicated.alert("", format!("Too few replicas in {groups}.")));
     } else if found.under_replicated_bytes > grace_bytes {
-        reasons.push("Some blocks have too few replicas.".to_owned());
+        alerts.push(AlertCode::UnderReplicated.alert("", "Some blocks have too few replicas."));
     }
-    let shortfalls = topology.pools.iter().filter_map(|pool| topology.shortfall(pool));
-    reasons.extend(shortfalls.map(|shortfall| format!("Too few nodes: {shortfall}.")));
+    for pool in &topology.pools {
+        let alert = |shortfall| AlertCode::TooFewNodes.alert(&pool.name(), format!("Too few nodes: {shortfall}."));
+        alerts.extend(topology.shortfall(pool).map(alert));
+    }
     if plan.without_space > 0 {
         let replicas = count(plan.without_space.into(), "replica");
-        reasons.push(format!("No eligible volume has space for {replicas}: add capacity or delete data."));
+        alerts.push(AlertCode::NoSpaceForReplicas.alert("", format!("No eligible volume has space for {replicas}.")));
     }
-    reasons
+    alerts
 }
 
 fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1::RecoveryProgress {

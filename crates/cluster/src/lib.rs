@@ -19,6 +19,7 @@
 //! Background work is written as [`control::Task`]s. Each holds only the handles that it needs, such as [`net::Peers`] or
 //! [`ReplicatedState`], the implementation of [`control::State`] on Raft. The `node` crate constructs and starts them.
 
+mod alerts;
 pub mod balance;
 pub mod data;
 mod error;

@@ -12,18 +12,23 @@ use namespace::{Backlog, TimeJump, View};
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
-use crate::maintenance::{StateSamples, divergence_warnings};
-use crate::membership::{Health, Mode, NodeStates};
+use crate::maintenance::{MetadataSpace, StateSamples};
+use crate::membership::NodeStates;
 use crate::net::{LocalStatus, Survey, node_id};
 use crate::repair::Activity;
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, alerts};
+
+/// How long a node tries to confirm with a quorum that its state is current.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The components that contribute to this node's own status.
 pub struct NodeReporter {
     /// Reports capacity and failures.
     pub volumes: Arc<Volumes>,
+    /// Reports the space of the data directory.
+    pub metadata_space: MetadataSpace,
     /// Reports client I/O and the rate of repair.
     pub activity: Activity,
     /// Reports missing secrets.
@@ -49,6 +54,7 @@ impl LocalStatus for NodeReporter {
                 missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
                 volumes: volumes.into_iter().map(volume_status).collect(),
+                data_dir: Some(self.metadata_space.report()),
                 damaged_blocks,
                 serves_clients: self.activity.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
@@ -97,6 +103,7 @@ pub async fn cluster_status(
     identity: &Identity,
     scope: Scope,
 ) -> Result<v1::ClusterStatus, ClusterError> {
+    let is_current = scope == Scope::AllNodes && confirm(state).await;
     let records = state.read_local(Records::read).await?;
     let raft = state.consensus.status();
     let mut nodes = match scope {
@@ -104,9 +111,6 @@ pub async fn cluster_status(
         Scope::AllNodes => survey.query(&records.nodes).await?,
     };
     nodes.iter_mut().for_each(|status| records.annotate(status));
-    let mut warnings = records.cluster_warnings(raft.leader, identity.bootstrap_expect);
-    warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
-    warnings.extend(version_warning(&nodes));
     let time_jump =
         |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
     let mut status = v1::ClusterStatus {
@@ -117,7 +121,6 @@ pub async fn cluster_status(
         applied_index: raft.applied.unwrap_or_default(),
         bootstrap_expect: identity.bootstrap_expect.into(),
         ready: !records.pools.is_empty(),
-        warnings,
         nodes,
         pools: records.pools.into_iter().map(Into::into).collect(),
         placement_groups: u32::try_from(records.groups.len()).unwrap_or(u32::MAX),
@@ -128,12 +131,20 @@ pub async fn cluster_status(
     if scope == Scope::ThisNode {
         return Ok(status);
     }
+    status.alerts = alerts::of_nodes(&status, is_current);
+    status.alerts.extend(alerts::of_divergence(&status.nodes, &records.divergent));
     let assess = move |view: View| {
+        status.alerts.extend(crate::rules::alerts(&view)?);
         crate::health::assess(&mut status, &view)?;
-        status.warnings.extend(crate::rules::warnings(&view)?);
         Ok::<_, ClusterError>(status)
     };
     state.read_local(assess).await
+}
+
+/// Returns whether the local state includes everything that was committed before the call.
+async fn confirm(state: &ReplicatedState) -> bool {
+    state.consensus.status().leader.is_some()
+        && matches!(state.clock.timeout(CONFIRMATION_TIMEOUT, state.consensus.read()).await, Ok(Ok(_)))
 }
 
 /// The parts of the replicated state that the status shows.
@@ -160,10 +171,6 @@ impl Records {
             state_time: view.state_time(),
             time_jump: view.time_jump(),
         })
-    }
-
-    fn name(&self, id: NodeId) -> String {
-        self.nodes.iter().find(|node| node.id == id).map_or_else(|| id.to_string(), |node| node.name.clone())
     }
 
     fn backlog(&self, node: NodeId) -> Option<&Backlog> {
@@ -205,100 +212,8 @@ impl Records {
         };
         registered.map(describe).collect()
     }
-
-    fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if leader.is_none() {
-            warnings.push("No leader: a majority of the voters must be up and connected.".to_owned());
-        }
-        if self.pools.is_empty() {
-            let joined = self.nodes.len();
-            warnings
-                .push(format!("The cluster is forming: {joined} of {bootstrap_expect} expected nodes have joined."));
-        }
-        if let Some(jump) = self.time_jump {
-            let ahead = Duration::from_secs(jump.leader_clock.seconds_after(self.state_time));
-            warnings.push(format!(
-                "The leader's clock is {ahead:?} ahead of cluster time, which delays age-based expiry: correct the \
-                 clock or run `holdfast cluster accept-time`."
-            ));
-        }
-        warnings.extend(divergence_warnings(&self.divergent, |node| self.name(node)));
-        warnings
-    }
-
-    fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
-        let node = self.name(node_id(status));
-        let mut warnings = Vec::new();
-        let state = self.states.of(node_id(status));
-        if state.health == Health::Out && !status.reachable && !state.mode.is_leaving() {
-            warnings.push(format!(
-                "Node {node} is unreachable and out: bring it back or run `holdfast node remove {node}`."
-            ));
-        } else if !status.reachable && !status.unused {
-            warnings.push(format!("Node {node} is unreachable."));
-        }
-        if state.mode != Mode::InService && !status.unused {
-            warnings.push(format!("Node {node} is {}.", state.mode));
-        }
-        if !status.missing_secrets.is_empty() {
-            warnings.push(format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", ")));
-        }
-        if status.damaged_blocks > 0 {
-            warnings.push(format!("Node {node} has {}.", count(status.damaged_blocks, "corrupt block")));
-        }
-        for volume in &status.unreconciled_volumes {
-            warnings.push(format!("Node {node}: volume {volume} may have lost replicas and is being checked."));
-        }
-        if let Some(backlog) = self.backlog(node_id(status)) {
-            let age = Duration::from_secs(self.state_time.seconds_after(backlog.since).max(1));
-            warnings.push(format!("Node {node} is missing {}, for up to {age:?}.", count(backlog.replicas, "replica")));
-        }
-        if status.backfilling_groups > 0 {
-            let groups = count(status.backfilling_groups.into(), "placement group");
-            warnings.push(format!("Node {node} is backfilling {groups}."));
-        }
-        warnings.extend(status.failed_volumes.iter().map(|failed| format!("Node {node}: {}.", failed.reason)));
-        warnings
-    }
-}
-
-/// Describes an unfinished upgrade.
-fn version_warning(nodes: &[v1::NodeStatus]) -> Option<String> {
-    let mut releases = BTreeMap::<_, Vec<&str>>::new();
-    for status in nodes.iter().filter(|status| status.reachable) {
-        let name = status.node.as_ref().map_or("", |node| node.name.as_str());
-        releases.entry((status.format_level, &status.version)).or_default().push(name);
-    }
-    let described: Vec<_> = releases
-        .iter()
-        .map(|((level, version), names)| format!("{version} (format level {level}) on {}", names.join(", ")))
-        .collect();
-    (described.len() > 1).then(|| format!("Nodes run different releases: {}.", described.join("; ")))
 }
 
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn warns_while_online_nodes_run_different_releases() {
-        let node = |name: &str, version: &str, format_level| v1::NodeStatus {
-            node: Some(v1::Node { name: name.to_owned(), ..Default::default() }),
-            reachable: format_level > 0,
-            version: version.to_owned(),
-            format_level,
-            ..Default::default()
-        };
-        let nodes = [node("a", "0.1.0", 1), node("b", "", 0), node("c", "0.1.0", 1), node("d", "0.2.0", 2)];
-        assert_eq!(version_warning(&nodes[..3]), None);
-        assert_eq!(
-            version_warning(&nodes).unwrap(),
-            "Nodes run different releases: 0.1.0 (format level 1) on a, c; 0.2.0 (format level 2) on d."
-        );
-    }
 }

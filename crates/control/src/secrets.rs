@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use futures::future::BoxFuture;
 use namespace::View;
-use types::{ErrorKind, RepositoryId};
+use serde::{Deserialize, Serialize};
+use types::{ErrorKind, Record, RepositoryId};
 use wire::Failure;
 
 /// The name of a secret shared between nodes.
@@ -26,6 +27,20 @@ pub enum SharedSecret {
     /// The private key of a repository that the cluster tiers to.
     #[display("read-key/{_0}")]
     ReadKey(RepositoryId),
+    /// The URL and login of a notification, in the encoding of the `notify` crate.
+    #[display("notification/{_0}")]
+    Notification(u64),
+}
+
+/// Makes every node keep a [`SharedSecret::Notification`]. The record has the name of the notification.
+#[derive(Serialize, Deserialize)]
+pub struct NotificationSecret {
+    /// The secret's random ID.
+    pub id: u64,
+}
+
+impl Record for NotificationSecret {
+    const KIND: &'static str = "notification secret";
 }
 
 impl FromStr for SharedSecret {
@@ -35,6 +50,7 @@ impl FromStr for SharedSecret {
         let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
+            Some(("notification", id)) => id.parse().map(Self::Notification).map_err(|_| unknown()),
             Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
             Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
             Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),

@@ -15,6 +15,7 @@
 // Proving that the futures of the lifecycle are `Send` exceeds the default.
 #![recursion_limit = "256"]
 
+mod alerts;
 mod backups;
 mod cli;
 mod config;

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use types::{Distinct, PolicySpec, SnapshotSchedule};
 
-use crate::values::{Expression, Label, Pattern, Percent, Period, Rate, RootPath, Size, TimeZone, Typed, Webhook};
+use crate::values::{Expression, Label, Pattern, Percent, Period, Rate, RootPath, Size, TimeZone, Typed};
 
 /// The text of a switch that is on.
 pub const CHECKED: &str = "yes";
@@ -43,9 +43,6 @@ macro_rules! patch {
             /// Whether scheduled runs are suspended
             #[arg(skip)]
             paused: Option<bool> => schedule.paused;
-            /// POST a JSON notification to this URL on failure and on recovery
-            #[arg(long, value_name = "URL")]
-            webhook: Option<Webhook> => schedule.webhook;
             /// Keep the newest N
             #[arg(long, value_name = "N")]
             keep_last: Option<u32> => retention.last;

@@ -60,8 +60,6 @@ validated! {
     Expression(String) = |text| checked(text, schedule::Calendar::parse(text, None));
     /// An IANA time zone.
     TimeZone(String) = |text| checked(text, schedule::time_zone(Some(text)));
-    /// An HTTP(S) URL.
-    Webhook(String) = |text| checked(text, schedule::webhook_url(text));
     /// A gitignore pattern.
     Pattern(String) = |text| checked(text, exclude::validate(&[text.to_owned()]));
     /// An absolute, normalized path in the cluster.
@@ -102,16 +100,9 @@ typed! {
     TimeZone(String) = String::clone;
     Pattern(String) = String::clone;
     RootPath(String) = String::clone;
-    Webhook(String) = String::clone, redacted;
     Size(u64) = |&bytes| exact_bytes(bytes), |bytes| json!(bytes);
     Period(Duration) = |&duration| exact_duration(duration);
     Percent(u8) = |percent| format!("{percent}%");
-}
-
-/// Hides all but the origin, because the path is often a token. A short hash keeps changes visible.
-fn redacted(url: &str) -> Value {
-    let origin = schedule::webhook_url(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-    json!(format!("{origin}/<redacted:{}>", fingerprint(url)))
 }
 
 impl Typed for Rate {

@@ -196,6 +196,10 @@ actions! {
     RecallFiles = "file.recall",
     /// A restore from a snapshot was started.
     RestoreSnapshot = "snapshot.restore",
+    /// A notification was created.
+    CreateNotification = "notify.create",
+    /// A notification was deleted.
+    DeleteNotification = "notify.delete",
 }
 
 /// An action and the resource that it targets.

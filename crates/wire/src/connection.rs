@@ -55,6 +55,8 @@ clients! {
     restores: v1::restores_client::RestoresClient,
     policies: v1::policies_client::PoliciesClient,
     schedules: v1::schedules_client::SchedulesClient,
+    alerts: v1::alerts_client::AlertsClient,
+    notifications: v1::notifications_client::NotificationsClient,
     pools: v1::pools_client::PoolsClient,
     quotas: v1::quotas_client::QuotasClient,
     backups: v1::backups_client::BackupsClient,

@@ -7,6 +7,7 @@
 //! A message is at most [`MESSAGE_LENGTH_MAX`] bytes long, an RPC lasts at most [`REQUEST_TIMEOUT_MAX`], and
 //! connections to peers that stop answering HTTP/2 pings are closed.
 
+mod alert;
 mod codec;
 mod connection;
 mod convert;
@@ -27,6 +28,7 @@ mod transport;
 mod update;
 pub mod v1;
 
+pub use alert::AlertCode;
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
 pub use convert::time::{duration_message, seconds_message, whole_seconds};

@@ -4,7 +4,6 @@ import os
 import re
 
 HOSTILE = "<img src=x onerror=alert(1)> \"'&"
-WEBHOOK = "http://127.0.0.1:1/secret-token"
 
 
 def fill(b, **values):
@@ -57,10 +56,9 @@ def create(b):
     fill(b, paths="/projects/", bandwidth_limit="", tier_after="", copies="2")
     b.press("Create policy")
     b.expect("too few sites")
-    fill(b, copies="", exclude="*.tmp\n\n*.bak", exclude_caches=True, webhook=WEBHOOK, keep_last="5")
+    fill(b, copies="", exclude="*.tmp\n\n*.bak", exclude_caches=True, keep_last="5")
     b.press("Create policy")
     b.expect("Created policy nightly")
-    assert "secret-token" not in b.eval("document.body.innerHTML")
     expected = {"paths": ["/projects"], "site": "vault", "timezone": "Asia/Tokyo", "exclude": ["*.tmp", "*.bak"],
                 "exclude_caches": True, "keep_last": 5, "keep_yearly": 3, "bandwidth_limit": None}
     assert expected.items() <= settings(b).items(), settings(b)

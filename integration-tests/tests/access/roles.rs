@@ -15,7 +15,7 @@ const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Healt
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
-const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List \
+const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List Exports/List Snapshots/List Sites/List \
     Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status \
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \

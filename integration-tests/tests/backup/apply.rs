@@ -69,7 +69,7 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     proxy.set(|_| Action::Forward);
     let resumed = cli.json(&["job", "wait", interrupted["job"].as_str().unwrap()]);
     assert!(resumed["phase"] == "succeeded" && resumed["coordinator"] != interrupted["coordinator"], "{resumed}");
-    assert!(cli.run("status").stderr.contains("cluster (degraded)"));
+    assert!(cli.run("status").stderr.contains("node_down"));
     cluster.node(coordinator).start().unwrap();
     eventually("a healthy status", || cli.try_ok("status").is_ok());
 

@@ -268,7 +268,7 @@ fn damaged_sites_complete_each_other_and_fail_their_drills() {
     assert!(f.restores("expected", "--kit DIR/a.kit --kit DIR/b.kit")["extents_from_other_sites"].as_u64() > Some(0));
     assert!(f.restores("expected", "--kit DIR/b.kit --kit DIR/a.kit")["extents_from_other_sites"].as_u64() > Some(0));
     f.cli.run_json("repo drill --kit DIR/a.kit").assert_code(10).assert_stderr("/data/two");
-    let status = &f.cli.run_json("status").assert_code(1).assert_stderr("site a").rows()[0]["sites"][0];
+    let status = &f.cli.run_json("status").assert_code(1).assert_stderr("site_damaged a").rows()[0]["sites"][0];
     assert_eq!((&status["last_drill"]["passed"], &status["drills_passed"]), (&json!(false), &json!(2)));
     let node = f.cluster.node(1);
     let metric =
@@ -301,7 +301,7 @@ fn a_rebuild_fails_if_tiered_blocks_stay_lost() {
         .run_json("site rebuild a --kit DIR/a.kit --kit DIR/b.kit")
         .assert_code(7)
         .assert_stderr("lacks tiered blocks");
-    f.cli.run_json("status").assert_code(1).assert_stderr("site a (failed)").assert_stderr("policy p at site a");
+    f.cli.run_json("status").assert_code(1).assert_stderr("site_damaged a").assert_stderr("protection_lagging p at a");
 }
 
 #[test]

@@ -1,16 +1,11 @@
 //! Scheduled backups and snapshots, and how their failures are reported.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::time::Duration;
 
 use serde_json::Value;
-use testkit::cluster::{Cli, Cluster, eventually, wait_for};
+use testkit::cluster::{Cli, Cluster, eventually};
 
-use crate::support::snapshots;
-
-const DEADLINE: Duration = Duration::from_secs(120);
+use crate::support::{Webhook, snapshots};
 
 /// Returns a single-node cluster with the directory `/data` and the site `cloud`, whose kit is not exported yet.
 fn cluster_with_site(configuration: &str) -> (Cluster, Cli) {
@@ -31,19 +26,6 @@ fn export_kit(cluster: &Cluster) {
     cluster.cli(1).ok(&["repo", "kit", "cloud", "--passphrase-file", &passphrase, "--output", &kit]);
 }
 
-/// Answers the next webhook request with an HTTP status, and returns its body.
-fn receive(listener: &TcpListener, status: u16) -> Value {
-    listener.set_nonblocking(true).unwrap();
-    let (stream, _) = wait_for("a notification", DEADLINE, || listener.accept()).unwrap();
-    let mut reader = BufReader::new(stream);
-    let head: Vec<_> = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-    assert_eq!(head[0], "POST /secret-token HTTP/1.1");
-    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-    let body = serde_json::from_reader(reader.by_ref().take(length.parse().unwrap())).unwrap();
-    write!(reader.get_mut(), "HTTP/1.1 {status} Test\r\ncontent-length: 0\r\n\r\n").unwrap();
-    body
-}
-
 #[track_caller]
 fn assert_status(cli: &Cli, code: i32, expected: &str) {
     let output = cli.run("status");
@@ -54,33 +36,28 @@ fn assert_status(cli: &Cli, code: i32, expected: &str) {
 #[test]
 fn failure_reaches_status_metrics_and_webhook_and_is_retried() {
     let (mut cluster, cli) = cluster_with_site("");
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let webhook = format!("http://{}/secret-token", listener.local_addr().unwrap());
+    let webhook = Webhook::start();
     cli.ok("policy create p --site cloud /data --schedule @yearly");
     assert_status(&cli, 1, "holdfast repo kit cloud");
     export_kit(&cluster);
-    let updated = cli.json(&["policy", "update", "p", "--webhook", &webhook]);
-    assert_eq!(updated["schedule"], "@yearly");
+    cli.ok(&["notify", "create", "hook", "--webhook", &webhook.url]);
     assert_status(&cli, 0, "never");
 
     cli.ok("backup run p");
     cli.ok("fs mv /data /moved");
     cli.try_ok("backup run p --full").unwrap_err();
     assert_status(&cli, 1, "failed at");
-    assert_eq!(receive(&listener, 503)["event"], "failed");
-    let redelivered = receive(&listener, 200);
-    assert!(redelivered["event"] == "failed" && redelivered["name"] == "p", "{redelivered}");
+    webhook.wait_for("firing", "backup_failing p");
     let mut healthy = || cluster.node(1).metric("holdfast_backup_healthy{policy=\"p\"}");
     eventually("an unhealthy gauge", || healthy() == Some(0));
 
     cli.ok("fs mv /moved /data");
-    assert_eq!(receive(&listener, 200)["event"], "recovered");
+    webhook.wait_for("resolved", "backup_failing p");
     assert_status(&cli, 0, " ok ");
     assert_eq!(cli.rows("job list")[0]["base"], Value::Null, "the retry of a full backup is full");
     eventually("a healthy gauge", || healthy() == Some(1));
     cli.ok("policy delete p");
     eventually("no gauge", || healthy().is_none());
-    assert!(!(cluster.node(1).log() + &updated.to_string()).contains("secret-token"));
 }
 
 #[test]

@@ -98,7 +98,12 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule show yearly", &["keep_last", "name", "schedule"]),
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
-    (1, "status", &["cluster", "healthy", "policies", "snapshot_schedules"]),
+    (1, "notify create ops --webhook WEBHOOK", &["kind", "name", "server"]),
+    (1, "notify list", &["failure", "kind", "name"]),
+    (1, "notify show ops", &["failure", "kind", "name"]),
+    (1, "notify test ops", &["name"]),
+    (1, "notify delete ops", &["name"]),
+    (1, "status", &["alerts", "cluster", "healthy", "policies", "snapshot_schedules"]),
     (1, "snapshot schedule delete yearly", &[]),
     (1, "policy list", &["name", "paths", "site"]),
     (1, "policy show daily", &["name", "paths", "site"]),
@@ -218,6 +223,7 @@ fn every_command_succeeds_and_prints_json() {
     testkit::seed().fill(&mut big);
     fs::write(cluster.path("tree/big"), big).unwrap();
 
+    let webhook = crate::support::Webhook::start();
     let mut ran = BTreeSet::new();
     let mut token = String::new();
     let mut job = String::new();
@@ -227,6 +233,7 @@ fn every_command_succeeds_and_prints_json() {
     for &(node, line, fields) in STEPS {
         let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
         let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup).replace("BOOKING", &booking);
+        let expanded = expanded.replace("WEBHOOK", &webhook.url);
         let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments);
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");

@@ -102,7 +102,7 @@ fn one_node_grows_heals_and_shrinks() {
 
     [3, 4].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
     let status = wait_for_status(&cli, "the loss of quorum", |status| status["health"] == "unavailable");
-    assert!(status["ready"] == false && status["reasons"].to_string().contains("No quorum"), "{status}");
+    assert!(status["ready"] == false && status["alerts"].to_string().contains("No quorum"), "{status}");
 }
 
 /// Kills node 2, whose replicas are rebuilt on the others, but only after the timeout.

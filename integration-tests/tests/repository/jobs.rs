@@ -88,7 +88,7 @@ fn status_reports_a_failed_prune_until_one_succeeds_or_it_is_dismissed() {
         fixture.cli.exits(4, "repo prune cloud").assert_stderr(&format!("job {job} failed"));
         fixture.shell("mv commits repository/commits; mv mirrored repository/mirror/commits");
         let status = fixture.cli.exits(1, "status");
-        assert_contains(&status.stderr, &format!("job {job} (failed)"));
+        assert_contains(&status.stderr, &format!("job_failed {job}"));
         assert_contains(&text(&status.stdout), "is not the one that this cluster wrote last");
     };
     fail("prune-1");

@@ -3,6 +3,7 @@
 mod clocks;
 mod lease_holder;
 mod lossy_disk;
+mod webhook;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use testkit::compare::{CompareOptions, compare};
 pub use clocks::{WallClock, cluster_with_clocks};
 pub use lease_holder::{Holder, create};
 pub use lossy_disk::LossyDisk;
+pub use webhook::Webhook;
 
 /// Asserts that two trees are equal, with their metadata.
 #[track_caller]

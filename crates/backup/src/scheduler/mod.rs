@@ -5,7 +5,6 @@
 
 mod metrics;
 mod status;
-mod webhook;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,16 +14,14 @@ use control::{State, StateError, Task, TaskRunner, wall_time};
 use namespace::{TIME_SLACK, View};
 use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
-use types::{
-    ClusterId, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
-};
+use types::{NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp};
 
 use self::metrics::ScheduleMetrics;
 pub use self::status::ScheduleStatus;
 
 /// Well below the shortest interval, one second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often metrics are refreshed and alerts are evaluated.
+/// How often metrics are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The scheduler of one node; it starts runs only while the node is the leader.
@@ -32,8 +29,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Scheduler {
     /// This node, which coordinates the jobs that it starts.
     pub node: NodeId,
-    /// Identifies the cluster in notifications.
-    pub cluster: ClusterId,
     /// The replicated state.
     pub state: Arc<dyn State>,
     /// The source of wall clock time.
@@ -42,11 +37,10 @@ pub struct Scheduler {
     pub max_concurrent_jobs: usize,
 }
 
-/// One of the scheduler's loops. They are independent, so that a slow webhook delays no run.
+/// One of the scheduler's loops. They are independent, so that slow metrics delay no run.
 enum Duty {
     Runs,
     Metrics(ScheduleMetrics),
-    Webhooks,
 }
 
 struct SchedulerTask(Scheduler, Duty);
@@ -59,18 +53,16 @@ impl Task for SchedulerTask {
         match duty {
             Duty::Runs => return scheduler.start_due_runs().await.map(|()| POLL_INTERVAL),
             Duty::Metrics(metrics) => metrics.set(&scheduler.read(ScheduleStatus::all).await?),
-            Duty::Webhooks => scheduler.notify().await?,
         }
         Ok(REPORT_INTERVAL)
     }
 }
 
 impl Scheduler {
-    /// Starts scheduling, metrics and notifications.
+    /// Starts scheduling and metrics.
     pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
         runner.spawn("scheduler", SchedulerTask(self.clone(), Duty::Runs));
-        runner.spawn("schedule metrics", SchedulerTask(self.clone(), Duty::Metrics(ScheduleMetrics::new(metrics))));
-        runner.spawn("webhooks", SchedulerTask(self, Duty::Webhooks));
+        runner.spawn("schedule metrics", SchedulerTask(self, Duty::Metrics(ScheduleMetrics::new(metrics))));
     }
 
     async fn start_due_runs(&self) -> Result<(), StateError> {

@@ -1,4 +1,4 @@
-//! The one assessment of a schedule that `holdfast status`, metrics and webhooks all report.
+//! The one assessment of a schedule that alerts, metrics and the API all report.
 
 use control::StateError;
 use namespace::{Destination, Destinations, View};
@@ -86,12 +86,6 @@ impl ScheduleStatus {
             ScheduledTask::Snapshot(_) => None,
         }
     }
-
-    /// Returns whether a webhook has yet to accept the current health.
-    pub fn is_unreported(&self) -> bool {
-        let reported = self.schedule.state.alert.map_or(Health::Ok, |(health, _)| health);
-        self.schedule.spec.webhook.is_some() && reported != self.health
-    }
 }
 
 /// Returns what an administrator must do before a policy can run.
@@ -120,18 +114,14 @@ fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>,
 
 impl From<ScheduleStatus> for v1::ScheduleStatus {
     fn from(status: ScheduleStatus) -> Self {
-        let mut warnings = status.warnings.clone();
-        if status.is_unreported() {
-            warnings.push("the webhook has not been notified yet; delivery errors are in the leader's log".to_owned());
-        }
         Self {
             health: status.health.number(),
-            warnings,
             last_success: status.schedule.state.last_success.map(Into::into),
             next_run: status.timing.next_run.map(Into::into),
             consecutive_failures: status.consecutive_failures(),
             running_job: status.running_job().map(|job| job.0),
             problem: status.problem,
+            warnings: status.warnings,
             name: status.schedule.name,
             schedule: Some(status.schedule.spec.into()),
         }

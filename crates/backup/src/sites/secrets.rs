@@ -1,4 +1,4 @@
-//! The keys and credentials of sites in this node's keystore.
+//! The keys and credentials of sites, and the secrets of notifications, in this node's keystore.
 //!
 //! Each version of a site's credentials is immutable and has a random ID. It is stored on the nodes first, and takes
 //! effect when Raft commits that ID, so a failed rotation leaves the previous version in force.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Keystore, KeystoreError, RepositoryKeys};
-use control::secrets::{SharedSecret, SiteSecrets};
+use control::secrets::{NotificationSecret, SharedSecret, SiteSecrets};
 use control::{State, StateError};
 use futures::future::BoxFuture;
 use namespace::View;
@@ -46,13 +46,14 @@ impl Secrets {
     /// repositories whose read keys are no longer granted. Blocks.
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
         let sites = view.sites().map_err(StateError::from)?;
+        let notifications = notification_secrets(view)?;
         let now = self.clock.now();
         let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
         let mut expiries = self.expiry.lock();
         expiries.retain(|id, _| credentials.contains(id));
         credentials.retain(|&id| {
             let expiry = expiries.entry(id).or_insert(now + UNCOMMITTED_GRACE);
-            let is_used = sites.iter().any(|site| site.credentials == Some(id));
+            let is_used = sites.iter().any(|site| site.credentials == Some(id)) || notifications.contains(&id);
             if is_used {
                 *expiry = now;
             }
@@ -87,6 +88,9 @@ impl SiteSecrets for Secrets {
             let absent = site.credentials.filter(|id| stored(&self.keystore, *id).is_none());
             missing.extend(absent.map(SharedSecret::Credentials));
         }
+        for secret in notification_secrets(view)?.into_iter().map(SharedSecret::Notification) {
+            missing.extend(self.export(secret).ok().flatten().is_none().then_some(secret));
+        }
         Ok(missing)
     }
 
@@ -95,6 +99,9 @@ impl SiteSecrets for Secrets {
         Ok(match name {
             SharedSecret::Authority => None,
             SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
+            SharedSecret::Notification(id) => {
+                keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
+            }
             SharedSecret::Grant(job) => {
                 keystore.grant(job).map_err(failure)?.map(|grant| grant.expose().as_bytes().to_vec())
             }
@@ -118,6 +125,12 @@ impl SiteSecrets for Secrets {
                     return Err(name.mismatch());
                 }
                 keystore.put_site_credentials(id, &offered.encode())
+            }
+            SharedSecret::Notification(id) => {
+                if self.export(name).ok().flatten().is_some_and(|stored| stored != bytes) {
+                    return Err(name.mismatch());
+                }
+                keystore.put_site_credentials(id, bytes)
             }
             SharedSecret::Grant(job) => keystore.put_grant(job, bytes),
             SharedSecret::ReadKey(repository) => {
@@ -202,6 +215,11 @@ fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
     let read = keystore.site_credentials(id).inspect_err(|error| tracing::warn!(%error, "cannot read credentials"));
     let json = read.ok()?.filter(|json| !json.expose().is_empty())?;
     Credentials::decode(json.expose().as_bytes())
+}
+
+/// Returns the IDs of the secrets of notifications. They are stored and deleted like credentials.
+fn notification_secrets(view: &View) -> Result<Vec<u64>, StateError> {
+    Ok(view.records::<NotificationSecret>()?.into_iter().map(|record| record.value.id).collect())
 }
 
 fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {

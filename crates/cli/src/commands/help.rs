@@ -7,7 +7,7 @@ use clap::builder::Styles;
 
 /// The heading of each group, and its commands.
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
-    ("Cluster", &["status", "console", "apply", "cluster", "node", "disk", "pool", "job", "audit", "fsck"]),
+    ("Cluster", &["status", "notify", "console", "apply", "cluster", "node", "disk", "pool", "job", "audit", "fsck"]),
     ("File", &["mount", "fs", "quota", "placement"]),
     ("Sharing", &["export", "share", "user", "billing"]),
     ("Protection", &["snapshot", "site", "policy", "backup"]),

@@ -18,7 +18,7 @@ use clap::builder::Styles;
 use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
-use self::cluster::{apply, audit, console, disk, fsck, job, node, pool, status};
+use self::cluster::{apply, audit, console, disk, fsck, job, node, notify, pool, status};
 use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
@@ -62,7 +62,7 @@ const ROOT_EXAMPLES: &[&str] =
 /// Top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the health of the cluster, backups and snapshots; exit with 1 if anything needs attention
+    /// Show the health of the cluster, backups and snapshots; exit with 1 if anything has failed
     ///
     /// With a path, show when and where it was last backed up and verified, and whether it has changed since; exit with 1
     /// if no backup can restore it.
@@ -95,6 +95,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast disk list", "holdfast disk remove nas-2 /srv/disk3"]))]
     Disk(disk::Command),
+    /// Send alerts by e-mail or to a webhook, or a heartbeat to a monitoring service
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast notify create ops --email ops@example.org --smtp smtps://mail.example.org"]))]
+    Notify(notify::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -205,6 +209,7 @@ impl Command {
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
             Self::Node(command) => Box::pin(node::run(command, invocation)).await,
+            Self::Notify(command) => Box::pin(notify::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;
@@ -311,7 +316,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 139, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 144, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();

@@ -60,6 +60,11 @@ pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>, CliError
     })
 }
 
+/// Reads the password of a mail server's user.
+pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+    read(file, "HOLDFAST_SMTP_PASSWORD", "SMTP password: ", Prompt::Once).await
+}
+
 async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
     let found = match (file, std::env::var(variable)) {
         (Some(file), _) => from_file(file)?,

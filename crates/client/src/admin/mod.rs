@@ -1,6 +1,7 @@
 //! Administrative RPCs: membership, snapshots, sites, policies, jobs, schedules, quotas and the audit log.
 
 pub(crate) mod access;
+mod alerts;
 pub(crate) mod audit;
 mod billing;
 mod jobs;
@@ -13,7 +14,6 @@ mod repositories;
 mod restores;
 pub(crate) mod schedules;
 mod shares;
-pub(crate) mod system_status;
 mod tiering;
 pub(crate) mod verification;
 

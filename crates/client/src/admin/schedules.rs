@@ -10,7 +10,7 @@ impl Client {
     /// Creates a snapshot schedule.
     ///
     /// # Errors
-    /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression, time zone or webhook.
+    /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression or time zone.
     pub async fn create_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
         let request = v1::CreateScheduleRequest { schedule: Some(schedule.into()), ..Default::default() };
         call!(self, "create the snapshot schedule", schedules.create(request)).await.map(drop)

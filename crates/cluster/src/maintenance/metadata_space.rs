@@ -6,14 +6,15 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use control::Task;
+use parking_lot::Mutex;
 use runtime::blocking;
 use runtime::metrics::Gauge;
 use runtime::{Clock, Files, Metrics};
 use types::Change;
+use wire::v1;
 
 use crate::ClusterError;
 
@@ -26,7 +27,7 @@ pub struct MetadataSpace {
     files: Files,
     path: PathBuf,
     reserve: u64,
-    is_low: Arc<AtomicBool>,
+    space: Arc<Mutex<v1::DataDirSpace>>,
     free_bytes: Gauge,
 }
 
@@ -34,7 +35,12 @@ impl MetadataSpace {
     /// Creates a monitor that protects `reserve` bytes on the disk of `path`.
     pub fn new(files: Files, path: PathBuf, reserve: u64, metrics: &Metrics) -> Self {
         let free_bytes = metrics.gauge("node_data_free_bytes", "Free bytes on the data directory's disk");
-        Self { files, path, reserve, is_low: Arc::default(), free_bytes }
+        Self { files, path, reserve, space: Arc::default(), free_bytes }
+    }
+
+    /// Returns the last measurement.
+    pub fn report(&self) -> v1::DataDirSpace {
+        *self.space.lock()
     }
 
     /// Checks that there is space for `requests`.
@@ -50,7 +56,7 @@ impl MetadataSpace {
     /// # Errors
     /// [`ClusterError::DataDirFull`] if space is low.
     pub fn check_growth(&self) -> Result<(), ClusterError> {
-        if self.is_low.load(Ordering::Relaxed) {
+        if self.report().full {
             return Err(ClusterError::DataDirFull { path: self.path.clone(), reserve: self.reserve });
         }
         Ok(())
@@ -101,10 +107,13 @@ impl Task for MetadataSpace {
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
         let files = self.files.clone();
         let path = self.path.clone();
-        let free = blocking(move || files.free_space(&path)).await?.free;
+        let space = blocking(move || files.free_space(&path)).await?;
+        let free = space.free;
         self.free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
         let is_low = free < self.reserve;
-        if self.is_low.swap(is_low, Ordering::Relaxed) != is_low {
+        let report = v1::DataDirSpace { capacity_bytes: space.total, free_bytes: free, full: is_low };
+        let before = std::mem::replace(&mut *self.space.lock(), report);
+        if before.full != is_low {
             tracing::warn!(is_low, free, reserve = self.reserve, "free space for metadata crossed the reserve");
         }
         Ok(INTERVAL)

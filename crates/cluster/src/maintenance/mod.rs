@@ -9,7 +9,6 @@ mod reopen;
 mod scrub;
 
 pub use compact::Compactor;
-pub(crate) use consistency::divergence_warnings;
 pub use consistency::{ConsistencyChecker, StateSamples};
 pub use housekeeping::Housekeeper;
 pub use metadata_space::MetadataSpace;

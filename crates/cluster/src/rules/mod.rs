@@ -15,7 +15,7 @@ use types::{
 use wire::Failure;
 
 pub use self::enforcer::RuleEnforcer;
-pub use self::report::{explain, list, warnings};
+pub use self::report::{alerts, explain, list};
 pub use self::targets::Targets;
 use crate::balance::{ensure_pool, observe};
 use crate::net::Survey;

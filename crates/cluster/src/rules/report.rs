@@ -9,7 +9,7 @@ use types::{
     BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
     PlacementRule, Pool, SnapshotId,
 };
-use wire::v1;
+use wire::{AlertCode, v1};
 
 use crate::balance::read_topology;
 use crate::membership::{Health, NodeStates};
@@ -25,12 +25,13 @@ pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, Clu
     state.read(|view| Report::read(&view)?.rules()).await
 }
 
-/// Returns a sentence for each rule whose data is not where it should be, and cannot be moved there.
-pub fn warnings(view: &View) -> Result<Vec<String>, ClusterError> {
-    let warning = |rule: v1::PlacementRule| {
-        format!("The placement rule of {} is not met: {}.", String::from_utf8_lossy(&rule.path), rule.problem)
+/// Returns an alert for each rule whose data is not where it should be, and cannot be moved there.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+    let alert = |rule: v1::PlacementRule| {
+        let path = String::from_utf8_lossy(&rule.path);
+        AlertCode::PlacementUnmet.alert(&path, format!("The placement rule of {path} is not met: {}.", rule.problem))
     };
-    Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(warning).collect())
+    Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(alert).collect())
 }
 
 /// Returns the rule that governs an inode, and the nodes that hold a file's data.

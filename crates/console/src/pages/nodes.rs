@@ -21,9 +21,7 @@ async fn nodes(page: Page) -> PageResult {
     let nodes = html! { @for node in &cluster.nodes { (node_row(node, cluster.leader)) } };
     let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {
-        @if !cluster.reasons.is_empty() {
-            (ui::alert(Tone::Bad, html! { @for reason in &cluster.reasons { div { (ui::message(reason)) } } }))
-        }
+        @for alert in &cluster.alerts { (super::overview::alert(alert, page.now())) }
         (recovery(&cluster, &pools))
         (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space"], nodes)))
         (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))

@@ -2,23 +2,32 @@
 
 use axum::Router;
 use axum::routing::get;
-use client::{Alert, SystemStatus};
 use maud::{Markup, html};
 use web::format;
-use wire::v1;
+use wire::v1::alerts_client::AlertsClient;
 use wire::v1::cluster_client::ClusterClient;
-use wire::v1::jobs_client::JobsClient;
 use wire::v1::pools_client::PoolsClient;
 use wire::v1::schedules_client::SchedulesClient;
-use wire::v1::tiering_client::TieringClient;
 use wire::v1::verification_client::VerificationClient;
+use wire::{AlertCode, v1};
 
 use super::nodes;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
+const BACKED_UP_WITH_WARNINGS: &str = "Backed up, with warnings";
 const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
 const WARNING_ICON: &str = "M12 3l10 17H2zM12 10v4M12 17h.1";
+
+/// The answers of the status methods. Schedules and sites are empty unless the cluster is ready, because without a
+/// leader the requests would only time out.
+#[derive(Default)]
+struct SystemStatus {
+    cluster: v1::ClusterStatus,
+    alerts: Vec<v1::Alert>,
+    schedules: v1::ScheduleStatusResponse,
+    sites: Vec<v1::SiteVerification>,
+}
 
 pub fn routes() -> Router<App> {
     Router::new().route("/", get(overview))
@@ -29,7 +38,7 @@ async fn overview(page: Page) -> PageResult {
     let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let body = html! {
         (verdict(&status))
-        @for warning in warnings(&status) { (ui::alert(Tone::Warn, ui::message(&warning))) }
+        @for found in &status.alerts { (alert(found, page.now())) }
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
         @if status.cluster.ready {
@@ -45,67 +54,62 @@ async fn overview(page: Page) -> PageResult {
 
 async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
     let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let alerts = AlertsClient::new(page.api()).list(v1::ListAlertsRequest {}).await?.into_inner().alerts;
     if !cluster.ready {
-        return Ok(SystemStatus { cluster, ..SystemStatus::default() });
+        return Ok(SystemStatus { cluster, alerts, ..SystemStatus::default() });
     }
     let schedules = SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner();
     let sites = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
-    let unresolved = v1::ListJobsRequest { unresolved: true, page_size: u32::MAX, ..v1::ListJobsRequest::default() };
-    let jobs = JobsClient::new(page.api()).list(unresolved).await?.into_inner().jobs;
-    let tiering = TieringClient::new(page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
-    Ok(SystemStatus { cluster, schedules, sites, jobs, tiering })
+    Ok(SystemStatus { cluster, alerts, schedules, sites })
 }
 
-/// Green requires more than the absence of alerts: every policy must be active and have a recovery point at each site.
+/// Sums up the alerts.
 fn verdict(status: &SystemStatus) -> Markup {
-    let alerts = status.alerts();
-    let exposures = &status.schedules.exposures;
-    let (tone, title, detail) = if status.cluster.pools.is_empty() && status.cluster.leader.is_some() {
-        (Tone::Warn, "The cluster is waiting for its nodes", "")
-    } else if status.cluster.health_name() == "unavailable" {
-        (Tone::Bad, "The cluster is unavailable", "")
-    } else if !alerts.is_empty() {
-        (Tone::Bad, "Attention is needed", "")
-    } else if exposures.is_empty() {
-        (Tone::Warn, "Nothing is backed up", "The cluster is healthy, but no policy copies its files to a site.")
-    } else if exposures.iter().any(|exposure| exposure.recovery_point.is_none()) {
-        (Tone::Warn, "Waiting for the first backup", "The cluster is healthy, but a policy has no backup yet.")
-    } else if status.schedules.policies.iter().any(|policy| policy.states().contains(&"paused")) {
-        (Tone::Warn, "A policy is paused", "The cluster is healthy, but not all scheduled backups run.")
-    } else if exposures.iter().any(|exposure| needs_manual_backup(exposure, &status.schedules.policies)) {
-        (Tone::Warn, "Changes are not backed up", "The cluster is healthy, but a policy with changes has no schedule.")
+    let has = |code| status.alerts.iter().any(|alert| alert.is(code));
+    let has_severity = |severity| status.alerts.iter().any(|alert| alert.severity() == severity);
+    let (tone, title) = if has(AlertCode::Forming) && !has(AlertCode::NoQuorum) {
+        (Tone::Warn, "The cluster is waiting for its nodes")
+    } else if has_severity(v1::Severity::Critical) {
+        (Tone::Bad, "The cluster is unavailable")
+    } else if has_severity(v1::Severity::Error) {
+        (Tone::Bad, "Attention is needed")
+    } else if status.schedules.policies.is_empty() {
+        (Tone::Warn, "Nothing is backed up")
+    } else if has(AlertCode::BackupWaiting) {
+        (Tone::Warn, "Changes are not backed up")
+    } else if has(AlertCode::NoPolicy) {
+        (Tone::Warn, "Some files are in no policy")
+    } else if has_severity(v1::Severity::Warning) {
+        (Tone::Warn, BACKED_UP_WITH_WARNINGS)
     } else {
-        (Tone::Good, "Healthy and backed up", "Every policy has a backup, and none is overdue.")
+        (Tone::Good, "Healthy and backed up")
     };
     html! {
         section #verdict class={ "alert verdict " (tone.class()) } {
             (ui::icon(if tone == Tone::Good { CHECK_ICON } else { WARNING_ICON }))
             div {
                 h2 { (title) }
-                (detail)
-                @if !alerts.is_empty() { ul { @for alert in &alerts { (alert_item(alert)) } } }
+                @if tone == Tone::Good || title == BACKED_UP_WITH_WARNINGS { "Every policy has a backup, and none is overdue." }
             }
         }
     }
 }
 
-/// A policy without a schedule is never overdue, however old its backup is.
-fn needs_manual_backup(exposure: &v1::Exposure, policies: &[v1::ScheduleStatus]) -> bool {
-    let status = policies.iter().find(|status| status.name == exposure.policy);
-    let expression = status.and_then(|status| status.schedule.as_ref()?.expression.as_ref());
-    exposure.changed && !exposure.continuous && expression.is_none()
-}
-
-fn alert_item(Alert { subject, reasons }: &Alert) -> Markup {
-    html! { li { strong { (subject) } @for reason in reasons { div { (ui::message(reason)) } } } }
-}
-
-/// Returns the findings that do not affect the health.
-fn warnings(SystemStatus { cluster, schedules, .. }: &SystemStatus) -> Vec<String> {
-    let of_cluster = cluster.warnings.iter().filter(|warning| !cluster.reasons.contains(warning)).cloned();
-    let statuses = schedules.policies.iter().chain(&schedules.snapshot_schedules);
-    let of_schedules = statuses.flat_map(|of| of.warnings.iter().map(move |warning| format!("{}: {warning}", of.name)));
-    of_cluster.chain(of_schedules).collect()
+/// Shows one alert. `now` is in Unix seconds.
+pub(super) fn alert(alert: &v1::Alert, now: i64) -> Markup {
+    let tone = match alert.severity() {
+        v1::Severity::Critical | v1::Severity::Error => Tone::Bad,
+        v1::Severity::Warning => Tone::Warn,
+        v1::Severity::Info | v1::Severity::Unspecified => Tone::Info,
+    };
+    let body = html! {
+        div {
+            strong { (ui::message(&alert.summary)) }
+            @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(now, start.seconds)) } }
+            div { (alert.risk) " " (ui::message(&alert.remedy)) }
+        }
+    };
+    ui::alert(tone, body)
 }
 
 fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup {

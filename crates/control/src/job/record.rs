@@ -141,10 +141,10 @@ impl Job {
         }
     }
 
-    /// Returns whether the job has failed, and has been neither dismissed nor superseded by a later result in `jobs`.
+    /// Returns whether the job has failed in whole or in part, and has been neither dismissed nor superseded by a later result in `jobs`.
     pub fn needs_attention(&self, jobs: &[Self]) -> bool {
         let has_result = |job: &Self| job.has_report() || matches!(job.stage, Stage::Failed { .. });
-        matches!(self.stage, Stage::Failed { .. })
+        matches!(self.stage, Stage::Failed { .. } | Stage::Partial)
             && !self.is_dismissed
             && !jobs.iter().any(|later| later.follows(self) && has_result(later))
     }
@@ -169,7 +169,15 @@ impl Job {
                 JobState::Running
             }
             Stage::Succeeded => JobState::Succeeded,
-            Stage::Partial => JobState::Partial,
+            Stage::Partial => {
+                if self.needs_attention(jobs) {
+                    job.problems = vec![
+                        format!("{} of {} is incomplete", self.kind, self.subject),
+                        format!("run it again, or accept that with `holdfast job dismiss {name}`"),
+                    ];
+                }
+                JobState::Partial
+            }
             Stage::Failed { kind, code, message } => {
                 job.error = Some(Failure::new(*kind, code, message.clone()).into());
                 if self.needs_attention(jobs) {
@@ -190,7 +198,7 @@ impl Job {
 /// Returns a job with its report. `now` is the wall clock time.
 pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
     let Some(stored) = view.record::<Job>(&name.to_string())? else { return Ok(None) };
-    let has_failed = matches!(stored.value.stage, Stage::Failed { .. });
+    let has_failed = matches!(stored.value.stage, Stage::Failed { .. } | Stage::Partial);
     let others = if has_failed { Job::of_kind(view, &name.kind)? } else { Vec::new() };
     let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
     Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))

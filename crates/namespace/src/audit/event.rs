@@ -37,7 +37,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Schedule(ScheduleOperation::Update(new)) => (Action::UpdateSchedule, new.name.clone()),
         Operation::Schedule(ScheduleOperation::Delete { name }) => (Action::DeleteSchedule, name.clone()),
         // Scheduled runs would soon push the administrators' actions out of the bounded log.
-        Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
+        Operation::Schedule(ScheduleOperation::Run { .. }) => return Ok(None),
         Operation::Records(update) => return Ok(update.audit.clone()),
         Operation::Import(import) => match &import.step {
             types::ImportStep::AttachSite(site) => (Action::AddSite, site.name.clone()),

@@ -5,7 +5,7 @@
 //! slot runs once even if several nodes believe that they are the leader.
 
 use types::{
-    Health, Job, JobOperation, JobPhase, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation, ScheduleSpec,
+    Job, JobOperation, JobPhase, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation, ScheduleSpec,
     ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
 };
 
@@ -52,9 +52,6 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &ScheduleOperation) -> Resul
             Some(state) if state.version == *version => start(tx, *schedule, *at, run),
             _ => Ok(()),
         },
-        ScheduleOperation::Notified { schedule, health } => {
-            modify(tx, *schedule, |state, now| state.alert = (*health != Health::Ok).then_some((*health, now)))
-        }
     }
 }
 
@@ -78,9 +75,6 @@ pub fn configure(
             (&old.expression, &old.timezone, old.paused) != (&new.expression, &new.timezone, new.paused)
         }) {
             (state.cursor, state.satisfied) = (now, now);
-        }
-        if old.is_some_and(|old| old.webhook != new.webhook) {
-            state.alert = None;
         }
     })
 }

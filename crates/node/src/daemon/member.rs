@@ -63,6 +63,7 @@ pub struct Member {
     pub survey: Survey,
     pub clock_tracker: Arc<ClockTracker>,
     pub state_samples: Arc<StateSamples>,
+    pub alert_history: notify::History,
 
     pub keystore: Keystore,
     pub keyring: Keyring,
@@ -107,6 +108,29 @@ impl Member {
     /// Returns a handle to the billing records.
     pub fn billing(&self) -> billing::Billing {
         billing::Billing { state: self.shared_state(), survey: self.survey.clone() }
+    }
+
+    /// Returns a handle to the notifications.
+    pub fn notifications(&self) -> notify::Notifications {
+        notify::Notifications {
+            cluster: self.identity.cluster,
+            state: self.shared_state(),
+            secrets: self.secrets.clone(),
+            distributor: Arc::new(self.keyring.clone()),
+            clock: self.platform.clock.clone(),
+            seed: self.platform.seed.clone(),
+        }
+    }
+
+    /// Returns the source of this node's list of alerts.
+    pub fn alerts(&self) -> crate::alerts::Alerts {
+        crate::alerts::Alerts {
+            state: self.state.clone(),
+            survey: self.survey.clone(),
+            identity: self.identity.clone(),
+            clock: self.platform.clock.clone(),
+            history: self.alert_history.clone(),
+        }
     }
 
     /// Returns a handle for tiering and recalling files.

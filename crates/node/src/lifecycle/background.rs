@@ -21,6 +21,7 @@ use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
+use crate::alerts::AlertMonitor;
 use crate::backups::{BackupHost, BackupLauncher};
 use crate::config::mebibytes;
 use crate::daemon::Member;
@@ -71,6 +72,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
         "health",
         HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
     );
+    runner.spawn("alerts", AlertMonitor::new(member.alerts(), member.notifications(), &member.platform.metrics));
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
@@ -159,7 +161,6 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {
         node: state.node,
-        cluster: member.identity.cluster,
         state: member.shared_state(),
         clock: platform.clock.clone(),
         max_concurrent_jobs: config.backup.max_concurrent_jobs,

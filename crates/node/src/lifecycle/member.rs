@@ -56,7 +56,10 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), secrets.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
     let activity = cluster::repair::Activity::new(clock.clone());
+    let reserve = mebibytes(config.metadata.reserve_mib);
+    let metadata_space = MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics);
     let reporter = NodeReporter {
+        metadata_space: metadata_space.clone(),
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),
         keyring: keyring.clone(),
@@ -66,7 +69,6 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         share_url: config.share_url(),
     };
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
-    let reserve = mebibytes(config.metadata.reserve_mib);
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
     let cache_bytes = mebibytes(config.tiering.cache_mib);
     let host = BackupHost {
@@ -77,7 +79,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
-        metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
+        metadata_space,
+        alert_history: notify::History::default(),
         reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
         reads: Arc::new(tiering::Reads::new(
             Arc::new(state.clone()),

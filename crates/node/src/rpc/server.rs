@@ -216,6 +216,8 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(AdminService::new(daemon())),
         v1::schedules_server::SchedulesServer(AdminService::new(daemon())),
         v1::policies_server::PoliciesServer(AdminService::new(daemon())),
+        v1::alerts_server::AlertsServer(AdminService::new(daemon())),
+        v1::notifications_server::NotificationsServer(AdminService::new(daemon())),
         v1::pools_server::PoolsServer(AdminService::new(daemon())),
         v1::placement_server::PlacementServer(AdminService::new(daemon())),
         v1::diagnosis_server::DiagnosisServer(AdminService::new(daemon())),

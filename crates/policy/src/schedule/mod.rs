@@ -11,5 +11,5 @@ mod timing;
 pub use calendar::{Calendar, utc};
 pub use retention::{retained, rules};
 pub use simulation::Simulation;
-pub use spec::{SpecError, time_zone, validate, validate_name, webhook_url};
+pub use spec::{SpecError, time_zone, validate, validate_name};
 pub use timing::Timing;

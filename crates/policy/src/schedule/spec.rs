@@ -3,7 +3,6 @@
 use jiff::tz::TimeZone;
 use thiserror::Error;
 use types::ScheduleSpec;
-use url::Url;
 
 use crate::schedule::Calendar;
 
@@ -26,9 +25,6 @@ pub enum SpecError {
     /// The time zone is not in the IANA database.
     #[error("unknown time zone {0:?}: use an IANA name such as Europe/Berlin or UTC")]
     TimeZone(String),
-    /// The webhook is not an HTTP(S) URL. It is not quoted, because it may contain a token.
-    #[error("invalid webhook: use an http:// or https:// URL")]
-    Webhook,
     /// The name cannot be part of a snapshot's name.
     #[error("invalid name {0:?}: use 1 to {NAME_LENGTH_MAX} bytes without slashes or control characters")]
     Name(String),
@@ -36,8 +32,7 @@ pub enum SpecError {
 
 /// Checks all settings of a schedule.
 pub fn validate(spec: &ScheduleSpec) -> Result<(), SpecError> {
-    Calendar::of(spec)?;
-    spec.webhook.as_deref().map(webhook_url).transpose().map(drop)
+    Calendar::of(spec).map(drop)
 }
 
 /// Checks the name of a policy or snapshot schedule.
@@ -49,9 +44,4 @@ pub fn validate_name(name: &str) -> Result<(), SpecError> {
 /// Looks up an IANA time zone; `None` is UTC.
 pub fn time_zone(name: Option<&str>) -> Result<TimeZone, SpecError> {
     name.map_or(Ok(TimeZone::UTC), |name| TimeZone::get(name).map_err(|_| SpecError::TimeZone(name.to_owned())))
-}
-
-/// Parses the URL of a webhook.
-pub fn webhook_url(text: &str) -> Result<Url, SpecError> {
-    Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(SpecError::Webhook)
 }

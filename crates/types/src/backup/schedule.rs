@@ -50,8 +50,6 @@ pub struct ScheduleSpec {
     pub timezone: Option<String>,
     /// Suspends scheduled runs and retries.
     pub paused: bool,
-    /// An HTTP(S) URL that receives a POST on failure and on recovery.
-    pub webhook: Option<String>,
 }
 
 /// The settings of a snapshot schedule.
@@ -100,8 +98,6 @@ pub struct ScheduleState {
     pub last_success: Option<Timestamp>,
     /// The last failure, until a run succeeds.
     pub failure: Option<RunFailure>,
-    /// The last alert that the webhook accepted, and when; `None` after recovery.
-    pub alert: Option<(Health, Timestamp)>,
 }
 
 /// A failed run.
@@ -135,7 +131,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// Returns the stable name used in the API, metrics and webhooks.
+    /// Returns the stable name used in the API and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -171,13 +167,6 @@ pub enum ScheduleOperation {
         at: Timestamp,
         /// What to do.
         run: ScheduledRun,
-    },
-    /// Records that the webhook accepted a notification.
-    Notified {
-        /// The schedule.
-        schedule: ScheduleId,
-        /// The health that was reported.
-        health: Health,
     },
 }
 

@@ -8,7 +8,7 @@ use types::{
 use crate::{InvalidMessage, duration, duration_message, etag_revision, v1};
 
 same_fields!(SetDefinition: paths, excludes, exclude_larger_than, exclude_caches);
-same_fields!(ScheduleSpec: expression, timezone, paused, webhook);
+same_fields!(ScheduleSpec: expression, timezone, paused);
 same_fields!(Retention: last, hourly, daily, weekly, monthly, yearly);
 
 impl From<PolicySpec> for v1::PolicySpec {

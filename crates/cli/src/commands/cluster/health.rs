@@ -1,4 +1,4 @@
-//! Presents the cluster's health and the progress of recovery.
+//! Presents alerts and the progress of recovery.
 
 use serde_json::{Value, json};
 use types::Timestamp;
@@ -6,11 +6,31 @@ use wire::v1;
 
 use crate::ui::text;
 
-/// Returns the reasons for the health, the other warnings, and the progress of recovery.
-pub fn lines(status: &v1::ClusterStatus) -> Vec<String> {
-    let others = status.warnings.iter().filter(|warning| !status.reasons.contains(warning));
-    let problems = status.reasons.iter().chain(others).map(|problem| format!("! {problem}"));
-    problems.chain(status.recovery.and_then(recovery_line)).collect()
+/// Returns the alerts and the progress of recovery.
+pub fn lines(alerts: &[v1::Alert], status: &v1::ClusterStatus) -> Vec<String> {
+    alerts.iter().map(alert_text).chain(status.recovery.and_then(recovery_line)).collect()
+}
+
+fn alert_text(alert: &v1::Alert) -> String {
+    let since = text::time_of(alert.start_time).map(|time| format!(", since {}", text::time(time))).unwrap_or_default();
+    let [summary, remedy] = [&alert.summary, &alert.remedy].map(|text| client::printable(text.as_bytes()));
+    format!("! {summary} [{} {}{since}]\n  {} {remedy}", alert.severity().name(), alert.code, alert.risk)
+}
+
+/// Returns alerts as JSON.
+pub fn alerts_value(alerts: &[v1::Alert]) -> Value {
+    let value = |alert: &v1::Alert| {
+        json!({
+            "code": alert.code,
+            "subject": alert.subject,
+            "severity": alert.severity().name(),
+            "since": text::time_of(alert.start_time).map(text::exact_time),
+            "summary": alert.summary,
+            "risk": alert.risk,
+            "remedy": alert.remedy,
+        })
+    };
+    alerts.iter().map(value).collect()
 }
 
 fn recovery_line(recovery: v1::RecoveryProgress) -> Option<String> {

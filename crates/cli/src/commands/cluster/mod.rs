@@ -11,6 +11,7 @@ pub mod job;
 pub mod labels;
 pub mod node;
 pub mod node_names;
+pub mod notify;
 pub mod pool;
 pub mod status;
 
@@ -208,7 +209,10 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     invocation.output.line(summary(status))?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
     invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
-    health::lines(status).into_iter().chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.line(line))
+    health::lines(&status.alerts, status)
+        .into_iter()
+        .chain(clock_jump_hint(status))
+        .try_for_each(|line| invocation.output.line(line))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.
@@ -326,7 +330,6 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
         "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
         "health": status.health_name(),
-        "reasons": status.reasons,
         "recovery": health::recovery_value(status),
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),
@@ -334,7 +337,7 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
             json!({ "from": format_time(jump.from), "leader_clock": format_time(jump.shown) })
         }),
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
-        "warnings": status.warnings,
+        "alerts": health::alerts_value(&status.alerts),
     })
 }
 

@@ -35,7 +35,7 @@ pub enum Command {
         "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
         "holdfast policy update nightly --bandwidth-limit 20MiB/s",
         "holdfast policy update nightly --tier-after 90d",
-        "holdfast policy update nightly --clear schedule,webhook",
+        "holdfast policy update nightly --clear schedule,timezone",
     ]))]
     Update {
         #[command(flatten)]

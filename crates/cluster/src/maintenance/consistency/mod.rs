@@ -139,13 +139,12 @@ impl ConsistencyChecker {
         let read = |view: View| Ok::<_, ClusterError>((last_check(&view), view.placement_groups()?));
         let (last, groups) = self.state.read(read).await?;
         let replica_nodes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        let known = divergence_warnings(&last.check.suspects, |node| node.to_string());
+        let known = last.check.suspects.clone();
         let next = self.next_check(last, &replica_nodes).await?;
-        for warning in divergence_warnings(&next.suspects, |node| node.to_string())
-            .iter()
-            .filter(|warning| !known.contains(warning))
-        {
-            tracing::error!("{warning}");
+        for (node, found) in &next.suspects {
+            if known.get(node).is_none_or(|known| known.is_outvoted != found.is_outvoted) {
+                tracing::error!(%node, found.is_outvoted, "the state of a node has diverged; see `holdfast status`");
+            }
         }
         let is_outvoted = next.suspects.get(&self.state.node).is_some_and(|found| found.is_outvoted);
         self.state.propose(Operation::CheckConsistency(next)).await?;
@@ -221,27 +220,6 @@ fn evaluate(
         suspects.insert(*node, Divergence { is_outvoted: was_outvoted || correct.is_some(), passes: 0 });
     }
     suspects
-}
-
-/// Returns a warning for the administrator about each divergence.
-pub fn divergence_warnings(suspects: &Suspects, name: impl Fn(NodeId) -> String) -> Vec<String> {
-    let (outvoted, undecided): (Vec<_>, Vec<_>) = suspects.iter().partition(|(_, found)| found.is_outvoted);
-    let warning = |(node, _): &(&NodeId, &Divergence)| {
-        let node = name(**node);
-        format!(
-            "The state of node {node} has diverged from the majority: stop the node and run \
-             `holdfast node remove {node}`."
-        )
-    };
-    let mut warnings: Vec<String> = outvoted.iter().map(warning).collect();
-    if !undecided.is_empty() {
-        let nodes: Vec<String> = undecided.iter().map(|(node, _)| name(**node)).collect();
-        let nodes = nodes.join(", ");
-        warnings.push(format!(
-            "Node states differ and there is no majority: {nodes}. Start the nodes that are down to resolve this."
-        ));
-    }
-    warnings
 }
 
 #[cfg(test)]

@@ -74,11 +74,3 @@ fn divergent_leader_transfers_leadership_once() {
     assert!(!leader.should_transfer(true), "no other node took over");
     assert!(LeaderState::new().should_transfer(true), "it had diverged before it was elected");
 }
-
-#[test]
-fn warnings_name_the_remedy() {
-    let name = |node| format!("n{node}");
-    assert!(divergence_warnings(&suspects([5], true), name).concat().contains("`holdfast node remove n5`"));
-    assert!(divergence_warnings(&suspects([1, 5], false), name).concat().contains("there is no majority: n1, n5."));
-    assert!(divergence_warnings(&Suspects::new(), name).is_empty());
-}

@@ -113,7 +113,6 @@ mod tests {
                 expression: Some("30 2 * * *".into()),
                 timezone: Some("Asia/Tokyo".into()),
                 paused: false,
-                webhook: Some("https://example.com/token".into()),
             },
             retention: Retention { last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6 },
             continuous: Some(Duration::from_millis(1500)),
@@ -142,9 +141,9 @@ mod tests {
         original.definition.paths = vec!["/line\nbreak\r".into()];
         let mut current = original.clone();
         (current.schedule.paused, current.retention.daily) = (true, 30);
-        let mut draft = edited(&original, &[(NAME, "other"), ("webhook", "")]);
+        let mut draft = edited(&original, &[(NAME, "other"), ("timezone", "")]);
         let mut expected = current.clone();
-        expected.schedule.webhook = None;
+        expected.schedule.timezone = None;
         assert_eq!(draft.apply(Some(&current)), (expected, Errors::new()));
         assert_eq!(draft.text("keep_daily"), "30");
 

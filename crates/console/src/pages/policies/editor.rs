@@ -23,12 +23,11 @@ use crate::{Page, PageError, PageResult};
 pub type Controls = Vec<(String, String)>;
 
 /// The sections that are folded unless they contain a setting or an error.
-const ADVANCED: [(Section, &str); 5] = [
+const ADVANCED: [(Section, &str); 4] = [
     (Section::Exclusions, "Exclusions"),
     (Section::Copies, "Copies at several sites"),
     (Section::Transfer, "Bandwidth and continuous protection"),
     (Section::Tiering, "Tiering"),
-    (Section::Alerts, "Notifications"),
 ];
 
 /// The editor for one policy.
@@ -205,7 +204,6 @@ impl Editor {
         };
         let control = match field.control {
             Control::Text(placeholder) => input(placeholder, "text"),
-            Control::Url => input("https://", "url"),
             Control::Count => input("", "numeric"),
             // HTML parsers drop the first line break of a text area.
             Control::Lines(placeholder) => html! {

@@ -13,7 +13,6 @@ pub enum Section {
     Copies,
     Transfer,
     Tiering,
-    Alerts,
 }
 
 /// How a field is edited. Text controls have a placeholder.
@@ -21,7 +20,6 @@ pub enum Section {
 pub enum Control {
     Text(&'static str),
     Lines(&'static str),
-    Url,
     Count,
     Checkbox,
     /// One selector for each rank of preference. The text has one site ID per line.
@@ -186,12 +184,5 @@ pub static FIELDS: &[Field] = &[
         label: "Tier above",
         hint: "Frees them while the cluster is fuller than this, such as 80%.",
         control: Control::Text("never"),
-    },
-    Field {
-        key: "webhook",
-        section: Section::Alerts,
-        label: "Webhook",
-        hint: "A URL that receives a JSON notification on failure and on recovery.",
-        control: Control::Url,
     },
 ];

@@ -162,10 +162,6 @@ fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
                     div { (inventory.site_name(site)) " (" a href={ "/backups?" (query) } { "backups" } ")" }
                 }
             },
-            // The path of a webhook is often a token.
-            Control::Url => html! {
-                (schedule::webhook_url(&text).map(|url| url.origin().ascii_serialization()).unwrap_or_default()) "/…"
-            },
             Control::Checkbox => html! { (text) },
             Control::Text(_) | Control::Lines(_) | Control::Count => html! { div.mono { (lines(&text, 20)) } },
         };

@@ -1,5 +1,6 @@
 //! Services for administrators. One type implements them all.
 
+mod alerts;
 mod audit;
 mod billing;
 mod cluster;

@@ -44,13 +44,13 @@ async fn node_with_unmounted_volume_keeps_serving_and_recovers() {
         let status = client.status().await.map_err(|error| error.to_string())?;
         let node = last_node(&status);
         match &node.failed_volumes[..] {
-            [failed] => Ok((failed.clone(), node.node.unwrap_or_default(), status.warnings)),
+            [failed] => Ok((failed.clone(), node.node.unwrap_or_default(), status.alerts)),
             _ => Err(format!("{node:?}")),
         }
     };
-    let (failed, node, warnings) = daemons.until("the volume is shown as failed", reported).await;
+    let (failed, node, alerts) = daemons.until("the volume is shown as failed", reported).await;
     assert_eq!(([failed.volume], failed.dir), ([node.volumes[0].clone()], volume.display().to_string()));
-    assert!(warnings.iter().any(|line| line.contains(volume.to_str().unwrap())), "{warnings:?}");
+    assert!(alerts.iter().any(|alert| alert.summary.contains(volume.to_str().unwrap())), "{alerts:?}");
 
     let client = daemons.client(2).await;
     assert!(get(&client, "before").await.unwrap() == bytes, "the other nodes serve the blocks");
@@ -89,10 +89,10 @@ async fn scrub_reports_corrupt_block() {
     let reported = || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
         let is_reported = last_node(&status).damaged_blocks == 1;
-        if is_reported { Ok(status.warnings) } else { Err(format!("{status:?}")) }
+        if is_reported { Ok(status.alerts) } else { Err(format!("{status:?}")) }
     };
-    let warnings = daemons.until("the corrupt block is reported", reported).await;
-    assert!(warnings.iter().any(|line| line.contains("1 corrupt block")), "{warnings:?}");
+    let alerts = daemons.until("the corrupt block is reported", reported).await;
+    assert!(alerts.iter().any(|alert| alert.summary.contains("1 corrupt block")), "{alerts:?}");
     let scrub = daemons.home(0).join("disk/volume/scrub");
     let saved = || async { Files::real().exists(&scrub).unwrap().then_some(()).ok_or_else(|| "not yet".to_owned()) };
     daemons.until("the scrub position is saved", saved).await;

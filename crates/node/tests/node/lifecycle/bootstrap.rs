@@ -12,7 +12,11 @@ async fn three_nodes_survive_restarts_and_leader_loss() {
     let status = daemons.ready(0).await;
     assert_eq!((status.nodes.len(), status.pools[0].replicas), (3, 3), "{status:?}");
     assert!(status.nodes.iter().all(|node| node.reachable), "{status:?}");
-    assert!(status.warnings.is_empty(), "a ready cluster has no warnings: {:?}", status.warnings);
+    assert!(
+        status.alerts.iter().all(|alert| alert.code.ends_with("nearly_full")),
+        "only the host's disk may raise one: {:?}",
+        status.alerts
+    );
 
     let large = content(1, 20 << 20);
     let session = daemons.client(1).await.open_session("test").await.unwrap();

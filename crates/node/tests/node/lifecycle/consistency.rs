@@ -49,7 +49,7 @@ async fn only_divergent_node_is_reported() {
     daemons.spawn(2);
     let status = wait_for_divergent(&daemons, &[2]).await;
     let advice = format!("`holdfast node remove {}`", status.nodes[2].node.as_ref().unwrap().name);
-    assert!(status.warnings.iter().any(|line| line.contains(&advice)), "{:?}", status.warnings);
+    assert!(status.alerts.iter().any(|alert| alert.remedy.contains(&advice)), "{:?}", status.alerts);
     let counted = || async {
         let metrics = daemons.metrics(0).await?;
         if metrics.contains("holdfast_cluster_diverged_nodes 1\n") { Ok(()) } else { Err(metrics) }

@@ -7,7 +7,7 @@ use crate::error::CliError;
 use crate::ui::output::Output;
 use crate::ui::text;
 
-/// Prints one row for each policy and site, followed by the problems.
+/// Prints one row for each policy and site.
 pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError> {
     if exposures.is_empty() {
         return Ok(());
@@ -19,13 +19,7 @@ pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError
     };
     output.result("", &Value::Null)?;
     let rows: Vec<_> = exposures.iter().map(row).collect();
-    output.table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], &rows)?;
-    for exposure in exposures {
-        if let Some(problem) = &exposure.problem {
-            output.result(format!("! {}: {problem}", exposure.policy), &Value::Null)?;
-        }
-    }
-    Ok(())
+    output.table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], &rows)
 }
 
 /// Describes the unprotected changes in a few words.

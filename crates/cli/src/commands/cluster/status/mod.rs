@@ -5,11 +5,10 @@ pub mod path;
 pub mod repositories;
 mod tiering;
 
-use client::SystemStatus;
 use policy::schedule;
 use serde_json::{Value, json};
 use types::{JobId, Timestamp};
-use wire::{JobName, v1};
+use wire::{AlertCode, JobName, v1};
 
 use crate::commands::cluster;
 use crate::commands::cluster::job;
@@ -24,17 +23,22 @@ pub const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
-    let mut status = SystemStatus { cluster: client.status().await?, ..SystemStatus::default() };
-    let health = status.cluster.health_name();
-    let is_known = status.cluster.ready;
-    if is_known {
-        status.schedules = client.schedule_status().await?;
-        status.jobs = client.unresolved_jobs().await?;
-        status.sites = client.verification_status().await?;
-        status.tiering = client.tiering_status().await?;
-    }
-    let subjects: Vec<_> = status.alerts().into_iter().map(|alert| alert.subject).collect();
-    let SystemStatus { cluster, schedules, sites, jobs, tiering: tiered } = status;
+    let (cluster, alerts) = futures::try_join!(client.status(), client.alerts())?;
+    let health = cluster.health_name();
+    // Without a quorum, the other requests would only time out.
+    let is_known = cluster.ready && !alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
+    let (schedules, jobs, sites, tiered) = if is_known {
+        futures::try_join!(
+            client.schedule_status(),
+            client.unresolved_jobs(),
+            client.verification_status(),
+            client.tiering_status()
+        )?
+    } else {
+        Default::default()
+    };
+    let failures = alerts.iter().filter(|alert| alert.is_failure());
+    let subjects: Vec<_> = failures.map(|alert| client::printable(alert.key().as_bytes()).to_string()).collect();
     let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
     if output.format() == Format::Json {
@@ -42,6 +46,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let site_records = if jobs.is_empty() { Vec::new() } else { client.sites().await? };
         let value = json!({
             "healthy": subjects.is_empty(),
+            "alerts": cluster::health::alerts_value(&alerts),
             "cluster_health": health,
             "cluster": cluster::value(&cluster),
             "jobs": jobs.iter().map(|of| job::value(of, &site_records)).collect::<Vec<_>>(),
@@ -53,14 +58,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         });
         output.result("", &value)?;
     } else {
-        print_cluster(&cluster, health, output)?;
+        print_cluster(&cluster, &alerts, output)?;
         for job in &jobs {
-            let problems = job.problems.iter().map(|problem| client::printable(problem.as_bytes()));
-            let lines: Vec<_> = std::iter::once(job::status_line(job)).chain(problems).collect();
-            output.result(lines.join("\n! "), &Value::Null)?;
-        }
-        if is_known && policies.is_empty() {
-            output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
+            output.line(job::status_line(job))?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
         exposure::print(&exposures, output)?;
@@ -70,11 +70,12 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
 }
 
-fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
+fn print_cluster(cluster: &v1::ClusterStatus, alerts: &[v1::Alert], output: &mut Output) -> Result<(), CliError> {
+    let health = cluster.health_name();
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
     let summary = format!("Cluster {}: {health}, {online} of {} nodes up", cluster.cluster, cluster.nodes.len());
     output.result(summary, &Value::Null)?;
-    cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
+    cluster::health::lines(alerts, cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }
 
 fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {
@@ -83,13 +84,7 @@ fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Outpu
     }
     output.result("", &Value::Null)?;
     let rows: Vec<_> = statuses.iter().map(|status| (cells(status), Value::Null)).collect();
-    output.table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), &rows)?;
-    for status in statuses {
-        for message in status.problem.iter().chain(&status.warnings) {
-            output.result(format!("! {}: {message}", status.name), &Value::Null)?;
-        }
-    }
-    Ok(())
+    output.table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), &rows)
 }
 
 /// Returns the name and [`COLUMNS`] of a schedule, with times in its time zone.

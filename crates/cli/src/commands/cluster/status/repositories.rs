@@ -20,7 +20,7 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
     let rows: Vec<_> = sites.iter().map(|site| (cells(site), Value::Null)).collect();
     output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"], &rows)?;
     for site in sites {
-        for message in site.problems.iter().cloned().chain(site.damaged_files.iter().map(file_line)) {
+        for message in site.damaged_files.iter().map(file_line) {
             output.result(format!("! {}: {message}", site.site), &Value::Null)?;
         }
     }

@@ -25,7 +25,6 @@ pub fn print(status: &v1::TieringStatus, output: &mut Output) -> Result<(), CliE
         format!("Site {}: {} tiered; {key}", site.name, text::bytes(site.tiered_bytes))
     };
     let sites = status.sites.iter().filter(|site| site.has_read_key || site.tiered_blocks > 0).map(usage);
-    let problems = status.problems.iter().map(|(subject, problem)| format!("! tiering of {subject}: {problem}"));
-    let lines: Vec<_> = sites.chain(problems).collect();
+    let lines: Vec<_> = sites.collect();
     if lines.is_empty() { Ok(()) } else { output.result(format!("\n{}", lines.join("\n")), &Value::Null) }
 }

@@ -1,0 +1,112 @@
+//! The alerts about policies, snapshot schedules, sites, and files that no policy covers.
+
+use std::collections::VecDeque;
+
+use control::StateError;
+use namespace::{Failure, View};
+use types::{FileKind, Health, Lin, Timestamp};
+use wire::{AlertCode, v1};
+
+use crate::exposures;
+use crate::scheduler::ScheduleStatus;
+use crate::sites::Verification;
+
+/// Directory entries that the search for files in no policy reads. Beyond them, the counts are lower bounds.
+const ENTRIES_MAX: usize = 2000;
+
+/// Returns the alerts at the wall clock time `now`. Blocks.
+pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError> {
+    let schedules = ScheduleStatus::all(view, now)?;
+    let mut alerts: Vec<_> = schedules.iter().flat_map(of_schedule).collect();
+    match exposures(view, now) {
+        Ok(exposures) => alerts.extend(exposures.iter().filter_map(|exposure| of_exposure(exposure, &schedules))),
+        // The other alerts must not depend on this one.
+        Err(error) => {
+            let summary = format!("The unprotected changes cannot be determined: {error}.");
+            alerts.push(AlertCode::ProtectionLagging.alert("", summary));
+        }
+    }
+    for site in view.sites()? {
+        let problems = Verification::of(view, &site)?.problems();
+        if !problems.is_empty() {
+            let summary = format!("Site {}: {}.", site.name, problems.join("; "));
+            alerts.push(AlertCode::SiteDamaged.alert(&site.name, summary));
+        }
+    }
+    alerts.extend(of_uncovered_files(view)?);
+    Ok(alerts)
+}
+
+fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
+    let name = &status.schedule.name;
+    let kind = if status.is_policy() { "Policy" } else { "Snapshot schedule" };
+    let code = match status.health {
+        _ if !status.is_policy() => AlertCode::SnapshotsFailing,
+        Health::Overdue => AlertCode::BackupOverdue,
+        Health::Partial => AlertCode::BackupPartial,
+        _ => AlertCode::BackupFailing,
+    };
+    let since = status.timing.overdue_since.filter(|_| status.health == Health::Overdue);
+    let problem = |problem| code.alert(name, format!("{kind} {name}: {problem}.")).since(since.map(Into::into));
+    let mut alerts = Vec::from_iter(status.problem.as_ref().map(problem));
+    if !status.warnings.is_empty() {
+        alerts.push(AlertCode::BackupWarning.alert(name, format!("{kind} {name}: {}.", status.warnings.join("; "))));
+    }
+    alerts
+}
+
+fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<v1::Alert> {
+    let v1::Exposure { policy, site, .. } = exposure;
+    let subject = format!("{policy} at {site}");
+    if let Some(problem) = &exposure.problem {
+        return Some(
+            AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}.")),
+        );
+    }
+    let spec = &schedules.iter().find(|status| status.is_policy() && status.schedule.name == *policy)?.schedule.spec;
+    let summary = if exposure.recovery_point.is_none() {
+        format!("Waiting for the first backup of policy {policy} at site {site}.")
+    } else if spec.paused {
+        format!("Policy {policy} is paused.")
+    } else if exposure.changed && !exposure.continuous && spec.expression.is_none() {
+        // Such a policy is never overdue, however old its backup is.
+        format!("Policy {policy} has changes that site {site} lacks, and no schedule.")
+    } else {
+        return None;
+    };
+    Some(v1::Alert { subject, ..AlertCode::BackupWaiting.alert(policy, summary) })
+}
+
+/// Reports the files outside the paths of all policies. Those that a policy excludes were left out on purpose.
+fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
+    let roots: Vec<_> = view.policies()?.into_iter().flat_map(|policy| policy.spec.definition.paths).collect();
+    if roots.is_empty() {
+        let summary = format!("No backup policies: {} bytes are in no policy.", view.usage().bytes);
+        return Ok(Some(AlertCode::NoPolicy.alert("", summary)));
+    }
+    let is_root = |path: &str| roots.iter().any(|root| root.trim_end_matches('/') == path);
+    let mut pending = VecDeque::from_iter((!is_root("")).then(|| (Lin::ROOT, String::new())));
+    let mut budget = ENTRIES_MAX;
+    let mut example = None;
+    let mut files = 0;
+    let mut bytes = 0_u64;
+    while let Some((directory, path)) = pending.pop_front().filter(|_| budget > 0) {
+        for entry in view.read_directory(directory, None, budget)? {
+            budget -= 1;
+            let path = format!("{path}/{}", entry.name);
+            if is_root(&path) {
+                continue;
+            }
+            if entry.kind == FileKind::Directory {
+                pending.push_back((entry.lin, path));
+            } else {
+                files += 1;
+                bytes = bytes.saturating_add(view.attributes(entry.lin)?.size);
+                example.get_or_insert(path);
+            }
+        }
+    }
+    let bound = if budget == 0 { "at least " } else { "" };
+    let summary = |example| format!("Files in no policy: {bound}{files}, with {bytes} bytes, such as {example}.");
+    Ok(example.map(|example| AlertCode::NoPolicy.alert("", summary(example))))
+}

@@ -1,0 +1,27 @@
+//! Alerts and notifications.
+
+use wire::v1;
+
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Lists all alerts, most severe first.
+    pub async fn alerts(&self) -> Result<Vec<v1::Alert>, ClientError> {
+        Ok(call!(self, "list the alerts", alerts.list(v1::ListAlertsRequest {})).await?.alerts)
+    }
+
+    /// Lists all notifications by name.
+    pub async fn notifications(&self) -> Result<Vec<v1::Notification>, ClientError> {
+        let request = v1::ListNotificationsRequest {};
+        Ok(call!(self, "list the notifications", notifications.list(request)).await?.notifications)
+    }
+
+    rpcs! {
+        /// Sends a test message, and creates the notification if that is accepted.
+        create_notification(CreateNotificationRequest) -> Notification = notifications.create, "create the notification";
+        /// Deletes a notification and its secret.
+        delete_notification(DeleteNotificationRequest) -> DeleteNotificationResponse = notifications.delete, "delete the notification";
+        /// Sends a test message.
+        test_notification(TestNotificationRequest) -> TestNotificationResponse = notifications.test, "test the notification";
+    }
+}

@@ -1,0 +1,136 @@
+//! The one list of alerts behind `holdfast status`, the console, metrics and notifications.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use auth::Identity;
+use cluster::net::Survey;
+use cluster::status::{Scope, cluster_status};
+use cluster::{ClusterError, ReplicatedState};
+use control::{Task, wall_time};
+use namespace::View;
+use notify::{History, Notifications, Notifier, Role};
+use runtime::metrics::{Family, Gauge, Labels};
+use runtime::{Clock, Metrics};
+use types::{Timestamp, User};
+use wire::{AlertCode, Failure, JobName, v1};
+
+/// A notification needs two evaluations, so it follows within about twice this time.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A user's certificate raises an alert for this long before it expires, or for a quarter of its lifetime if that is less.
+const EXPIRY_NOTICE_SECONDS: u64 = 30 * 86_400;
+
+/// Computes the list of alerts on this node.
+pub struct Alerts {
+    pub state: ReplicatedState,
+    pub survey: Survey,
+    pub identity: Identity,
+    pub clock: Clock,
+    pub history: History,
+}
+
+impl Alerts {
+    /// Returns the cluster's status with all alerts, most severe first. Works without a quorum.
+    pub async fn evaluate(&self) -> Result<v1::ClusterStatus, ClusterError> {
+        let mut status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+        let now = wall_time(&self.clock);
+        let mut alerts = std::mem::take(&mut status.alerts);
+        let complete = move |view: View| {
+            alerts.extend(backup::alerts(&view, now).map_err(Failure::from)?);
+            alerts.extend(of_jobs(&view, now)?);
+            alerts.extend(of_tiering(&view)?);
+            alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
+            notify::alerts(&view, &mut alerts)?;
+            Ok::<_, ClusterError>(alerts)
+        };
+        status.alerts = self.state.read_local(complete).await?;
+        self.history.date(&mut status.alerts, now);
+        status.alerts.sort_by_key(|alert| Reverse(alert.severity));
+        Ok(status)
+    }
+}
+
+/// Backups are missing here, because their failures are those of their policies.
+fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> {
+    let mut jobs = import::list_jobs(view, now)?;
+    jobs.extend(control::job::list(view, now)?);
+    let alert = |job: &v1::Job| {
+        // A partial restore has left files without their data.
+        let is_partial = job.state() == v1::JobState::Partial && job.kind != JobName::RESTORE;
+        let code = if is_partial { AlertCode::JobPartial } else { AlertCode::JobFailed };
+        code.alert(&job.name, format!("Job {}: {}.", job.name, job.problems.join("; "))).since(job.end_time)
+    };
+    Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
+}
+
+fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+    let alert = |(subject, problem): (String, String)| {
+        AlertCode::TieringFailing.alert(&subject, format!("The tiering of {subject} fails: {problem}."))
+    };
+    Ok(tiering::status(view, |_| true)?.problems.into_iter().map(alert).collect())
+}
+
+fn of_certificate(user: &User, now: Timestamp) -> Option<v1::Alert> {
+    let left = user.expires.seconds_after(now);
+    if user.revoked || left > EXPIRY_NOTICE_SECONDS.min(user.lifetime_seconds / 4) {
+        return None;
+    }
+    let tense = if left == 0 { "expired" } else { "expires" };
+    let summary = format!("The certificate of user {} {tense} at {}.", user.name, policy::schedule::utc(user.expires));
+    Some(AlertCode::CertificateExpiring.alert(&user.name, summary))
+}
+
+/// The task that evaluates the alerts, exports them as metrics and sends notifications.
+pub struct AlertMonitor {
+    alerts: Alerts,
+    notifier: Notifier,
+    gauges: Family<Labels, Gauge>,
+    exported: BTreeSet<Labels>,
+}
+
+impl AlertMonitor {
+    /// Creates the task and registers its metric.
+    pub fn new(alerts: Alerts, notifications: Notifications, metrics: &Metrics) -> Self {
+        let gauges = metrics.gauges("alert", "1 for each alert that holdfast status lists");
+        Self { alerts, notifier: Notifier::new(notifications), gauges, exported: BTreeSet::new() }
+    }
+
+    fn export(&mut self, alerts: &[v1::Alert]) {
+        // The encoder does not escape label values, and a subject may be a path.
+        let subject = |alert: &v1::Alert| alert.subject.replace(|c: char| c.is_control() || c == '"' || c == '\\', "_");
+        let labels = |alert: &v1::Alert| {
+            vec![("code", alert.code.clone()), ("severity", alert.severity().name()), ("subject", subject(alert))]
+        };
+        let current: BTreeSet<_> = alerts.iter().map(labels).collect();
+        for cleared in self.exported.difference(&current) {
+            self.gauges.remove(cleared);
+        }
+        for labels in &current {
+            self.gauges.get_or_create(labels).set(1);
+        }
+        self.exported = current;
+    }
+}
+
+impl Task for AlertMonitor {
+    type Error = Failure;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, Failure> {
+        let status = self.alerts.evaluate().await?;
+        self.alerts.history.remember(&status.alerts);
+        self.export(&status.alerts);
+        self.notifier.notify(&status.alerts, role(&status)).await?;
+        Ok(INTERVAL)
+    }
+}
+
+fn role(status: &v1::ClusterStatus) -> Role {
+    let this = Some(status.answered_by);
+    if !status.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum)) {
+        return if status.leader == this { Role::Leader } else { Role::Follower };
+    }
+    let lowest =
+        status.nodes.iter().filter(|node| node.reachable).filter_map(|status| Some(status.node.as_ref()?.id)).min();
+    if lowest == this { Role::MinorityReporter } else { Role::Minority }
+}

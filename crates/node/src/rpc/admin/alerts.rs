@@ -1,0 +1,47 @@
+//! The `Alerts` and `Notifications` services.
+
+use tonic::{Request, Response};
+use wire::v1::alerts_server::Alerts;
+use wire::v1::notifications_server::Notifications;
+use wire::{Failure, RpcResult, v1};
+
+use crate::rpc::{AdminService, check_name, principal};
+
+#[tonic::async_trait]
+impl Alerts for AdminService {
+    async fn list(&self, _: Request<v1::ListAlertsRequest>) -> RpcResult<v1::ListAlertsResponse> {
+        let alerts = self.daemon.member()?.alerts().evaluate().await?.alerts;
+        Ok(Response::new(v1::ListAlertsResponse { alerts }))
+    }
+}
+
+#[tonic::async_trait]
+impl Notifications for AdminService {
+    async fn create(&self, request: Request<v1::CreateNotificationRequest>) -> RpcResult<v1::Notification> {
+        let principal = principal(&request)?;
+        check_name("notification", &request.get_ref().name)?;
+        Ok(Response::new(self.daemon.member()?.notifications().create(principal, request.into_inner()).await?))
+    }
+
+    async fn list(&self, _: Request<v1::ListNotificationsRequest>) -> RpcResult<v1::ListNotificationsResponse> {
+        let notifications = self.daemon.member()?.notifications().list().await.map_err(Failure::from)?;
+        Ok(Response::new(v1::ListNotificationsResponse { notifications }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteNotificationRequest>,
+    ) -> RpcResult<v1::DeleteNotificationResponse> {
+        let name = &request.get_ref().name;
+        check_name("notification", name)?;
+        self.daemon.member()?.notifications().delete(principal(&request)?, name).await.map_err(Failure::from)?;
+        Ok(Response::new(v1::DeleteNotificationResponse {}))
+    }
+
+    async fn test(&self, request: Request<v1::TestNotificationRequest>) -> RpcResult<v1::TestNotificationResponse> {
+        let name = &request.get_ref().name;
+        check_name("notification", name)?;
+        self.daemon.member()?.notifications().test(name).await?;
+        Ok(Response::new(v1::TestNotificationResponse {}))
+    }
+}

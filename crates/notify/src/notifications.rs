@@ -1,0 +1,216 @@
+//! The records of notifications, and their creation and deletion.
+//!
+//! Creation sends a test message, distributes the secret, and then commits the records. A crash before that leaves only a
+//! secret that nothing refers to, which the nodes delete.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use control::secrets::{Distributor, NotificationSecret, SharedSecret, SiteSecrets};
+use control::{By, State, StateError};
+use namespace::{StoreError, View};
+use runtime::{Clock, Seed, blocking};
+use serde::{Deserialize, Serialize};
+use types::{Action, ClusterId, Condition, ErrorKind, Principal, Record, RecordUpdate, Stored, Timestamp};
+use wire::v1::NotificationKind;
+use wire::{AlertCode, Failure, RequestId, v1};
+
+use crate::message::{Message, Notice};
+use crate::transport::{Secret, Transport};
+
+const NOTIFICATIONS_MAX: usize = 16;
+const RECIPIENTS_MAX: usize = 32;
+const SETTING_LENGTH_MAX: usize = 2048;
+
+/// A destination of alerts, and what it has been told.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Notification {
+    pub transport: Transport,
+    pub server: String,
+    /// The ID of its secret, which also tells it from an earlier notification with the same name.
+    pub secret: u64,
+    /// The ID of the request that created it.
+    request: Option<String>,
+    /// The alerts that it has received and that have not been reported as cleared, by key.
+    pub delivered: BTreeMap<String, Notice>,
+    /// Why deliveries began to fail; `None` after a success.
+    pub failure: Option<String>,
+}
+
+impl Record for Notification {
+    const KIND: &'static str = "notification";
+}
+
+impl Notification {
+    fn describe(self, name: String) -> v1::Notification {
+        let described = v1::Notification { name, server: self.server, failure: self.failure, ..Default::default() };
+        match self.transport {
+            Transport::Email { sender, recipients } => {
+                v1::Notification { kind: NotificationKind::Email.into(), sender, recipients, ..described }
+            }
+            Transport::Webhook => v1::Notification { kind: NotificationKind::Webhook.into(), ..described },
+            Transport::Heartbeat => v1::Notification { kind: NotificationKind::Heartbeat.into(), ..described },
+        }
+    }
+}
+
+/// Adds an alert for each notification that fails, and dates `alerts` as they were announced, so that their start times
+/// survive restarts and are the same on all nodes. Blocks.
+pub fn alerts(view: &View, alerts: &mut Vec<v1::Alert>) -> Result<(), StoreError> {
+    let notifications = view.records::<Notification>()?;
+    for Stored { name, value, .. } in &notifications {
+        let summary = |failure| format!("Notification {name} cannot deliver to {}: {failure}.", value.server);
+        alerts
+            .extend(value.failure.as_ref().map(|failure| AlertCode::NotificationFailing.alert(name, summary(failure))));
+    }
+    for alert in alerts.iter_mut().filter(|alert| alert.start_time.is_none()) {
+        let key = alert.key();
+        let notices = notifications.iter().filter_map(|stored| stored.value.delivered.get(&key));
+        let announced = notices.filter_map(|notice| notice.since.parse::<jiff::Timestamp>().ok()).min();
+        alert.start_time = announced.map(|since| Timestamp { seconds: since.as_second(), nanoseconds: 0 }.into());
+    }
+    Ok(())
+}
+
+/// One node's access to the notifications.
+#[derive(Clone)]
+pub struct Notifications {
+    /// Identifies the cluster in messages.
+    pub cluster: ClusterId,
+    /// The replicated state.
+    pub state: Arc<dyn State>,
+    /// This node's secrets.
+    pub secrets: Arc<dyn SiteSecrets>,
+    /// Sends a new secret to the other nodes.
+    pub distributor: Arc<dyn Distributor>,
+    /// The clock for timeouts.
+    pub clock: Clock,
+    /// The source of the IDs of secrets.
+    pub seed: Seed,
+}
+
+impl Notifications {
+    /// Sends a test message, and creates the notification if that is accepted. The caller has checked the name.
+    pub async fn create(
+        &self,
+        principal: Principal,
+        request: v1::CreateNotificationRequest,
+    ) -> Result<v1::Notification, Failure> {
+        let name = request.name.clone();
+        let (transport, secret) = parse(request)?;
+        let server = transport.validate(&secret).map_err(invalid)?;
+        let request = RequestId::current().map(|request| request.to_string());
+        let existing = self.state.read(|view| view.records::<Notification>()).await?;
+        if let Some(Stored { value, .. }) = existing.iter().find(|stored| stored.name == name) {
+            if request.is_some() && value.request == request {
+                return Ok(value.clone().describe(name));
+            }
+            let message = format!("notification {name:?} already exists");
+            return Err(Failure::new(ErrorKind::AlreadyExists, "exists", message));
+        }
+        if existing.len() >= NOTIFICATIONS_MAX {
+            return Err(invalid(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
+        }
+        let sent = transport.send(&secret, &Message::test(self.cluster), &self.clock).await;
+        sent.map_err(|reason| undelivered(&server, &reason))?;
+
+        let id = self.seed.u64();
+        let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
+        self.distributor.distribute(SharedSecret::Notification(id), encoded).await?;
+        let record = Notification { transport, server, secret: id, request, delivered: BTreeMap::new(), failure: None };
+        let update = RecordUpdate::default()
+            .put(&name, &record, Condition::Absent)
+            .put(&name, &NotificationSecret { id }, Condition::Any)
+            .audited(Action::CreateNotification, &name);
+        self.state.submit(Some(principal), update.into()).await?;
+        Ok(record.describe(name))
+    }
+
+    /// Lists all notifications by name.
+    pub async fn list(&self) -> Result<Vec<v1::Notification>, StateError> {
+        let records = self.state.read(|view| view.records::<Notification>()).await?;
+        Ok(records.into_iter().map(|stored| stored.value.describe(stored.name)).collect())
+    }
+
+    /// Deletes a notification. The nodes then delete its secret.
+    pub async fn delete(&self, principal: Principal, name: &str) -> Result<(), StateError> {
+        let update = RecordUpdate::default()
+            .delete::<Notification>(name, Condition::Present)
+            .delete::<NotificationSecret>(name, Condition::Any)
+            .audited(Action::DeleteNotification, name);
+        self.state.submit(Some(principal), update.into()).await.map(drop)
+    }
+
+    /// Sends a test message from this node.
+    pub async fn test(&self, name: &str) -> Result<(), Failure> {
+        let key = name.to_owned();
+        let stored = self.state.read(move |view| view.record::<Notification>(&key)).await?;
+        let missing = || Failure::new(ErrorKind::NotFound, "no_record", format!("no notification is named {name:?}"));
+        let notification = stored.ok_or_else(missing)?.value;
+        let sent = self.send(&notification, &Message::test(self.cluster)).await;
+        sent.map_err(|reason| undelivered(&notification.server, &reason))
+    }
+
+    pub(crate) async fn send(&self, notification: &Notification, message: &Message) -> Result<(), String> {
+        let secrets = Arc::clone(&self.secrets);
+        let name = SharedSecret::Notification(notification.secret);
+        let encoded = blocking(move || secrets.export(name)).await.map_err(|failure| failure.message)?;
+        let secret = encoded.and_then(|encoded| serde_json::from_slice(&encoded).ok());
+        let secret = secret.ok_or("this node lacks its secret; if that persists, delete it and create it again")?;
+        notification.transport.send(&secret, message, &self.clock).await
+    }
+
+    /// Changes the record of a notification, unless it has been deleted or replaced.
+    pub(crate) async fn update(
+        &self,
+        of: &Stored<Notification>,
+        change: impl Fn(&mut Notification) + Send + Sync,
+    ) -> Result<(), StateError> {
+        let name = of.name.clone();
+        let read = move |view: &View| view.record::<Notification>(&name);
+        let plan = |stored: Option<Stored<Notification>>| {
+            let mut update = RecordUpdate::default();
+            if let Some(stored) = stored.filter(|stored| stored.value.secret == of.value.secret) {
+                let mut record = stored.value.clone();
+                change(&mut record);
+                if record != stored.value {
+                    update = update.put(&of.name, &record, Condition::as_read(Some(&stored)));
+                }
+            }
+            Ok((update, ()))
+        };
+        self.state.transact(By::NODE, read, plan).await
+    }
+}
+
+fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), Failure> {
+    let kind = request.kind();
+    let v1::CreateNotificationRequest { url, recipients, sender, smtp_user, smtp_password, .. } = request;
+    let longest = recipients.iter().chain([&url, &sender, &smtp_user, &smtp_password]).map(String::len).max();
+    if recipients.len() > RECIPIENTS_MAX || longest > Some(SETTING_LENGTH_MAX) {
+        return Err(invalid(format!(
+            "use at most {RECIPIENTS_MAX} recipients, and {SETTING_LENGTH_MAX} bytes a setting"
+        )));
+    }
+    let transport = match kind {
+        NotificationKind::Email => {
+            let first = recipients.first().ok_or_else(|| invalid("an e-mail needs a recipient"))?;
+            Transport::Email { sender: if sender.is_empty() { first.clone() } else { sender }, recipients }
+        }
+        NotificationKind::Webhook => Transport::Webhook,
+        NotificationKind::Heartbeat => Transport::Heartbeat,
+        NotificationKind::Unspecified => return Err(invalid("choose e-mail, a webhook or a heartbeat")),
+    };
+    Ok((transport, Secret { url, user: smtp_user, password: smtp_password }))
+}
+
+fn invalid(reason: impl Into<String>) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.into())
+}
+
+/// Not `Unavailable`, which a client would retry.
+fn undelivered(server: &str, reason: &str) -> Failure {
+    invalid(format!(
+        "cannot deliver to {server}: {reason}; check the address and login, and that the nodes can reach it"
+    ))
+}

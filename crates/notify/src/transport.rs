@@ -1,0 +1,120 @@
+//! Sends one message over SMTP or HTTP. No error quotes the URL or the password.
+
+use std::time::Duration;
+
+use lettre::message::Mailbox;
+use lettre::message::header::ContentType;
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::{SmtpTransport, Transport as _};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::redirect;
+use runtime::{Clock, blocking, error_chain};
+use serde::{Deserialize, Serialize};
+use url::{Host, Url};
+
+use crate::message::Message;
+
+/// Below the timeout of a client's request, so that `notify test` reports the cause.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How messages are sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Transport {
+    Email { sender: String, recipients: Vec<String> },
+    Webhook,
+    Heartbeat,
+}
+
+/// The part of a notification that is kept in keystores. The path of a URL is often a token.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Secret {
+    pub url: String,
+    pub user: String,
+    pub password: String,
+}
+
+impl Transport {
+    /// Checks the settings, and returns the part of the URL that may be shown.
+    pub fn validate(&self, secret: &Secret) -> Result<String, String> {
+        let schemes = if matches!(self, Self::Email { .. }) { ["smtp", "smtps"] } else { ["http", "https"] };
+        let url = Url::parse(&secret.url).ok().filter(|url| schemes.contains(&url.scheme()) && url.has_host());
+        let url = url.ok_or_else(|| format!("invalid URL: use {}://HOST or {}://HOST", schemes[0], schemes[1]))?;
+        if let Self::Email { sender, recipients } = self {
+            if !url.username().is_empty() || url.password().is_some() {
+                return Err("the URL must not contain a login: use --smtp-user and --smtp-password-file".to_owned());
+            }
+            recipients.iter().chain([sender]).try_for_each(|address| mailbox(address).map(drop))?;
+        }
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        Ok(format!("{}://{}{port}", url.scheme(), url.host_str().unwrap_or_default()))
+    }
+
+    pub async fn send(&self, secret: &Secret, message: &Message, clock: &Clock) -> Result<(), String> {
+        wire::install_crypto_provider();
+        let send = async {
+            match self {
+                Self::Email { sender, recipients } => mail(secret, sender, recipients, message).await,
+                Self::Webhook => request(&secret.url, Some(message)).await,
+                Self::Heartbeat => request(&secret.url, None).await,
+            }
+        };
+        clock.timeout(TIMEOUT, Box::pin(send)).await.map_err(|_| format!("no answer within {TIMEOUT:?}"))?
+    }
+}
+
+fn mailbox(address: &str) -> Result<Mailbox, String> {
+    address.parse().map_err(|error| format!("invalid e-mail address {address:?}: {error}"))
+}
+
+async fn mail(secret: &Secret, sender: &str, recipients: &[String], message: &Message) -> Result<(), String> {
+    let mut builder = lettre::Message::builder().from(mailbox(sender)?).subject(message.title()).message_id(None);
+    for recipient in recipients {
+        builder = builder.to(mailbox(recipient)?);
+    }
+    let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
+    let url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
+    let login = (!secret.user.is_empty()).then(|| Credentials::new(secret.user.clone(), secret.password.clone()));
+    blocking(move || mailer(&url, login)?.send(&mail)).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// `smtp://` requires STARTTLS, except to a relay on the same host. Blocks.
+fn mailer(url: &Url, login: Option<Credentials>) -> Result<SmtpTransport, lettre::transport::smtp::Error> {
+    let host = match url.host() {
+        Some(Host::Ipv6(address)) => address.to_string(),
+        _ => url.host_str().unwrap_or_default().to_owned(),
+    };
+    let is_local = host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
+    let mut builder = match url.scheme() {
+        "smtps" => SmtpTransport::relay(&host)?,
+        _ if is_local => SmtpTransport::builder_dangerous(&host),
+        _ => SmtpTransport::starttls_relay(&host)?,
+    };
+    if let Some(port) = url.port() {
+        builder = builder.port(port);
+    }
+    if let Some(login) = login {
+        builder = builder.credentials(login);
+    }
+    Ok(builder.timeout(Some(TIMEOUT)).build())
+}
+
+/// Sends a POST with the message, or else a GET.
+async fn request(url: &str, message: Option<&Message>) -> Result<(), String> {
+    let send = async {
+        // A redirect would turn the POST into a GET, whose success means nothing.
+        let client = reqwest::Client::builder().redirect(redirect::Policy::none());
+        // Building a client reads the system's root certificates.
+        let client = blocking(|| client.build()).await?;
+        let request = match message {
+            Some(message) => client.post(url).header(CONTENT_TYPE, "application/json").body(message.json().to_string()),
+            None => client.get(url),
+        };
+        request.send().await
+    };
+    match send.await {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => Err(format!("HTTP status {}", response.status())),
+        Err(error) => Err(error_chain(&error.without_url())),
+    }
+}

@@ -1,0 +1,196 @@
+//! Every kind of alert, with its severity, risk and remedy. `docs/alerts.md` lists the same codes.
+
+use crate::v1::{self, Severity};
+
+macro_rules! alert_codes {
+    ($($variant:ident = $name:literal, $severity:ident, $risk:literal, $remedy:literal;)+) => {
+        /// A kind of alert.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum AlertCode {
+            $(#[doc = $risk] $variant,)+
+        }
+
+        impl AlertCode {
+            /// All kinds.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// Returns the stable name used in the API, metrics and notifications.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)+
+                }
+            }
+
+            /// Returns an alert of this kind. `subject` is empty for the whole cluster.
+            pub fn alert(self, subject: &str, summary: impl Into<String>) -> v1::Alert {
+                let (severity, risk, remedy) = match self {
+                    $(Self::$variant => (Severity::$severity, $risk, $remedy),)+
+                };
+                v1::Alert {
+                    code: self.name().to_owned(),
+                    subject: subject.to_owned(),
+                    severity: severity.into(),
+                    start_time: None,
+                    summary: summary.into(),
+                    risk: risk.to_owned(),
+                    remedy: remedy.replace("SUBJECT", subject),
+                }
+            }
+        }
+    };
+}
+
+alert_codes! {
+    NoQuorum = "no_quorum", Critical,
+        "Files cannot be read or written here, and this node's status may be out of date.",
+        "Start or reconnect the other nodes. Only if a majority is lost for good, start one survivor with \
+         `holdfastd --force-new-cluster`: see docs/runbooks.md.";
+    Forming = "cluster_forming", Critical,
+        "Files cannot be stored yet.",
+        "Run `holdfast cluster join` on the remaining nodes.";
+    DataUnreadable = "data_unreadable", Critical,
+        "Reads of some files fail.",
+        "Bring back the nodes or disks that are down.";
+    PoolUnwritable = "pool_unwritable", Critical,
+        "Writes to the pool fail.",
+        "Bring back the nodes or disks that are down.";
+    BlocksLost = "blocks_lost", Critical,
+        "Parts of some files exist only in backups.",
+        "See `holdfast repo heal --help`.";
+    NodeDown = "node_down", Error,
+        "Another failure may make data unavailable.",
+        "Bring the node back, or run `holdfast node remove SUBJECT`.";
+    NodeDiverged = "node_diverged", Error,
+        "The node may serve wrong metadata.",
+        "If the other nodes agree with each other, stop the node and run `holdfast node remove SUBJECT`.";
+    BlocksCorrupt = "blocks_corrupt", Error,
+        "These blocks have fewer replicas until they are repaired.",
+        "Repair is automatic. Check the node's disks, and replace one that keeps failing.";
+    DiskFailed = "disk_failed", Error,
+        "The blocks on the disk have fewer replicas.",
+        "Repair the disk, or replace it with `holdfast disk add` and `holdfast disk remove`.";
+    DiskStalled = "disk_stalled", Error,
+        "The blocks on the disk have fewer replicas until it responds.",
+        "Check the disk, its cable and the node's kernel log.";
+    VolumeFull = "volume_full", Error,
+        "The volume refuses writes. Writing a file fails if that holds for half of its replicas.",
+        "Delete files and snapshots, or add capacity with `holdfast disk add`.";
+    DataDirFull = "data_dir_full", Error,
+        "Changes are refused unless a majority of the voters has space, and the node stops if the disk fills up.",
+        "Free space on the disk of the node's data directory, or enlarge it.";
+    UnderReplicated = "under_replicated", Error,
+        "Another failure may lose data.",
+        "Bring back the nodes or disks that are down, and follow the recovery with `holdfast cluster status`.";
+    TooFewNodes = "too_few_nodes", Error,
+        "The pool has less redundancy than configured.",
+        "Add nodes, or lower the replica count with `holdfast pool set`.";
+    NoSpaceForReplicas = "no_space_for_replicas", Error,
+        "Lost replicas are not replaced.",
+        "Add capacity or delete data.";
+    BackupFailing = "backup_failing", Error,
+        "Recent changes are not backed up as the policy requires.",
+        "Remove the cause, then run `holdfast backup run SUBJECT`.";
+    BackupOverdue = "backup_overdue", Error,
+        "Recent changes are not backed up.",
+        "Look for a slow or waiting job with `holdfast job list`.";
+    BackupPartial = "backup_partial", Error,
+        "Some files cannot be restored from the newest backup.",
+        "Make the files readable again, then run `holdfast backup run SUBJECT`.";
+    SnapshotsFailing = "snapshots_failing", Error,
+        "Recent versions of files are not kept.",
+        "See `holdfast snapshot schedule show SUBJECT`.";
+    ProtectionLagging = "protection_lagging", Error,
+        "The recovery point at the site is older than the policy promises.",
+        "Check the site with `holdfast site test`.";
+    SiteDamaged = "site_damaged", Error,
+        "Restores from the site may fail.",
+        "Remove the cause, then run `holdfast repo verify SUBJECT`.";
+    JobFailed = "job_failed", Error,
+        "The job's work is not done.",
+        "See `holdfast job show SUBJECT`.";
+    TieringFailing = "tiering_failing", Error,
+        "Local space is not freed, or tiered files cannot be read.",
+        "Remove the cause; tiering retries by itself.";
+    VolumeNearlyFull = "volume_nearly_full", Warning,
+        "Writes will fail when it is full.",
+        "Delete files and snapshots, or add capacity with `holdfast disk add`.";
+    DataDirNearlyFull = "data_dir_nearly_full", Warning,
+        "Changes will be refused when it is full.",
+        "Free space on the disk of the node's data directory, or enlarge it.";
+    BackupWarning = "backup_warning", Warning,
+        "The newest backup may protect less than intended.",
+        "See `holdfast job list --subject SUBJECT`.";
+    JobPartial = "job_partial", Warning,
+        "Part of the job's work is not done.",
+        "See `holdfast job show SUBJECT`.";
+    ClockJumped = "clock_jumped", Warning,
+        "Age-based expiry is delayed.",
+        "Correct the clock, or run `holdfast cluster accept-time`.";
+    ClockSkewed = "clock_skewed", Warning,
+        "Schedules, time stamps and certificate checks may be wrong.",
+        "Synchronize the clocks of all nodes with NTP.";
+    SecretsMissing = "secrets_missing", Warning,
+        "The node cannot do the work that needs them.",
+        "Start a node that has them; they are fetched automatically.";
+    PlacementUnmet = "placement_unmet", Warning,
+        "The files are on nodes that the rule excludes.",
+        "Add nodes that meet the rule, or change it with `holdfast placement set`.";
+    CertificateExpiring = "certificate_expiring", Warning,
+        "The user cannot connect once it has expired.",
+        "Renew it with `holdfast user renew`, or run `holdfast user revoke SUBJECT`.";
+    NotificationFailing = "notification_failing", Warning,
+        "Alerts do not reach this destination.",
+        "Check it with `holdfast notify test SUBJECT`.";
+    NoPolicy = "no_policy", Info,
+        "These files are lost if the cluster is.",
+        "See `holdfast policy create --help`.";
+    BackupWaiting = "backup_waiting", Info,
+        "Changes are not backed up until a backup runs.",
+        "Run `holdfast backup run SUBJECT`, and give the policy a schedule that is not paused.";
+    NodeNotInService = "node_not_in_service", Info,
+        "The node receives no new replicas.",
+        "See `holdfast node show SUBJECT`.";
+    NodeCatchingUp = "node_catching_up", Info,
+        "Some blocks may have fewer replicas meanwhile.",
+        "Wait; `holdfast cluster status` shows the progress.";
+    MixedReleases = "mixed_releases", Info,
+        "Features of the newer release are unavailable.",
+        "Finish the upgrade.";
+}
+
+impl Severity {
+    /// Returns the name of the severity, such as `warning`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("SEVERITY_").to_ascii_lowercase()
+    }
+}
+
+impl v1::NotificationKind {
+    /// Returns the name of the kind, such as `email`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("NOTIFICATION_KIND_").to_ascii_lowercase()
+    }
+}
+
+impl v1::Alert {
+    /// Returns whether the alert is of this kind.
+    pub fn is(&self, code: AlertCode) -> bool {
+        self.code == code.name()
+    }
+
+    /// Returns whether something has failed.
+    pub fn is_failure(&self) -> bool {
+        self.severity() >= Severity::Error
+    }
+
+    /// Returns what identifies the alert: its code and its subject.
+    pub fn key(&self) -> String {
+        format!("{} {}", self.code, self.subject).trim_end().to_owned()
+    }
+
+    /// Sets when the condition began.
+    #[must_use]
+    pub fn since(self, start_time: Option<v1::Timestamp>) -> Self {
+        Self { start_time, ..self }
+    }
+}

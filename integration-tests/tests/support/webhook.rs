@@ -1,0 +1,67 @@
+//! An HTTP server that receives notifications.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::cluster::wait_for;
+
+pub struct Webhook {
+    /// Its path is a secret, `secret-token`.
+    pub url: String,
+    status: Arc<AtomicU16>,
+    /// The bodies of the accepted requests; null for a GET.
+    accepted: Arc<Mutex<Vec<Value>>>,
+}
+
+impl Webhook {
+    pub fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/secret-token", listener.local_addr().unwrap());
+        let webhook = Self { url, status: Arc::new(AtomicU16::new(200)), accepted: Arc::default() };
+        let status = Arc::clone(&webhook.status);
+        let accepted = Arc::clone(&webhook.accepted);
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let body = read_body(&stream);
+                let status = status.load(Ordering::Relaxed);
+                accepted.lock().unwrap().extend((status == 200).then_some(body));
+                // The sender may have been killed.
+                let _ = write!(stream, "HTTP/1.1 {status} Test\r\ncontent-length: 0\r\n\r\n");
+            }
+        });
+        webhook
+    }
+
+    pub fn answer_with(&self, status: u16) {
+        self.status.store(status, Ordering::Relaxed);
+    }
+
+    pub fn accepted(&self) -> Vec<Value> {
+        self.accepted.lock().unwrap().clone()
+    }
+
+    /// Returns each report of the alert with this code and subject as `firing` or `resolved`.
+    pub fn reports(&self, state: &str, key: &str) -> Vec<Value> {
+        let alerts = self.accepted().into_iter().flat_map(|body| body[state].as_array().cloned().unwrap_or_default());
+        let key_of =
+            |alert: &Value| format!("{} {}", alert["code"].as_str().unwrap(), alert["subject"].as_str().unwrap());
+        alerts.filter(|alert| key_of(alert).starts_with(key)).collect()
+    }
+
+    #[track_caller]
+    pub fn wait_for(&self, state: &str, key: &str) -> Value {
+        let find = || self.reports(state, key).pop().ok_or_else(|| format!("{:?}", self.accepted()));
+        wait_for(&format!("{key} to be {state}"), Duration::from_mins(2), find).unwrap()
+    }
+}
+
+fn read_body(stream: &TcpStream) -> Value {
+    let mut reader = BufReader::new(stream);
+    let head: Vec<_> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    serde_json::from_reader(reader.take(length.unwrap_or(0))).unwrap_or_default()
+}
