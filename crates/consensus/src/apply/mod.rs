@@ -81,7 +81,7 @@ impl StateMachine {
         let started = self.clock.now();
         let (entries, responders): (Vec<Entry>, Vec<Responder>) = chunk.into_iter().unzip();
         self.progress.begin(started);
-        let results = self.write(entries).await;
+        let results = self.write(entries, responders.iter().any(Option::is_some)).await;
         self.progress.end();
         let results = results?;
         self.count(&results, started);
@@ -98,10 +98,18 @@ impl StateMachine {
     /// Applies entries inline if they are small and quick and no deferred work is pending; otherwise on the blocking
     /// pool. If the disk hangs inline, either the stall detector runs on another thread or heartbeats stop, so this
     /// node loses leadership in both cases.
-    async fn write(&self, entries: Vec<Entry>) -> Result<Vec<namespace::Results>, StateError> {
+    async fn write(&self, entries: Vec<Entry>, is_awaited: bool) -> Result<Vec<namespace::Results>, StateError> {
         let store = self.store.clone();
         if entries.iter().map(bytes_of).sum::<usize>() > INLINE_BYTES_MAX {
-            return blocking(move || store.apply(&store_entries(&entries, &store)?)).await;
+            let apply = move || {
+                // A thread that has just been woken preempts others. On a follower, those are appending the next entry, for
+                // which a client is waiting.
+                if !is_awaited {
+                    std::thread::yield_now();
+                }
+                store.apply(&store_entries(&entries, &store)?)
+            };
+            return blocking(apply).await;
         }
         let entries = store_entries(&entries, &store)?;
         match entries.iter().all(is_quick) && !store.has_deferred_work() {
