@@ -96,8 +96,7 @@ pub struct FileHandle {
     file: Option<Arc<OpenFile>>,
     /// The number of write-back failures that preceded the open.
     failures_at_open: u64,
-    /// The offset at which the last read ended.
-    read_position: AtomicU64,
+    reads: Mutex<read::ReadHistory>,
     opener: Option<Requester>,
     /// The content of a small file that was opened without registering it.
     inline: Option<Bytes>,
@@ -108,7 +107,7 @@ impl FileHandle {
         let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
         let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
         let opener = Requester::current();
-        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0), opener, inline: None }
+        Self { id, node, file, failures_at_open, reads: Mutex::default(), opener, inline: None }
     }
 
     /// Returns the inode.

@@ -2,10 +2,9 @@
 //!
 //! A sequential reader gets whole blocks, which are cached and prefetched. A random read fetches only the frames it needs.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use client::{ClientError, Parts, Piece};
@@ -27,10 +26,14 @@ use crate::{Node, Result, Stat, Version, Vfs};
 const BLOCK_CACHE_BYTES: u64 = 96 << 20;
 /// The maximum read-ahead in bytes. It grows with the read offset, so that reading a file's header prefetches little.
 const READ_AHEAD_MAX: u64 = 16 << 20;
+/// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
+const READ_AHEAD_STEP: u64 = 4 << 20;
 const PREFETCHES_MAX: usize = 16;
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
 /// sequential.
 const SEQUENTIAL_DISTANCE: u64 = 8;
+/// How many blocks stay cached behind a sequential reader of a large file, for the kernel's reordered requests.
+const BLOCKS_BEHIND_MAX: usize = 8;
 /// The most parts that a read returns, well below `IOV_MAX`.
 const PARTS_MAX: usize = 512;
 /// How often a read lists the extents again because a block was garbage-collected after an overwrite.
@@ -73,6 +76,42 @@ impl BlockCache {
 enum Pattern {
     Sequential,
     Random,
+}
+
+/// What the reads through one handle have done so far.
+#[derive(Debug, Default)]
+pub(super) struct ReadHistory {
+    /// The offset at which the last read ended.
+    position: u64,
+    /// The offset up to which blocks have been prefetched.
+    prefetched: u64,
+    /// The last blocks that were read to their end, oldest first.
+    finished: VecDeque<BlockId>,
+}
+
+impl ReadHistory {
+    /// Records a read for which the caller asked `length` bytes.
+    fn record(&mut self, range: &Range<u64>, length: u32) -> Pattern {
+        let previous = std::mem::replace(&mut self.position, range.end);
+        if previous.abs_diff(range.start) <= SEQUENTIAL_DISTANCE * u64::from(length) {
+            return Pattern::Sequential;
+        }
+        self.prefetched = 0;
+        Pattern::Random
+    }
+
+    /// Records the extents of a sequential read, and returns the blocks that earlier reads have left behind.
+    fn pass(&mut self, parts: &[FileExtent]) -> Vec<BlockId> {
+        let behind = self.finished.drain(..self.finished.len().saturating_sub(BLOCKS_BEHIND_MAX)).collect();
+        for part in parts {
+            if let FileExtent::Block(extent) = part
+                && extent.block_offset.saturating_add(extent.length) == extent.block_length
+            {
+                self.finished.push_back(extent.block);
+            }
+        }
+        behind
+    }
 }
 
 impl Vfs {
@@ -130,22 +169,14 @@ impl Vfs {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let previous = handle.read_position.swap(range.end, Ordering::Relaxed);
-        let pattern = if previous.abs_diff(offset) <= SEQUENTIAL_DISTANCE * u64::from(length) {
-            Pattern::Sequential
-        } else {
-            Pattern::Random
-        };
+        let pattern = handle.reads.lock().record(&range, length);
         // Sampled first: whatever leaves the buffers meanwhile is in the extents.
         let uncommitted = handle.file.as_ref().map(|file| file.read_uncommitted(&range)).unwrap_or_default();
         let mut relists = 0;
         let committed = loop {
             let parts = self.extents_of(stat, range.clone()).await?;
             if pattern == Pattern::Sequential {
-                self.read_ahead(
-                    stat,
-                    range.end..range.end.saturating_add(range.start.saturating_mul(4).min(READ_AHEAD_MAX)),
-                );
+                self.follow_reader(handle, stat, &range, &parts);
             }
             match self.read_parts(stat.node, &parts, pattern).await {
                 Err(error) if error.code() == code::NO_BLOCK && relists < RELISTS_MAX => {
@@ -240,7 +271,24 @@ impl Vfs {
         parts.into_iter().filter_map(uncached).collect()
     }
 
-    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) {
+    /// Prefetches blocks ahead of a sequential read of `range`, and evicts those behind it.
+    fn follow_reader(self: &Arc<Self>, handle: &FileHandle, stat: &Stat, range: &Range<u64>, parts: &[FileExtent]) {
+        let mut reads = handle.reads.lock();
+        let start = reads.prefetched.max(range.end);
+        let end = range.end.saturating_add(range.start.saturating_mul(4).min(READ_AHEAD_MAX));
+        if start < end {
+            reads.prefetched = self.read_ahead(stat, start..end.min(start.saturating_add(READ_AHEAD_STEP)));
+        }
+        // A file that does not fit would only displace other files, and new memory costs a fault for each page.
+        if stat.attributes.size > BLOCK_CACHE_BYTES {
+            for block in reads.pass(parts) {
+                self.blocks.blocks.remove(&block);
+            }
+        }
+    }
+
+    /// Starts to load the blocks of a range, and returns the offset up to which it has.
+    fn read_ahead(self: &Arc<Self>, stat: &Stat, range: Range<u64>) -> u64 {
         let node = stat.node;
         let end = range.end.min(stat.attributes.size);
         let mut parts = Vec::new();
@@ -258,7 +306,10 @@ impl Vfs {
         let uncached = self.uncached_blocks(parts);
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in uncached {
-            if prefetching.len() < PREFETCHES_MAX && prefetching.insert(extent.block) {
+            if prefetching.len() >= PREFETCHES_MAX {
+                return extent.offset;
+            }
+            if prefetching.insert(extent.block) {
                 let vfs = Arc::clone(self);
                 let load = async move {
                     // The read that needs the block reports any error.
@@ -268,6 +319,7 @@ impl Vfs {
                 self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
             }
         }
+        known
     }
 
     /// Fetches the extents of a small file together with those of its neighbours, and their blocks in the background. Returns
@@ -354,4 +406,45 @@ fn assemble(range: Range<u64>, mut committed: Vec<Piece>, uncommitted: Vec<Piece
         }
     }
     vec![data.into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Digest, PgId, SessionId};
+
+    use super::*;
+
+    fn block(sequence: u64) -> BlockId {
+        BlockId { session: SessionId(1), sequence }
+    }
+
+    fn part(sequence: u64, length: u32) -> FileExtent {
+        FileExtent::Block(Extent {
+            offset: 0,
+            length,
+            block: block(sequence),
+            block_offset: 0,
+            block_length: 10,
+            digest: Digest::default(),
+            pg: PgId(1),
+        })
+    }
+
+    #[test]
+    fn only_finished_blocks_are_left_behind_and_not_at_once() {
+        let mut reads = ReadHistory::default();
+        assert_eq!(reads.pass(&[part(100, 9)]), []);
+        let whole: Vec<_> = (0..BLOCKS_BEHIND_MAX as u64 + 2).map(|sequence| part(sequence, 10)).collect();
+        assert_eq!(reads.pass(&whole), []);
+        assert_eq!(reads.pass(&[part(50, 10)]), [block(0), block(1)]);
+    }
+
+    #[test]
+    fn read_ahead_starts_again_after_a_seek() {
+        let mut reads = ReadHistory { position: 1000, prefetched: 5000, ..ReadHistory::default() };
+        assert!(reads.record(&(1000..1010), 10) == Pattern::Sequential);
+        assert_eq!(reads.prefetched, 5000);
+        assert!(reads.record(&(0..10), 10) == Pattern::Random);
+        assert_eq!(reads.prefetched, 0);
+    }
 }
