@@ -10,16 +10,13 @@ use types::JobPhase;
 use wire::v1::Exposure;
 
 /// Exported as `backup_NAME{policy,site}`.
-const EXPOSURE_GAUGES: [Definition<Exposure>; 4] = [
+const EXPOSURE_GAUGES: [Definition<Exposure>; 3] = [
     ("unprotected_seconds", "Upper bound on the age of the oldest change that has not reached the site", |of| {
         of.age.map_or(0, wire::whole_seconds).try_into().ok()
     }),
     ("unprotected_files", "Files whose changes have not reached the site", |of| of.files.try_into().ok()),
     ("unprotected_bytes", "Uncompressed bytes of new data that have not reached the site", |of| {
         Some(of.bytes.try_into().unwrap_or(i64::MAX))
-    }),
-    ("journal_failing", "1 if continuous protection is on but does not work", |of| {
-        Some((of.continuous && of.problem.is_some()).into())
     }),
 ];
 

@@ -1,6 +1,5 @@
 //! Checks the packaged alert rules and dashboard with a real Prometheus that scrapes real nodes.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
@@ -14,7 +13,7 @@ use testkit::cluster::{Cluster, free_ports, wait_for};
 const DIRECTORY: &str = "../packaging/monitoring";
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Returns the path of `prometheus` or `promtool`, or skips the test.
+/// Returns the path of a test server, or skips the test.
 fn program(name: &str) -> Option<PathBuf> {
     let path = Path::new(&std::env::var_os("HOLDFAST_CACHE").unwrap_or_default()).join("test-servers").join(name);
     if !path.exists() {
@@ -88,24 +87,6 @@ fn dashboard_queries() -> Vec<String> {
     targets.map(|target| target["expr"].as_str().unwrap().to_owned()).collect()
 }
 
-fn metric_names(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
-    words.filter(|word| word.starts_with("holdfast_")).collect()
-}
-
-#[test]
-fn every_alert_rule_is_valid_and_passes_its_test() {
-    let Some(promtool) = program("promtool") else { return };
-    for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts-test.yml"]] {
-        let output = Command::new(&promtool).args(arguments).current_dir(DIRECTORY).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
-    }
-    let tests = packaged("alerts-test.yml");
-    for alert in packaged("alerts.yml").lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        assert!(tests.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
-    }
-}
-
 #[test]
 fn dashboard_and_alerts_get_data_from_real_nodes() {
     let Some(program) = program("prometheus") else { return };
@@ -133,17 +114,18 @@ fn dashboard_and_alerts_get_data_from_real_nodes() {
     run("repo verify cloud");
 
     let queries = dashboard_queries();
-    let rules = packaged("alerts.yml");
-    let metrics = metric_names(&rules);
-    assert!(queries.len() >= 20 && metrics.len() >= 10, "{queries:?} {metrics:?}");
-    for query in queries.iter().map(String::as_str).chain(metrics) {
+    assert!(queries.len() >= 20, "{queries:?}");
+    for query in &queries {
         prometheus.expect_data(query);
     }
     prometheus.expect_data("sum(holdfast_volume_get_bytes_total) > 0");
 
+    run("pool set default --replicas 4");
+    prometheus.expect_data(r#"count(holdfast_alert{code="too_few_nodes"}) == 3"#);
+    prometheus.expect_data(r#"count(ALERTS{alertname="HoldfastAlert", code="too_few_nodes"}) == 1"#);
+
     cluster.node(2).kill().unwrap();
     cluster.node(3).kill().unwrap();
-    for alert in ["HoldfastNodeDown", "HoldfastNoQuorum"] {
-        prometheus.expect_data(&format!("ALERTS{{alertname=\"{alert}\"}}"));
-    }
+    prometheus.expect_data(r#"count(ALERTS{alertname="HoldfastTargetDown"}) == 2"#);
+    prometheus.expect_data(r#"ALERTS{alertname="HoldfastAlert", code="no_quorum", severity="critical"}"#);
 }

@@ -23,7 +23,6 @@ struct Gauges {
     nodes_offline: Gauge,
     nodes: Gauge,
     placement_groups: Gauge,
-    diverged_nodes: Gauge,
     volume_blocks: Gauge,
     volume_free: Gauge,
     volume_capacity: Gauge,
@@ -33,7 +32,6 @@ struct Gauges {
     missing_seconds: Gauge,
     files: Gauge,
     bytes: Gauge,
-    time_jump: Gauge,
 }
 
 impl Gauges {
@@ -46,8 +44,6 @@ impl Gauges {
             nodes_offline: metrics.gauge("cluster_nodes_offline", "Nodes that this node cannot reach"),
             nodes: metrics.gauge("cluster_nodes", "Registered nodes"),
             placement_groups: metrics.gauge("cluster_placement_groups", "Placement groups"),
-            diverged_nodes: metrics
-                .gauge("cluster_diverged_nodes", "Nodes whose replicated state has diverged; see cluster status"),
             volume_blocks: metrics.gauge("node_block_bytes", "Stored bytes of the blocks on this node"),
             volume_free: metrics.gauge("node_free_bytes", "Free bytes on this node's volumes"),
             volume_capacity: metrics.gauge("node_capacity_bytes", "Capacity of this node's volumes"),
@@ -64,8 +60,6 @@ impl Gauges {
                 .gauge("node_missing_replicas_seconds", "Seconds since this node's repair queue was last empty"),
             files: metrics.gauge("namespace_inodes", "Files, directories and links in the live file system"),
             bytes: metrics.gauge("namespace_bytes", "Logical size of the files in the live file system"),
-            time_jump: metrics
-                .gauge("cluster_time_jump_seconds", "Size of an unconfirmed jump of the leader's clock, or 0"),
         }
     }
 }
@@ -122,10 +116,8 @@ impl Gauges {
         set(&self.missing_seconds, backlog.map_or(0, |backlog| view.state_time().seconds_after(backlog.since)));
         set(&self.nodes, view.nodes()?.len() as u64);
         set(&self.placement_groups, view.placement_groups()?.len() as u64);
-        set(&self.diverged_nodes, view.last_consistency_check()?.check.suspects.len() as u64);
         set(&self.files, view.usage().inodes);
         set(&self.bytes, view.usage().bytes);
-        set(&self.time_jump, view.time_jump().map_or(0, |jump| jump.leader_clock.seconds_after(view.state_time())));
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ async fn only_divergent_node_is_reported() {
     assert!(status.alerts.iter().any(|alert| alert.remedy.contains(&advice)), "{:?}", status.alerts);
     let counted = || async {
         let metrics = daemons.metrics(0).await?;
-        if metrics.contains("holdfast_cluster_diverged_nodes 1\n") { Ok(()) } else { Err(metrics) }
+        if metrics.contains(r#"holdfast_alert{code="node_diverged""#) { Ok(()) } else { Err(metrics) }
     };
     daemons.until("the metric reports it", counted).await;
 }
