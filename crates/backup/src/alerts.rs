@@ -88,9 +88,12 @@ fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
     let mut pending = VecDeque::from_iter((!is_root("")).then(|| (Lin::ROOT, String::new())));
     let mut budget = ENTRIES_MAX;
     let mut example = None;
+    let mut directories = 0;
     let mut files = 0;
     let mut bytes = 0_u64;
-    while let Some((directory, path)) = pending.pop_front().filter(|_| budget > 0) {
+    while budget > 0
+        && let Some((directory, path)) = pending.pop_front()
+    {
         for entry in view.read_directory(directory, None, budget)? {
             budget -= 1;
             let path = format!("{path}/{}", entry.name);
@@ -98,6 +101,7 @@ fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
                 continue;
             }
             if entry.kind == FileKind::Directory {
+                directories += 1;
                 pending.push_back((entry.lin, path));
             } else {
                 files += 1;
@@ -107,6 +111,13 @@ fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
         }
     }
     let bound = if budget == 0 { "at least " } else { "" };
-    let summary = |example| format!("Files in no policy: {bound}{files}, with {bytes} bytes, such as {example}.");
-    Ok(example.map(|example| AlertCode::NoPolicy.alert("", summary(example))))
+    let summary = match (example, pending.back()) {
+        (Some(example), _) => {
+            format!("Files in no policy: {bound}{files}, with {bound}{bytes} bytes, such as {example}.")
+        }
+        // The directories that were not read may contain files.
+        (None, Some((_, example))) => format!("Directories in no policy: at least {directories}, such as {example}."),
+        (None, None) => return Ok(None),
+    };
+    Ok(Some(AlertCode::NoPolicy.alert("", summary)))
 }
