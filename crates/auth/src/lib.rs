@@ -31,7 +31,7 @@ pub use join::{
 pub use keystore::{Keystore, KeystoreError, RepositoryKeys};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NodeKey, PkiError,
-    Principal, Role, cluster_name, node_name,
+    Principal, Role, cluster_name, is_expiring, node_name,
 };
 pub use secret::{Secret, SecretText};
 pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, PeerCertificate, TlsConnection};

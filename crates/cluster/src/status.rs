@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::{Credentials, Identity};
 use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
+use tokio::sync::watch;
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
@@ -33,6 +34,8 @@ pub struct NodeReporter {
     pub activity: Activity,
     /// Reports missing secrets.
     pub keyring: Keyring,
+    /// The node's current certificate.
+    pub credentials: watch::Receiver<Credentials>,
     /// Provides the clock report.
     pub clock: Arc<ClockTracker>,
     /// Provides the samples for consistency checks.
@@ -47,6 +50,10 @@ impl LocalStatus for NodeReporter {
     fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
         async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
+            let clock = self.clock.report();
+            let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
+            // The certificate was parsed when it was loaded.
+            let expiry = self.credentials.borrow().imminent_expiry(now).unwrap_or_default();
             Ok(v1::NodeStatus {
                 capacity_bytes: capacity.capacity_bytes,
                 free_bytes: capacity.free_bytes,
@@ -59,7 +66,8 @@ impl LocalStatus for NodeReporter {
                 serves_clients: self.activity.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
-                clock: Some(self.clock.report()),
+                clock: Some(clock),
+                certificate_expiry_time: expiry.map(Into::into),
                 state_samples: self.samples.samples(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
                 share_url: self.share_url.clone().unwrap_or_default(),

@@ -10,16 +10,14 @@ use cluster::status::{Scope, cluster_status};
 use cluster::{ClusterError, ReplicatedState};
 use control::{Task, wall_time};
 use namespace::View;
-use notify::{History, Notifications, Notifier, Role};
+use notify::{History, Notifier, Role};
 use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
 use types::{Timestamp, User};
 use wire::{AlertCode, Failure, JobName, v1};
 
-/// A notification needs two evaluations, so it follows within about twice this time.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// A user's certificate raises an alert for this long before it expires, or for a quarter of its lifetime if that is less.
-const EXPIRY_NOTICE_SECONDS: u64 = 30 * 86_400;
+/// Long, because replacing the CA involves every node and client.
+const AUTHORITY_NOTICE_SECONDS: u64 = 365 * 86_400;
 
 /// Computes the list of alerts on this node.
 pub struct Alerts {
@@ -27,6 +25,7 @@ pub struct Alerts {
     pub survey: Survey,
     pub identity: Identity,
     pub clock: Clock,
+    pub authority_expires: Timestamp,
     pub history: History,
 }
 
@@ -36,6 +35,8 @@ impl Alerts {
         let mut status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
+        alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
+        alerts.extend(of_authority(self.authority_expires, now));
         let complete = move |view: View| {
             alerts.extend(backup::alerts(&view, now).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
@@ -72,28 +73,43 @@ fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
 }
 
 fn of_certificate(user: &User, now: Timestamp) -> Option<v1::Alert> {
-    let left = user.expires.seconds_after(now);
-    if user.revoked || left > EXPIRY_NOTICE_SECONDS.min(user.lifetime_seconds / 4) {
+    if user.revoked || !auth::is_expiring(user.expires, user.lifetime_seconds, now) {
         return None;
     }
-    let tense = if left == 0 { "expired" } else { "expires" };
-    let summary = format!("The certificate of user {} {tense} at {}.", user.name, policy::schedule::utc(user.expires));
+    let summary = expiry(&format!("user {}", user.name), user.expires, now);
     Some(AlertCode::CertificateExpiring.alert(&user.name, summary))
+}
+
+fn of_node_certificate(status: &v1::NodeStatus, now: Timestamp) -> Option<v1::Alert> {
+    let expires = Timestamp { seconds: status.certificate_expiry_time?.seconds, nanoseconds: 0 };
+    let node = &status.node.as_ref()?.name;
+    Some(AlertCode::NodeCertificateExpiring.alert(node, expiry(&format!("node {node}"), expires, now)))
+}
+
+fn of_authority(expires: Timestamp, now: Timestamp) -> Option<v1::Alert> {
+    (expires.seconds_after(now) <= AUTHORITY_NOTICE_SECONDS)
+        .then(|| AlertCode::AuthorityExpiring.alert("", expiry("the cluster's CA", expires, now)))
+}
+
+fn expiry(owner: &str, expires: Timestamp, now: Timestamp) -> String {
+    let tense = if expires.seconds_after(now) == 0 { "expired" } else { "expires" };
+    format!("The certificate of {owner} {tense} at {}.", policy::schedule::utc(expires))
 }
 
 /// The task that evaluates the alerts, exports them as metrics and sends notifications.
 pub struct AlertMonitor {
     alerts: Alerts,
     notifier: Notifier,
+    interval: Duration,
     gauges: Family<Labels, Gauge>,
     exported: BTreeSet<Labels>,
 }
 
 impl AlertMonitor {
     /// Creates the task and registers its metric.
-    pub fn new(alerts: Alerts, notifications: Notifications, metrics: &Metrics) -> Self {
+    pub fn new(alerts: Alerts, notifier: Notifier, interval: Duration, metrics: &Metrics) -> Self {
         let gauges = metrics.gauges("alert", "1 for each alert that holdfast status lists");
-        Self { alerts, notifier: Notifier::new(notifications), gauges, exported: BTreeSet::new() }
+        Self { alerts, notifier, interval, gauges, exported: BTreeSet::new() }
     }
 
     fn export(&mut self, alerts: &[v1::Alert]) {
@@ -121,7 +137,7 @@ impl Task for AlertMonitor {
         self.alerts.history.remember(&status.alerts);
         self.export(&status.alerts);
         self.notifier.notify(&status.alerts, role(&status)).await?;
-        Ok(INTERVAL)
+        Ok(self.interval)
     }
 }
 

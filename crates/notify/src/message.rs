@@ -1,9 +1,12 @@
 //! The contents of e-mails and webhook requests.
 
+use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::ClusterId;
 use wire::v1;
+
+use crate::notifications::Notification;
 
 /// Longer texts are cut, which bounds records and messages.
 const TEXT_LENGTH_MAX: usize = 1000;
@@ -11,6 +14,8 @@ const TEXT_LENGTH_MAX: usize = 1000;
 /// An alert as it is sent and recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Notice {
+    /// Identifies this occurrence of the alert, both when it fires and when it clears.
+    id: String,
     pub code: String,
     subject: String,
     severity: String,
@@ -21,11 +26,13 @@ pub(crate) struct Notice {
     remedy: String,
 }
 
-impl From<&v1::Alert> for Notice {
-    fn from(alert: &v1::Alert) -> Self {
+impl Notice {
+    /// The ID depends only on replicated state, so a node that repeats the notice of another gives it the same one.
+    pub fn new(alert: &v1::Alert, to: &Notification) -> Self {
         let since = jiff::Timestamp::from_second(alert.start_time.unwrap_or_default().seconds);
         let cut = |text: &str| text.chars().take(TEXT_LENGTH_MAX).collect();
         Self {
+            id: digest(&format!("{} {} {}", to.secret, to.messages, alert.key())),
             code: alert.code.clone(),
             subject: cut(&alert.subject),
             severity: alert.severity().name(),
@@ -37,16 +44,37 @@ impl From<&v1::Alert> for Notice {
     }
 }
 
+fn digest(text: &str) -> String {
+    format!("{:.32}", blake3::hash(text.as_bytes()).to_hex().as_str())
+}
+
 /// The alerts that have fired or cleared since the last message. One with neither is a test.
 pub(crate) struct Message {
-    pub cluster: ClusterId,
-    pub firing: Vec<Notice>,
-    pub resolved: Vec<Notice>,
+    cluster: ClusterId,
+    id: String,
+    firing: Vec<Notice>,
+    resolved: Vec<Notice>,
 }
 
 impl Message {
-    pub const fn test(cluster: ClusterId) -> Self {
-        Self { cluster, firing: Vec::new(), resolved: Vec::new() }
+    /// Messages with the same notices have the same ID. That of a test is random, so that no receiver discards it.
+    pub fn new(cluster: ClusterId, firing: Vec<Notice>, resolved: Vec<Notice>, seed: &Seed) -> Self {
+        let ids = |notices: &[Notice]| notices.iter().map(|notice| notice.id.as_str()).collect::<String>();
+        let id = if firing.is_empty() && resolved.is_empty() {
+            digest(&seed.u64().to_string())
+        } else {
+            digest(&format!("{} {}", ids(&firing), ids(&resolved)))
+        };
+        Self { cluster, id, firing, resolved }
+    }
+
+    pub fn test(cluster: ClusterId, seed: &Seed) -> Self {
+        Self::new(cluster, Vec::new(), Vec::new(), seed)
+    }
+
+    /// Returns the value of the `Message-ID` header.
+    pub fn mail_id(&self) -> String {
+        format!("<{}@{}.holdfast.invalid>", self.id, self.cluster)
     }
 
     pub fn title(&self) -> String {
@@ -77,6 +105,7 @@ impl Message {
     /// `text` is the field that Slack-compatible receivers display.
     pub fn json(&self) -> Value {
         json!({
+            "id": self.id,
             "cluster": self.cluster.to_string(),
             "firing": self.firing,
             "resolved": self.resolved,

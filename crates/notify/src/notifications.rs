@@ -33,6 +33,8 @@ pub(crate) struct Notification {
     request: Option<String>,
     /// The alerts that it has received and that have not been reported as cleared, by key.
     pub delivered: BTreeMap<String, Notice>,
+    /// The number of recorded messages, which tells one occurrence of an alert from the next.
+    pub messages: u64,
     /// Why deliveries began to fail; `None` after a success.
     pub failure: Option<String>,
 }
@@ -85,7 +87,7 @@ pub struct Notifications {
     pub distributor: Arc<dyn Distributor>,
     /// The clock for timeouts.
     pub clock: Clock,
-    /// The source of the IDs of secrets.
+    /// The source of the IDs of secrets and test messages.
     pub seed: Seed,
 }
 
@@ -111,13 +113,21 @@ impl Notifications {
         if existing.len() >= NOTIFICATIONS_MAX {
             return Err(invalid(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
         }
-        let sent = transport.send(&secret, &Message::test(self.cluster), &self.clock).await;
+        let sent = transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock).await;
         sent.map_err(|reason| undelivered(&server, &reason))?;
 
         let id = self.seed.u64();
         let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
         self.distributor.distribute(SharedSecret::Notification(id), encoded).await?;
-        let record = Notification { transport, server, secret: id, request, delivered: BTreeMap::new(), failure: None };
+        let record = Notification {
+            transport,
+            server,
+            secret: id,
+            request,
+            delivered: BTreeMap::new(),
+            messages: 0,
+            failure: None,
+        };
         let update = RecordUpdate::default()
             .put(&name, &record, Condition::Absent)
             .put(&name, &NotificationSecret { id }, Condition::Any)
@@ -147,7 +157,7 @@ impl Notifications {
         let stored = self.state.read(move |view| view.record::<Notification>(&key)).await?;
         let missing = || Failure::new(ErrorKind::NotFound, "no_record", format!("no notification is named {name:?}"));
         let notification = stored.ok_or_else(missing)?.value;
-        let sent = self.send(&notification, &Message::test(self.cluster)).await;
+        let sent = self.send(&notification, &Message::test(self.cluster, &self.seed)).await;
         sent.map_err(|reason| undelivered(&notification.server, &reason))
     }
 

@@ -68,7 +68,8 @@ fn mailbox(address: &str) -> Result<Mailbox, String> {
 }
 
 async fn mail(secret: &Secret, sender: &str, recipients: &[String], message: &Message) -> Result<(), String> {
-    let mut builder = lettre::Message::builder().from(mailbox(sender)?).subject(message.title()).message_id(None);
+    let mut builder =
+        lettre::Message::builder().from(mailbox(sender)?).subject(message.title()).message_id(Some(message.mail_id()));
     for recipient in recipients {
         builder = builder.to(mailbox(recipient)?);
     }

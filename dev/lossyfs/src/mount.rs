@@ -73,6 +73,11 @@ impl Mount {
         self.disk.lock().set_device_state(device_state);
     }
 
+    /// Makes every request hang until the result is dropped.
+    pub fn stall(&self) -> impl Drop {
+        self.disk.lock()
+    }
+
     /// Unmounts the disk.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::cluster::{Cluster, wait_for};
 
 /// Writes an extended attribute of an inode that does not exist into the state store of a stopped node.
-fn plant_dangling_xattr(node: &Path) {
+pub fn plant_dangling_xattr(node: &Path) {
     let stores = node.join("data/raft/state");
     let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
     let key = [&0xdead_u64.to_be_bytes()[..], b"x\0"].concat();

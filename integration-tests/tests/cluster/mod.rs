@@ -1,5 +1,6 @@
 //! Nodes and disks: failures, growth, placement and monitoring.
 
+mod alert_codes;
 mod alerts;
 mod billing;
 mod clocks;
@@ -7,6 +8,7 @@ mod failing_disk;
 mod failover;
 mod failures;
 mod fsck;
+mod mail;
 mod membership;
 mod monitoring;
 mod placement;

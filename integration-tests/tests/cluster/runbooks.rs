@@ -84,7 +84,7 @@ fn until_error(cli: &Cli, message: &str) {
 }
 
 /// Destroys the first node's replica of a file.
-fn corrupt_replica(cluster: &Cluster, name: &str) {
+pub fn corrupt_replica(cluster: &Cluster, name: &str) {
     let content = fs::read(cluster.path(name)).unwrap();
     for path in files_under(&cluster.path("n1/volume")).into_iter().filter(|path| path.is_file()) {
         if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {

@@ -33,15 +33,24 @@ impl WallClock {
 
 /// Starts three nodes with fake clocks, or returns `None` if libfaketime is missing.
 pub fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
+    nodes_with_clocks(3, "")
+}
+
+/// Like [`cluster_with_clocks`], with any number of nodes, and TOML tables appended to their configurations.
+pub fn nodes_with_clocks(nodes: usize, tables: &str) -> Option<(Cluster, Vec<WallClock>)> {
     let dirs = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let Some(library) = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists()) else {
         testkit::skip("libfaketime is not installed");
         return None;
     };
     let mut clocks = Vec::new();
-    let mut cluster = Cluster::start_prepared(3, |node| clocks.push(WallClock::install(node, &library))).unwrap();
+    let prepare = |node: &mut Daemon| {
+        node.configure(tables).unwrap();
+        clocks.push(WallClock::install(node, &library));
+    };
+    let mut cluster = Cluster::start_prepared(nodes, prepare).unwrap();
     // libfaketime leaks these files when a process is killed. Running processes keep them open.
-    for pid in (1..=3).filter_map(|node| cluster.node(node).pid()) {
+    for pid in (1..=nodes).filter_map(|node| cluster.node(node).pid()) {
         let _ = fs::remove_file(format!("/dev/shm/faketime_shm_{pid}"));
         let _ = fs::remove_file(format!("/dev/shm/sem.faketime_sem_{pid}"));
     }

@@ -36,6 +36,11 @@ impl LossyDisk {
         self.mount.as_ref().unwrap().set_device_state(state);
     }
 
+    /// Makes every request hang until the result is dropped.
+    pub fn stall(&self) -> impl Drop {
+        self.mount.as_ref().unwrap().stall()
+    }
+
     /// Simulates a power loss and remounts what survives.
     pub fn lose_power(&mut self, seed: &Seed) {
         let mount = self.mount.take().unwrap();

@@ -11,10 +11,13 @@ use std::path::{Path, PathBuf};
 use testkit::cluster::Cli;
 use testkit::compare::{CompareOptions, compare};
 
-pub use clocks::{WallClock, cluster_with_clocks};
+pub use clocks::{WallClock, cluster_with_clocks, nodes_with_clocks};
 pub use lease_holder::{Holder, create};
 pub use lossy_disk::LossyDisk;
-pub use webhook::Webhook;
+pub use webhook::{Webhook, assert_complete};
+
+/// The configuration of a node that sends alerts without much delay.
+pub const PROMPT_ALERTS: &str = "[alerts]\ninterval_seconds = 1\n";
 
 /// Asserts that two trees are equal, with their metadata.
 #[track_caller]

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::Value;
-use testkit::cluster::wait_for;
+use testkit::cluster::{Cli, wait_for};
+
+const NO_ANSWER: u16 = 0;
 
 pub struct Webhook {
     /// Its path is a secret, `secret-token`.
@@ -25,15 +27,32 @@ impl Webhook {
         let status = Arc::clone(&webhook.status);
         let accepted = Arc::clone(&webhook.accepted);
         std::thread::spawn(move || {
+            let mut unanswered = Vec::new();
             for mut stream in listener.incoming().flatten() {
                 let body = read_body(&stream);
                 let status = status.load(Ordering::Relaxed);
-                accepted.lock().unwrap().extend((status == 200).then_some(body));
+                accepted.lock().unwrap().extend(matches!(status, 200 | NO_ANSWER).then_some(body));
+                if status == NO_ANSWER {
+                    unanswered.push(stream);
+                    continue;
+                }
                 // The sender may have been killed.
                 let _ = write!(stream, "HTTP/1.1 {status} Test\r\ncontent-length: 0\r\n\r\n");
             }
         });
         webhook
+    }
+
+    /// Starts a receiver, and creates a notification for it.
+    pub fn subscribe(cli: &Cli, name: &str) -> Self {
+        let webhook = Self::start();
+        cli.ok(&["notify", "create", name, "--webhook", &webhook.url]);
+        webhook
+    }
+
+    /// Accepts messages, but leaves their senders waiting.
+    pub fn withhold_answers(&self) {
+        self.answer_with(NO_ANSWER);
     }
 
     pub fn answer_with(&self, status: u16) {
@@ -52,11 +71,22 @@ impl Webhook {
         alerts.filter(|alert| key_of(alert).starts_with(key)).collect()
     }
 
+    /// Waits for a report, which must say since when, what is at risk and what to do.
     #[track_caller]
     pub fn wait_for(&self, state: &str, key: &str) -> Value {
         let find = || self.reports(state, key).pop().ok_or_else(|| format!("{:?}", self.accepted()));
-        wait_for(&format!("{key} to be {state}"), Duration::from_mins(2), find).unwrap()
+        let alert = wait_for(&format!("{key} to be {state}"), Duration::from_mins(2), find).unwrap();
+        assert_complete(&alert);
+        alert
     }
+}
+
+/// Asserts that an alert has all its texts, and a start time.
+#[track_caller]
+pub fn assert_complete(alert: &Value) {
+    let text = |field: &str| alert[field].as_str().unwrap_or_default();
+    assert!(["summary", "risk", "remedy"].iter().all(|field| text(field).ends_with('.')), "{alert}");
+    assert!(text("since").parse::<jiff::Timestamp>().is_ok_and(|since| since.as_second() > 0), "{alert}");
 }
 
 fn read_body(stream: &TcpStream) -> Value {

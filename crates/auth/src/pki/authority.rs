@@ -24,13 +24,15 @@ pub const CERTIFICATE_LIFETIME_MAX: std::time::Duration = std::time::Duration::f
 pub struct AuthorityCertificate {
     der: CertificateDer<'static>,
     pem: String,
+    expires: Timestamp,
 }
 
 impl AuthorityCertificate {
     /// Parses a DER certificate.
     pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
-        super::principal::parse(der)?;
-        Ok(Self { der: der.to_vec().into(), pem: super::certificate_pem(der) })
+        let (_, not_after) = super::principal::validity(der)?;
+        let expires = Timestamp { seconds: not_after, nanoseconds: 0 };
+        Ok(Self { der: der.to_vec().into(), pem: super::certificate_pem(der), expires })
     }
 
     /// Parses a PEM certificate.
@@ -46,6 +48,11 @@ impl AuthorityCertificate {
     /// Returns the PEM encoding.
     pub fn pem(&self) -> &str {
         &self.pem
+    }
+
+    /// Returns the last second in which it is valid.
+    pub const fn expires(&self) -> Timestamp {
+        self.expires
     }
 
     /// Returns the SHA-256 of the DER encoding, which join tokens pin.

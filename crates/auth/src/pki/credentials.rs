@@ -9,6 +9,13 @@ use super::authority::BACKDATED;
 use super::{AuthorityCertificate, KeyFingerprint, NodeKey, PkiError, principal};
 use crate::SecretText;
 
+const EXPIRY_NOTICE_SECONDS: u64 = 30 * 86_400;
+
+/// Returns whether a certificate has expired or is in its last 30 days, or in the last quarter of its life if that is less.
+pub fn is_expiring(expires: Timestamp, lifetime_seconds: u64, now: Timestamp) -> bool {
+    expires.seconds_after(now) <= EXPIRY_NOTICE_SECONDS.min(lifetime_seconds / 4)
+}
+
 /// The TLS identity of a node or admin.
 #[derive(Clone, Debug)]
 pub struct Credentials {
@@ -40,6 +47,14 @@ impl Credentials {
         let (not_before, not_after) = principal::validity(&self.certificate()?)?;
         let issued_for = not_after.abs_diff(not_before + BACKDATED.whole_seconds());
         Ok(issued_for != lifetime.as_secs() || now.seconds < not_before || now.plus(lifetime / 2).seconds >= not_after)
+    }
+
+    /// Returns when the leaf expires, if [`is_expiring`] holds for it.
+    pub fn imminent_expiry(&self, now: Timestamp) -> Result<Option<Timestamp>, PkiError> {
+        let (not_before, not_after) = principal::validity(&self.certificate()?)?;
+        let lifetime_seconds = not_after.abs_diff(not_before + BACKDATED.whole_seconds());
+        let expires = Timestamp { seconds: not_after, nanoseconds: 0 };
+        Ok(is_expiring(expires, lifetime_seconds, now).then_some(expires))
     }
 
     /// Returns the fingerprint of the leaf's public key.

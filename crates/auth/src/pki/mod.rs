@@ -14,7 +14,7 @@ mod node_key;
 mod principal;
 
 pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX};
-pub use credentials::Credentials;
+pub use credentials::{Credentials, is_expiring};
 pub use error::PkiError;
 pub use node_key::{KeyFingerprint, NodeKey};
 pub use principal::{Principal, Role};

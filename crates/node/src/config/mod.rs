@@ -63,6 +63,9 @@ pub struct Config {
     /// Tiering.
     #[serde(default)]
     pub tiering: TieringConfig,
+    /// Alerts.
+    #[serde(default)]
+    pub alerts: AlertsConfig,
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.
@@ -189,6 +192,20 @@ pub struct BackupConfig {
 pub struct TieringConfig {
     /// The memory for blocks that were read from a site, in MiB. Read-ahead uses up to a quarter of it for each file.
     pub cache_mib: u32,
+}
+
+/// Alert settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AlertsConfig {
+    /// Seconds between evaluations. A notification needs two, so it follows within about twice this time.
+    pub interval_seconds: u32,
+}
+
+impl Default for AlertsConfig {
+    fn default() -> Self {
+        Self { interval_seconds: 5 }
+    }
 }
 
 impl Default for TieringConfig {

@@ -24,6 +24,9 @@ const LEASE_SECONDS: RangeInclusive<u32> = 1..=604_800;
 /// From a few round trips to the most that the CA grants.
 const CERTIFICATE_SECONDS: RangeInclusive<u32> = 4..=super::certificate_seconds();
 
+/// Heartbeats follow an evaluation, and are due every minute.
+const ALERT_INTERVAL_SECONDS: RangeInclusive<u32> = 1..=30;
+
 const SEGMENT_MIB: RangeInclusive<u32> = 1..=4096;
 const SCRUB_DAYS: RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
@@ -45,6 +48,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_log(config)?;
     check_socket(config)?;
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
+    require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
     require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
     require_in(OBJECT_MIB, "backup.object_mib", config.backup.object_mib)

@@ -57,6 +57,11 @@ impl DataDir {
         self.path.join("clock.toml")
     }
 
+    /// Returns the file of the notifications that were sent without a quorum.
+    pub fn notified(&self) -> PathBuf {
+        self.path.join("notified.json")
+    }
+
     /// Returns the file of the console's self-signed certificate and its key.
     pub fn console_certificate(&self) -> PathBuf {
         self.path.join("console.pem")

@@ -73,6 +73,7 @@ pub struct Member {
     pub credentials: tokio::sync::watch::Sender<Credentials>,
     /// The CA certificate.
     pub authority_pem: String,
+    pub authority_expires: types::Timestamp,
     /// The seed of the cluster's FastCDC gear table.
     pub gear_seed: u64,
     /// The join tokens that this node has issued.
@@ -129,6 +130,7 @@ impl Member {
             survey: self.survey.clone(),
             identity: self.identity.clone(),
             clock: self.platform.clock.clone(),
+            authority_expires: self.authority_expires,
             history: self.alert_history.clone(),
         }
     }

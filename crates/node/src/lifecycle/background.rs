@@ -24,7 +24,7 @@ use super::force::SiteFencer;
 use crate::alerts::AlertMonitor;
 use crate::backups::{BackupHost, BackupLauncher};
 use crate::config::mebibytes;
-use crate::daemon::Member;
+use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
 use crate::snapshot_restore::SnapshotRestorer;
 
@@ -33,11 +33,13 @@ const SECONDS_PER_DAY: i64 = 86_400;
 const READ_KEY_GRACE_TICKS: u32 = 10;
 
 /// Starts the tasks in the member's background group.
-pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
+pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
+    let scratch_dir = dir.scratch();
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
     spawn_control(&runner, member);
+    spawn_alerts(&runner, member, dir);
     spawn_storage(&runner, member);
     let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
@@ -72,7 +74,6 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
         "health",
         HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
     );
-    runner.spawn("alerts", AlertMonitor::new(member.alerts(), member.notifications(), &member.platform.metrics));
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
@@ -81,6 +82,12 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("metadata space", member.metadata_space.clone());
     let volumes = Arc::clone(&member.volumes);
     runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
+}
+
+fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
+    let notifier = notify::Notifier::new(member.notifications(), member.platform.files.clone(), dir.notified());
+    let interval = std::time::Duration::from_secs(member.config.alerts.interval_seconds.into());
+    runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, interval, &member.platform.metrics));
 }
 
 fn spawn_storage(runner: &TaskRunner, member: &Member) {

@@ -58,7 +58,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let activity = cluster::repair::Activity::new(clock.clone());
     let reserve = mebibytes(config.metadata.reserve_mib);
     let metadata_space = MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics);
+    let credentials = tokio::sync::watch::Sender::new(keys.credentials);
     let reporter = NodeReporter {
+        credentials: credentials.subscribe(),
         metadata_space: metadata_space.clone(),
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),
@@ -112,8 +114,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         state_samples,
         keystore: keys.keystore,
         keyring,
-        credentials: tokio::sync::watch::Sender::new(keys.credentials),
+        credentials,
         authority_pem: keys.authority.pem().to_owned(),
+        authority_expires: keys.authority.expires(),
         gear_seed: keys.gear_seed,
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
@@ -149,7 +152,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     daemon.set_member(Arc::clone(member));
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
-    background::spawn(member, daemon.dir.scratch(), daemon.work.clone());
+    background::spawn(member, &daemon.dir, daemon.work.clone());
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
