@@ -3,11 +3,14 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
-use crate::support::files_under;
+use crate::support::{Holder, files_under};
 
 const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -111,7 +114,7 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     fs::create_dir(cluster.path("bucket")).unwrap();
     survivor.add_site("file://DIR/bucket");
     ["intact", "damaged"].into_iter().for_each(|name| put(&survivor, name));
-    survivor.all_ok(&["policy create daily --site cloud /", "backup run daily"]);
+    survivor.all_ok(&["policy create daily --site cloud /", "backup run daily", "pool set default --replicas 3"]);
     until_healthy(&context, &["n1", "n2", "n3"]);
 
     stop(&mut cluster, &[1]);
@@ -136,6 +139,7 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     let report = shell(&context, &heal);
     assert!(report.contains("/damaged: healed"), "{report}");
     until_healthy(&context, &["n1"]);
+    assert!(survivor.ok("pool list").contains("returns to 3 replicas"));
     assert_eq!(context.json("context list")["endpoints"].as_array().unwrap().len(), 1);
     eventually("the repository to be fenced", || survivor.ok("audit").contains("site.adopt"));
 
@@ -153,6 +157,8 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     let has_everything = |node: &serde_json::Value| node["block_bytes"].as_u64() >= Some(300_000);
     eventually("three replicas", || survivor.rows("node list").iter().all(has_everything));
     until_healthy(&context, &["n1", "n4", "n5"]);
+    let pool = survivor.json("pool list");
+    assert!(pool["replicas"] == 3 && pool["replicas_fixed"] == true && pool["problem"].is_null(), "{pool}");
     shell(&context, &check);
     let late = survivor.download("restore --kit DIR/kit --backup 2");
     assert!(fs::read(late.join("late")).unwrap() == fs::read(cluster.path("late")).unwrap());
@@ -166,6 +172,52 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     until_healthy(&context, &["n1", "n4", "n5"]);
     cluster.node(1).kill().unwrap();
     ["intact", "damaged", "alone"].into_iter().for_each(|name| assert_stored(&context, name));
+}
+
+#[test]
+fn forcing_survives_crashes_and_ends_sessions_and_fences_sites_before_it_serves() {
+    if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {
+        return testkit::skip("strace is not available");
+    }
+    let mut cluster = Cluster::formed(3).unwrap();
+    let survivor = cluster.cli(1);
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    survivor.add_site("file://DIR/bucket");
+    put(&survivor, "file");
+    survivor.ok("fs mkdir /leased");
+    let mut holder = Holder::new(&mut cluster);
+    holder.lock(holder.lin("/file"));
+    holder.lease(holder.lin("/leased"));
+    let held = || [survivor.rows("fs locks /file").len(), survivor.rows("fs leases").len()];
+    assert_eq!(held(), [1, 1]);
+    let owners = || fs::read_dir(survivor.dir().join("bucket/owner")).unwrap().count();
+    let owners_before = owners();
+    (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
+
+    // Each step is one entry of the Raft log, and opening that takes up to two syncs. Only the first start needs the option.
+    let is_segment = |path: &PathBuf| path.parent().unwrap().ends_with("raft/log");
+    let segments = files_under(cluster.node(1).dir()).into_iter().filter(is_segment);
+    let paths: Vec<_> = segments.map(|path| format!("-P {}", path.display())).collect();
+    for (syncs, option) in [(3, "--force-new-cluster"), (5, "")] {
+        let kill =
+            format!("strace -D -f -o /dev/null {} -e inject=fdatasync:signal=KILL:when={syncs}", paths.join(" "));
+        let script = cluster.path("crash");
+        fs::write(&script, format!("exec {kill} \"$@\" {option}\n")).unwrap();
+        cluster.node(1).run_through(&format!("sh {}", script.display()));
+        assert_eq!(cluster.node(1).start_another().unwrap().signal(), Some(9));
+        assert!(!cluster.node(1).log().contains("forced a new cluster"));
+    }
+    set_options(&mut cluster, 1, "");
+    start(&mut cluster, &[1]);
+
+    assert_stored(&survivor, "file");
+    assert_eq!(owners(), owners_before + 1);
+    assert_eq!(held(), [0, 0]);
+    put(&survivor, "alone");
+    until_healthy(&survivor, &["n1"]);
+    eventually("the repository to be adopted", || survivor.ok("audit").contains("site.adopt"));
+    survivor.all_ok(&["policy create daily --site cloud /", "backup run daily", "fsck"]);
+    assert_eq!(owners(), owners_before + 1);
 }
 
 #[test]

@@ -3,7 +3,10 @@
 use client::{Client, FilePath, LastLink, Options, Session};
 use testkit::cluster::Cluster;
 use tokio::runtime::Runtime;
-use types::{Change, Content, Create, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Outcome, Timestamp};
+use types::{
+    Change, Content, Create, FileKind, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, LogPosition, Name,
+    NewInode, Outcome, Timestamp,
+};
 
 /// A session of node 1's admin socket.
 pub struct Holder {
@@ -31,6 +34,12 @@ impl Holder {
     pub fn lease(&mut self, directory: Lin) {
         let granted = self.log(Change::AcquireLeases { directories: vec![directory], mode: LeaseMode::Exclusive });
         assert_eq!(granted, Outcome::Leases(vec![directory]));
+    }
+
+    /// Takes an exclusive `flock`.
+    pub fn lock(&self, lin: Lin) {
+        let lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
+        self.runtime.block_on(self.session.execute(vec![Change::Lock { lin, lock }])).unwrap().remove(0).unwrap();
     }
 
     /// Runs `action`, which must cause a recall or a flush request. Only then is `buffered` sent.

@@ -3,7 +3,10 @@
 //! The durable steps, in order: an owner object of a new generation fences the old owner, Raft records the generation
 //! and the head, and a commit of that generation fixes the head. A failed adoption can be repeated.
 
-use repo::{CommitKind, RepoError, Repository, WriterKeys};
+use std::sync::Arc;
+
+use namespace::View;
+use repo::{Bootstrap, CommitKind, RepoError, Repository, WriterKeys};
 use serde::{Deserialize, Serialize};
 use site::Credentials;
 use types::{
@@ -15,6 +18,7 @@ use wire::Failure;
 use super::SiteAdmin;
 use super::maintenance::session::ClaimedSite;
 use super::maintenance::{Maintainer, MaintenanceError};
+use crate::Sites;
 
 /// A site that the former members of a forced cluster can still write to (docs/protocols.md#forced-new-cluster).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -33,6 +37,26 @@ impl UnfencedSite {
     pub fn mark(site: &types::Site) -> Operation {
         let record = Self { site: site.id, generation: site.generation };
         RecordUpdate::default().put(&site.id.to_string(), &record, Condition::Any).into()
+    }
+
+    /// Writes the next generation's owner object, unless there is one. This takes no leader, so a node can do it before it
+    /// serves anything. [`SiteAdmin::fence_former_members`] then adopts the repository under that generation.
+    pub async fn fence(self, view: View, sites: Arc<dyn Sites>, cluster: ClusterId) -> Result<(), Failure> {
+        if self.generation == Generation::READ_ONLY {
+            return Ok(());
+        }
+        let open = move || {
+            let record = view.site(self.site).map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+            let site = sites.open(&record).map_err(|error| failed(error.into()))?;
+            Ok::<_, Failure>((site, record.repository))
+        };
+        let (site, repository) = runtime::blocking(open).await?;
+        Bootstrap::new(repository).confirm(&site).await.map_err(failed)?;
+        match repo::check_owner(&site, repository, self.generation).await {
+            Ok(()) => repo::adopt(&site, repository, cluster, self.generation).await.map(drop).map_err(failed),
+            Err(RepoError::Fenced { .. }) => Ok(()),
+            Err(error) => Err(failed(error)),
+        }
     }
 }
 

@@ -126,6 +126,8 @@ pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::
 
 fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus {
     let space = topology.usable_space(pool);
+    let shortfall = topology.shortfall(pool).map(|shortfall| shortfall.to_string());
+    let shrunk = |chosen| format!("pool {} returns to {chosen} replicas as nodes join", pool.name());
     let mut status = v1::PoolStatus {
         id: pool.id.0,
         name: pool.name(),
@@ -135,7 +137,7 @@ fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus 
         capacity_bytes: space.capacity_bytes,
         available_bytes: space.free_bytes,
         under_replicated_bytes: topology.redundancy(std::slice::from_ref(pool)).under_replicated_bytes,
-        problem: topology.shortfall(pool).map(|shortfall| shortfall.to_string()).unwrap_or_default(),
+        problem: shortfall.or_else(|| pool.replicas_chosen.map(shrunk)).unwrap_or_default(),
         ..Default::default()
     };
     let mut volumes: BTreeMap<NodeVolume, (u32, u64)> = BTreeMap::new();

@@ -35,8 +35,8 @@ pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<S
     Vec::new()
 }
 
-/// Returns the operations that fence all nodes but `survivor`, and let that accept writes alone. The controllers then
-/// remove the fenced nodes like any other whose data has been given up.
+/// Returns the operations that fence all nodes but `survivor`, let that accept writes alone, and end all sessions. The
+/// controllers then remove the fenced nodes like any other whose data has been given up.
 pub fn continue_alone(view: &View, survivor: NodeId) -> Result<Vec<Operation>, ClusterError> {
     let states = NodeStates::read(view)?;
     let mut operations = Vec::new();
@@ -52,14 +52,9 @@ pub fn continue_alone(view: &View, survivor: NodeId) -> Result<Vec<Operation>, C
             operations.push(states.update(node.id, &state).audited(Action::SetNodeMode, resource).into());
         }
     }
-    for pool in view.pools()? {
-        if pool.replicas_fixed && pool.replicas > 1 {
-            let name = pool.name();
-            let replicas = pool.replicas;
-            tracing::warn!("once nodes have joined, run `holdfast pool set {name} --replicas {replicas}`");
-        }
-        let set = PoolOperation::SetReplicas { pool: pool.id, replicas: 1, fixed: pool.replicas_fixed };
-        operations.push(Operation::Pool(set));
-    }
+    operations.push(Operation::Pool(PoolOperation::Shrink));
+    // Their clients may have been told of changes that are lost, and may hold locks for the old majority.
+    let sessions = view.sessions(None, usize::MAX)?;
+    operations.extend(sessions.iter().map(|session| Operation::CloseSession { session: session.id }));
     Ok(operations)
 }

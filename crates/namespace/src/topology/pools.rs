@@ -27,6 +27,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &PoolOperation) -> Result<Ou
         PoolOperation::Delete { pool } => delete(tx, *pool),
         PoolOperation::AddGroups { pool, existing, groups } => add_groups(tx, *pool, *existing, groups),
         PoolOperation::Change(change) => backfill::change_group(tx, change),
+        PoolOperation::Shrink => shrink(tx),
     }?;
     Ok(Outcome::Done)
 }
@@ -45,15 +46,30 @@ fn set_replicas(tx: &mut Transaction<'_>, id: PoolId, replicas: u16, fixed: bool
     if !(1..=Pool::REPLICAS_MAX).contains(&replicas) {
         return Err(out_of_range(Quantity::Replicas, replicas.into(), Pool::REPLICAS_MAX.into()).into());
     }
-    if existing_pool(tx, id)?.replicas_fixed && !fixed {
-        return Ok(());
-    }
+    let before = existing_pool(tx, id)?;
+    let changed = match before.replicas_chosen {
+        _ if fixed || !before.replicas_fixed => {
+            Pool { replicas, replicas_fixed: fixed, replicas_chosen: None, ..before }
+        }
+        Some(chosen) if replicas >= chosen => Pool { replicas: chosen, replicas_chosen: None, ..before },
+        Some(_) if replicas > before.replicas => Pool { replicas, ..before },
+        _ => return Ok(()),
+    };
     for pool in all_pools(tx)? {
         if pool.id == id {
-            tx.put::<Pools>(&id, &Pool { replicas, replicas_fixed: fixed, ..pool });
+            tx.put::<Pools>(&id, &changed);
         } else if id == PoolId::DEFAULT && !pool.replicas_fixed {
-            tx.put::<Pools>(&pool.id, &Pool { replicas, ..pool });
+            tx.put::<Pools>(&pool.id, &Pool { replicas: changed.replicas, ..pool });
         }
+    }
+    Ok(())
+}
+
+fn shrink(tx: &mut Transaction<'_>) -> Result<(), Failure> {
+    for pool in all_pools(tx)? {
+        let chosen = pool.replicas_chosen.unwrap_or(pool.replicas);
+        let replicas_chosen = (pool.replicas_fixed && chosen > 1).then_some(chosen);
+        tx.put::<Pools>(&pool.id, &Pool { replicas: 1, replicas_chosen, ..pool });
     }
     Ok(())
 }

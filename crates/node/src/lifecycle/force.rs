@@ -6,21 +6,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::sites::{SiteAdmin, UnfencedSite};
-use cluster::ClusterError;
+use backup::sites::{Secrets, SiteAdmin, UnfencedSite};
 use cluster::membership::{continue_alone, running_nodes};
 use cluster::net::Peers;
+use cluster::{ClusterError, ReplicatedState};
 use consensus::Stopped;
 use control::Task;
+use futures::future::join_all;
+use namespace::View;
 use runtime::{Clock, blocking};
-use types::{NodeId, Principal};
+use types::{ClusterId, NodeId, Principal, Stored};
 
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
 const MARKER: &[u8] = b"--force-new-cluster has been used, and is ignored until holdfastd has started without it\n";
-/// Only a survivor's start finds work, so this is merely the delay until another leader takes over.
+/// The delay before a site is tried again, and the longest that one delays the start.
 const FENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// No backup can commit until its site is adopted, so that follows the election closely.
+const LEADER_POLL: Duration = Duration::from_millis(200);
 
 /// Forces a new cluster if that was requested or interrupted.
 ///
@@ -71,7 +75,30 @@ async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(),
     Err(NodeError::CannotForce { reason: format!("other nodes are running ({}). {advice}", running.join(", ")) })
 }
 
-/// The task that locks the former members out of the backup repositories.
+/// Locks the former members out of the repositories that can be reached. [`SiteFencer`] retries the others.
+pub async fn fence_sites(
+    state: &ReplicatedState,
+    secrets: &Arc<Secrets>,
+    cluster: ClusterId,
+    clock: &Clock,
+) -> Result<(), NodeError> {
+    let read = |view: View| view.records::<UnfencedSite>().map(|sites| (sites, view));
+    let (sites, view) = state.read_local(read).await?;
+    let fence = |site: Stored<UnfencedSite>| {
+        clock.timeout(FENCE_INTERVAL, Box::pin(site.value.fence(view.clone(), Arc::<Secrets>::clone(secrets), cluster)))
+    };
+    for result in join_all(sites.into_iter().map(fence)).await {
+        let error = match result {
+            Ok(Ok(())) => continue,
+            Ok(Err(failure)) => failure.to_string(),
+            Err(_) => "no response".to_owned(),
+        };
+        tracing::warn!(error, "the former members can still write to a site; retrying");
+    }
+    Ok(())
+}
+
+/// The task that adopts the backup repositories of a forced cluster.
 pub struct SiteFencer {
     pub member: Arc<Member>,
 }
@@ -84,10 +111,10 @@ impl Task for SiteFencer {
         if member.state.read_local(|view| view.records::<UnfencedSite>()).await?.is_empty() {
             return Ok(FENCE_INTERVAL);
         }
-        let sites = member.state.read(|view| view.records::<UnfencedSite>()).await?;
         if !member.state.consensus.is_leader() {
-            return Ok(FENCE_INTERVAL);
+            return Ok(LEADER_POLL);
         }
+        let sites = member.state.read(|view| view.records::<UnfencedSite>()).await?;
         let admin = SiteAdmin {
             maintainer: member.backups()?.maintainer.clone(),
             keystore: member.keystore.clone(),

@@ -53,6 +53,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
 
     let background = tasks.child("background");
     let secrets = Arc::new(backup::sites::Secrets::new(Arc::new(state.clone()), keys.keystore.clone(), clock.clone()));
+    Box::pin(force::fence_sites(&state, &secrets, identity.cluster, clock)).await?;
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), secrets.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
     let activity = cluster::repair::Activity::new(clock.clone());

@@ -13,12 +13,17 @@ const GROUPS_STEP: usize = 64;
 /// Every client loads all groups.
 const GROUPS_MAX: usize = 4096;
 
-/// Plans a higher replica count for the default pool, and more placement groups.
+/// Plans a higher replica count for the default pool and for those that were shrunk, and more placement groups.
 pub fn grow(projection: &mut Projection<'_>) {
     let topology = projection.topology;
     for pool in &topology.pools {
-        let replicas = topology.eligible_nodes(&pool.constraint).min(DEFAULT_REPLICAS);
-        let operation = if pool.id == PoolId::DEFAULT && !pool.replicas_fixed && replicas > usize::from(pool.replicas) {
+        let wanted = match pool.replicas_chosen {
+            Some(chosen) => chosen.into(),
+            None if pool.id == PoolId::DEFAULT && !pool.replicas_fixed => DEFAULT_REPLICAS,
+            None => pool.replicas.into(),
+        };
+        let replicas = topology.eligible_nodes(&pool.constraint).min(wanted);
+        let operation = if replicas > usize::from(pool.replicas) {
             u16::try_from(replicas).ok().map(|replicas| PoolOperation::SetReplicas {
                 pool: pool.id,
                 replicas,

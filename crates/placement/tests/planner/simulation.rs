@@ -110,7 +110,9 @@ impl Simulation {
                 }
             }
             PoolOperation::Change(change) => self.change(change),
-            PoolOperation::Ensure { .. } | PoolOperation::Delete { .. } => unreachable!("{operation:?}"),
+            PoolOperation::Ensure { .. } | PoolOperation::Delete { .. } | PoolOperation::Shrink => {
+                unreachable!("{operation:?}")
+            }
         }
     }
 

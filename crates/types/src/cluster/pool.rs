@@ -21,6 +21,9 @@ pub struct Pool {
     pub replicas_fixed: bool,
     /// The nodes that may hold its replicas. No two pools have the same.
     pub constraint: Constraint,
+    /// The count that an administrator chose, while `replicas` is lower because of [`PoolOperation::Shrink`].
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub replicas_chosen: Option<u16>,
 }
 
 impl Pool {
@@ -29,7 +32,7 @@ impl Pool {
 
     /// Returns a pool without a constraint.
     pub fn new(id: PoolId, replicas: u16) -> Self {
-        Self { id, replicas, replicas_fixed: false, constraint: Constraint::default() }
+        Self { id, replicas, replicas_fixed: false, constraint: Constraint::default(), replicas_chosen: None }
     }
 
     /// Returns the name shown to users.
@@ -77,7 +80,8 @@ pub enum PoolOperation {
         pool: PoolId,
         /// From 1 to [`Pool::REPLICAS_MAX`].
         replicas: u16,
-        /// Whether an administrator chose the count. A choice that is not fixed never overrides one that is.
+        /// Whether an administrator chose the count. A count that is not fixed never overrides one that is, and only raises
+        /// a pool towards its [`Pool::replicas_chosen`].
         fixed: bool,
     },
     /// Deletes a pool and its placement groups. Rejected for the default pool, and while the pool holds a block.
@@ -96,6 +100,8 @@ pub enum PoolOperation {
     },
     /// Changes the replicas of a placement group.
     Change(GroupChange),
+    /// Lowers all pools to one replica, and remembers the counts that administrators chose.
+    Shrink,
 }
 
 /// A volume and the node that has it.

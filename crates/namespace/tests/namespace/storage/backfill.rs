@@ -246,3 +246,24 @@ fn pools_are_unique_follow_the_default_and_never_reuse_ids() {
     let pools = fixture.view().pools().unwrap();
     assert_eq!(pools.iter().map(|pool| (pool.id.0, pool.replicas)).collect::<Vec<_>>(), [(1, 2), (3, 2)]);
 }
+
+#[test]
+fn shrunk_pool_returns_to_the_chosen_count() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let counts = |fixture: &Fixture| {
+        let pool = fixture.view().pools().unwrap().remove(0);
+        (pool.replicas, pool.replicas_chosen)
+    };
+    set_replicas(&mut fixture, 4, true);
+    for _ in 0..2 {
+        fixture.run(Operation::Pool(PoolOperation::Shrink)).unwrap();
+        assert_eq!(counts(&fixture), (1, Some(4)));
+    }
+    for (nodes, expected) in [(3, (3, Some(4))), (2, (3, Some(4))), (5, (4, None)), (5, (4, None))] {
+        set_replicas(&mut fixture, nodes, false);
+        assert_eq!(counts(&fixture), expected);
+    }
+    fixture.run(Operation::Pool(PoolOperation::Shrink)).unwrap();
+    set_replicas(&mut fixture, 2, true);
+    assert_eq!(counts(&fixture), (2, None));
+}
