@@ -15,7 +15,7 @@ use bytes::Bytes;
 use client::{CHANGES_MAX, Client, ClientError, Inode, Parts, metadata_changes, printable};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
-use types::{Change, Content, FileKind, Lin, Name, NewInode, Removal};
+use types::{AttributeChanges, Change, Content, FileKind, Lin, Name, NewInode, Removal};
 
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
@@ -28,6 +28,7 @@ use crate::ui::text;
 
 /// Directories that are listed in the cluster at a time.
 const LISTINGS_MAX: usize = 16;
+const OWNER_WRITE: u32 = 0o200;
 const WITH_XATTRS: Parts = Parts { xattrs: true, content: false };
 
 /// The entries of a directory in the cluster.
@@ -67,6 +68,8 @@ pub struct TreeSync<'a> {
     changes: Vec<(PathBuf, Change)>,
     /// Hard-linked files in the cluster that are kept. Each can stand for only one local file.
     claimed: HashSet<Lin>,
+    /// The modes of kept directories that their owner must make writable before changing an entry.
+    read_only: BTreeMap<Lin, u32>,
 }
 
 /// A directory to compare.
@@ -91,6 +94,7 @@ impl<'a> TreeSync<'a> {
             missing: Vec::new(),
             changes: Vec::new(),
             claimed: HashSet::new(),
+            read_only: BTreeMap::new(),
         }
     }
 
@@ -213,6 +217,7 @@ impl<'a> TreeSync<'a> {
             _ => {}
         }
         self.announce(if current.is_some() { 'M' } else { '+' }, &path)?;
+        self.make_writable(parent).await?;
         if is_directory {
             self.missing.push(NewDirectory { path, parent, name, inode: found.inode });
         } else if !self.options.dry_run {
@@ -227,10 +232,23 @@ impl<'a> TreeSync<'a> {
 
     fn keep_directory(&mut self, path: PathBuf, current: &Inode, wanted: NewInode) -> Result<(), CliError> {
         let needs_times = wanted.mtime != Some(current.attributes.mtime);
-        let times = times_of(&wanted);
+        let mut times = times_of(&wanted);
+        if is_unprivileged(&self.upload.session) && wanted.mode & OWNER_WRITE == 0 && !self.options.dry_run {
+            self.read_only.insert(current.attributes.lin, wanted.mode);
+            times.mode = Some(wanted.mode);
+        }
         self.update_metadata(&path, current, wanted)?;
         let directory = Directory { path, lin: current.attributes.lin, times };
         self.stack.push(Visit { directory, is_new: false, needs_times });
+        Ok(())
+    }
+
+    /// The mode is restored with the directory's times. If this is rejected, so is the change that follows.
+    async fn make_writable(&mut self, lin: Lin) -> Result<(), CliError> {
+        if let Some(mode) = self.read_only.remove(&lin) {
+            let changes = AttributeChanges { mode: Some(mode | OWNER_WRITE), ..AttributeChanges::default() };
+            self.upload.session.execute(vec![Change::SetAttributes { lin, changes }]).await?;
+        }
         Ok(())
     }
 
@@ -319,6 +337,7 @@ impl<'a> TreeSync<'a> {
 
     /// Removes an entry. Only with `--delete` does it remove the contents of a directory.
     async fn remove(&mut self, path: &Path, parent: Lin, name: &Name, current: &Inode) -> Result<(), CliError> {
+        self.make_writable(parent).await?;
         let name = name.clone();
         let is_directory = current.attributes.kind == FileKind::Directory;
         if !is_directory || !self.options.delete || self.options.dry_run {
