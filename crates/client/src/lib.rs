@@ -34,6 +34,7 @@ pub use file::random_access::ExtentMap;
 pub use file::reader::{FileReader, Piece};
 pub use file::restore::{RestoreEntry, Restored, SnapshotRestore};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
+pub use file::temporary::TEMPORARY_PREFIX;
 pub use file::update::{FileUpdate, Published, StagedUpdate, UPDATE_RANGES_MAX};
 pub use file::writer::FileWriter;
 pub use namespace::Parts;

@@ -27,6 +27,9 @@ pub trait Host: Send + Sync + 'static {
     /// Fails if the disk of the replicated state is too full for it to grow.
     fn check_growth(&self) -> Result<(), ClusterError>;
 
+    /// Waits until mounts have sent the changes that they have buffered.
+    fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
+
     /// Returns whether another node has responded recently.
     fn is_online(&self, node: NodeId) -> bool;
 
@@ -130,5 +133,5 @@ fn missing(id: u64) -> ImportError {
 
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
-    Operation::Import(Box::new(Import { lock: job.lock(), step, tiered: Vec::new() }))
+    Operation::Import(Box::new(Import { lock: job.lock(), step, tiered: Vec::new(), overwrite: false }))
 }

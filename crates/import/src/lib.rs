@@ -11,15 +11,18 @@
 //! 5. **Recall** ([`recall`]), only in an instant recovery (docs/protocols.md#instant-recovery). Its copy stage imports
 //!    blocks as tiered instead of downloading them, and this stage downloads them while the cluster is in use.
 //!
-//! The restore of a path consists of stage 2 alone, with new LINs. Only [`copy`] and [`recall`] read file data.
+//! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
+//! Only [`copy`] and [`recall`] read file data.
 
 mod configure;
 mod context;
 mod copy;
 mod error;
 mod grant;
+pub mod in_place;
 mod job;
 mod journal;
+mod overwrite;
 mod parents;
 mod plan;
 mod prepare;

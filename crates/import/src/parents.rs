@@ -8,31 +8,57 @@ use crate::copy::XATTRS_PER_STEP;
 use crate::plan::components;
 use crate::{ImportContext, ImportError};
 
-/// Like `mkdir -p`, but does not follow symbolic links. A missing directory gets the owner, mode and extended
+/// Returns the directory of the destination whose components are `names`, or `None` if it is missing.
+pub async fn find(context: &ImportContext, names: &[Name]) -> Result<Option<Lin>, ImportError> {
+    let mut parent = Lin::ROOT;
+    let mut path = Vec::new();
+    for name in above(names) {
+        let Some(lin) = descend(context, parent, name, &mut path).await? else { return Ok(None) };
+        parent = lin;
+    }
+    Ok(Some(parent))
+}
+
+/// Like `mkdir -p` for that directory, but does not follow symbolic links. A missing directory gets the owner, mode and extended
 /// attributes of the one at the same path in the backup, if there is one. `source` is the path that is restored.
 pub async fn create(
     context: &ImportContext,
-    names: Vec<Name>,
+    names: &[Name],
     backup: &Backup,
     source: &[u8],
 ) -> Result<Lin, ImportError> {
     let mut parent = Lin::ROOT;
     let mut path = Vec::new();
-    for name in names {
-        path.push(b'/');
-        path.extend_from_slice(name.as_bytes());
-        let wanted = name.clone();
-        let found = context.state.read(move |view| optional(view.lookup(parent, &wanted))).await?;
-        parent = match found {
-            Some(entry) if entry.kind == FileKind::Directory => entry.lin,
-            Some(entry) => return Err(not_directory(&path, entry.kind)),
+    for name in above(names) {
+        parent = match descend(context, parent, name, &mut path).await? {
+            Some(lin) => lin,
             None => {
                 let inode = new_directory(backup, &path, source).await?;
-                create_directory(context, Create::new(parent, name, inode)).await?
+                create_directory(context, Create::new(parent, name.clone(), inode)).await?
             }
         };
     }
     Ok(parent)
+}
+
+fn above(names: &[Name]) -> &[Name] {
+    names.split_last().map_or(&[], |(_, above)| above)
+}
+
+/// Looks up a subdirectory, and appends its name to `path`.
+async fn descend(
+    context: &ImportContext,
+    parent: Lin,
+    name: &Name,
+    path: &mut Vec<u8>,
+) -> Result<Option<Lin>, ImportError> {
+    path.push(b'/');
+    path.extend_from_slice(name.as_bytes());
+    let name = name.clone();
+    match context.state.read(move |view| optional(view.lookup(parent, &name))).await? {
+        Some(entry) if entry.kind != FileKind::Directory => Err(not_directory(path, entry.kind)),
+        found => Ok(found.map(|entry| entry.lin)),
+    }
 }
 
 async fn new_directory(backup: &Backup, path: &[u8], source: &[u8]) -> Result<NewInode, RepoError> {

@@ -8,12 +8,14 @@ use futures::future::BoxFuture;
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
-use types::{Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Name, Principal, RecordUpdate, Site, SiteId};
+use types::{
+    Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Lin, Name, Principal, RecordUpdate, Site, SiteId,
+};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::grant::{Access, Grant};
-use crate::job::{Job, Scope, Source, Stage};
+use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
 use crate::{ImportContext, ImportError, parents, prepare};
 
@@ -154,7 +156,7 @@ impl ImportContext {
 
     async fn path_job(
         &self,
-        v1::RestorePath { backup, interval, path, destination }: v1::RestorePath,
+        v1::RestorePath { backup, interval, path, destination, overwrite, dry_run }: v1::RestorePath,
         site: Site,
         repository: &Repository<Listed>,
     ) -> Result<Job, ImportError> {
@@ -172,13 +174,25 @@ impl ImportContext {
         } else if repository.at(info.set, info.epoch)?.lookup(components(&path)).await?.is_none() {
             return Err(not_found(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path))));
         }
-        let mut names = destination_names(&destination)?;
-        let name = names.pop().ok_or_else(|| exists(&destination))?;
-        let saved = repository.at(info.set, info.epoch)?;
-        let parent = Box::pin(parents::create(self, names, &saved, &path)).await?;
-        let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, parent, name };
+        let names = destination_names(&destination)?;
+        let mode = match (overwrite, dry_run) {
+            (false, false) => Mode::Create,
+            (true, false) => Mode::Overwrite,
+            (true, true) => Mode::DryRun,
+            (false, true) => {
+                let message = "a restore into the cluster has a dry run only with --overwrite";
+                return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
+            }
+        };
+        let parent = if overwrite {
+            // The job creates what is missing, once it has checked the quotas.
+            parents::find(self, &names).await?.unwrap_or(Lin::ROOT)
+        } else {
+            Box::pin(parents::create(self, &names, &repository.at(info.set, info.epoch)?, &path)).await?
+        };
+        let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, names, mode };
         let commit = repository.head().map(|head| head.number);
-        Ok(Job { sources: vec![source], commit, ..Job::new(scope, site) })
+        Ok(Job { sources: vec![source], commit, parent, ..Job::new(scope, site) })
     }
 }
 
@@ -238,19 +252,22 @@ fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), ImportError> {
     }
 }
 
-/// Fails if the job would overwrite something. Otherwise returns its audit event.
+/// Fails if the job would overwrite something without being asked to. Otherwise returns its audit event.
 fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
     match &job.scope {
         Scope::Cluster { .. } => prepare::check_empty(view).map(|()| (Action::RecoverCluster, job.site.url.clone())),
-        Scope::Path { destination, parent, name, .. } => match optional(view.lookup(*parent, name))? {
-            Some(_) => Err(exists(destination)),
-            None => Ok((Action::StartRestore, String::from_utf8_lossy(destination).into_owned())),
+        Scope::Path { destination, names, mode: Mode::Create, .. } => match names.last() {
+            Some(name) if optional(view.lookup(job.parent, name))?.is_none() => {
+                Ok((Action::StartRestore, job.scope.subject()))
+            }
+            _ => Err(exists(destination)),
         },
+        Scope::Path { .. } => Ok((Action::OverwriteFiles, job.scope.subject())),
     }
 }
 
 fn exists(destination: &[u8]) -> ImportError {
     let destination = String::from_utf8_lossy(destination);
-    let message = format!("{destination} already exists in the cluster: restore to a new path, then rename it");
+    let message = format!("{destination} already exists in the cluster: restore to a new path, or use --overwrite");
     ImportError::rejected(ErrorKind::AlreadyExists, message)
 }

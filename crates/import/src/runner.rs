@@ -18,9 +18,9 @@ use types::{ErrorKind, ImportLock};
 use wire::JobName;
 
 use crate::grant::Grant;
-use crate::job::{Job, Queue, Stage, Worker};
+use crate::job::{Job, Queue, Source, Stage, Worker};
 use crate::plan::Plan;
-use crate::{ImportContext, ImportError, configure, copy, journal, prepare, recall};
+use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 const WORKERS: u8 = 3;
@@ -126,7 +126,10 @@ impl Runner {
         let reason = error.to_string();
         let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
-            true if is_permanent => job.fail(&reason, is_damage),
+            true if is_permanent => {
+                job.is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
+                job.fail(&reason, is_damage);
+            }
             true => {
                 job.queue.release(node);
                 job.problem = Some(format!("node {node}: {reason}"));
@@ -182,6 +185,10 @@ impl Runner {
                 prepare::upload_adoption(job, &repository).await?;
                 Box::pin(configure::attach_early(context, job, &grant)).await
             }
+            Stage::Compare => {
+                let repository = self.with_journal(job.sources.first().ok_or_else(no_source)?, &repository).await?;
+                Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await
+            }
             Stage::Configure => Box::pin(configure::run(context, job, &grant, &repository)).await,
             _ => Ok(()),
         }
@@ -212,12 +219,19 @@ impl Runner {
         Err(ImportError::NoGrant)
     }
 
+    /// Replays the source's journal, if it has one.
+    async fn with_journal(
+        &self,
+        source: &Source,
+        repository: &Repository<Listed>,
+    ) -> Result<Repository<Listed>, ImportError> {
+        let Some(interval) = source.interval else { return Ok(repository.clone()) };
+        Ok(Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?)
+    }
+
     async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), ImportError> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
-        let repository = &match source.interval {
-            Some(interval) => Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?,
-            None => repository.clone(),
-        };
+        let repository = &self.with_journal(source, repository).await?;
         let deleted = |error: repo::RepoError| ImportError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
         let is_current =

@@ -58,6 +58,10 @@ impl Host for Node {
         Ok(())
     }
 
+    fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn is_online(&self, _: NodeId) -> bool {
         true
     }
@@ -138,8 +142,12 @@ impl Fixture {
 
     /// Starts to restore the whole backup as `/restored`.
     async fn restore(&self, source: &v1::RepositoryGrant, fallbacks: &[v1::RepositoryGrant]) {
-        let path =
-            v1::RestorePath { backup: EPOCH.0, path: "/".into(), destination: "/restored".into(), interval: None };
+        let path = v1::RestorePath {
+            backup: EPOCH.0,
+            path: "/".into(),
+            destination: "/restored".into(),
+            ..Default::default()
+        };
         let request = v1::StartRestoreRequest {
             url: source.url.clone(),
             repository: source.repository.clone(),

@@ -1,10 +1,10 @@
 //! Connects the `import` crate to this node.
 
-use cluster::ClusterError;
 use cluster::data::{BlockWriter, Put};
 use cluster::maintenance::MetadataSpace;
 use cluster::net::Peers;
 use cluster::secrets::Keyring;
+use cluster::{ClusterError, ReplicatedState};
 use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
 use types::{NodeId, ReplicaSet};
@@ -15,6 +15,7 @@ pub struct ImportHost {
     pub metadata_space: MetadataSpace,
     pub peers: Peers,
     pub keyring: Keyring,
+    pub state: ReplicatedState,
 }
 
 impl import::Host for ImportHost {
@@ -24,6 +25,10 @@ impl import::Host for ImportHost {
 
     fn check_growth(&self) -> Result<(), ClusterError> {
         self.metadata_space.check_growth()
+    }
+
+    fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(self.state.flush_holders())
     }
 
     fn is_online(&self, node: NodeId) -> bool {

@@ -200,6 +200,10 @@ actions! {
     CreateNotification = "notify.create",
     /// A notification was deleted.
     DeleteNotification = "notify.delete",
+    /// A rollback to a snapshot was started.
+    RollBack = "snapshot.rollback",
+    /// A restore over existing files was started.
+    OverwriteFiles = "restore.overwrite",
 }
 
 /// An action and the resource that it targets.

@@ -1,4 +1,4 @@
-//! Commands on whole trees: `fs sync`, `fs du`, `snapshot rollback` and `restore --path`.
+//! Commands on whole trees: `fs sync`, `fs du`, `snapshot rollback`, `restore --path` and `restore --overwrite`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use testkit::cluster::{Cluster, eventually};
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, change, make};
+
+use crate::support::snapshots;
 
 /// Entries whose changes are easy to miss, and a directory of several pages.
 const BEFORE: &str = "mkdir -p tree/t; cd tree/t; mkdir -p many to-file/below gone/below mode
@@ -106,6 +108,59 @@ fn sync_copies_only_what_changed() {
 }
 
 #[test]
+fn migration_guide_copies_all_metadata_to_three_nodes_and_a_client_syncs_its_own_files() {
+    let cluster = Cluster::formed(3).unwrap();
+    let cli = cluster.cli_without_cluster();
+    make(&cluster.path("tree"), TreeOptions { entries: 50, bytes_max: 2 << 20 }, &testkit::seed()).unwrap();
+    shell(
+        &cluster,
+        "mkdir -p tree/t/shared; cd tree/t; head -c 9000000 /dev/urandom > large; ln large shared/link; echo x > gone
+        truncate -s 1G sparse; echo end >> sparse; mkfifo pipe; ln -s large symlink; echo x > setuid
+        python3 -c 'import socket; socket.socket(socket.AF_UNIX).bind(\"socket\")'
+        if [ $UID = 0 ]; then chown -h 1001:1002 large symlink shared setuid; mknod null c 1 3 || true; fi
+        chmod 6755 setuid; chmod 3770 shared; setfattr -n user.a -v b large shared
+        setfacl -m u:1003:r large; setfacl -m g:1004:rx,d:g:1004:rwx shared; touch -h -d '2001-02-03 04:05:06.789' *",
+    );
+    let run = |lines: &str| {
+        let script = lines.replace("/srv/old", "tree").replace("/projects", "/tree");
+        let output = cli.other_program("bash").args(["-ec", &script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let guide = include_str!("../../../docs/migration.md");
+    let blocks: Vec<_> = guide.split("```sh").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    let [copy, catch_up, last, sum] = blocks.try_into().unwrap();
+
+    run(copy);
+    assert_tree(&cluster, "tree", "copied");
+    shell(&cluster, "rm tree/t/gone; echo new > tree/t/shared/new");
+    assert!(run(catch_up).contains("- t/gone\n"));
+    shell(&cluster, "echo late >> tree/t/large");
+    assert!(!run(last).contains("changed while being read"));
+    assert_tree(&cluster, "tree", "moved");
+    assert!(run(sum).contains("/tree/t"));
+
+    // A client cannot give files away, and must make a read-only directory writable to change it.
+    shell(
+        &cluster,
+        "mkdir -p own/closed home; echo 1 | tee own/closed/{changed,gone}; chmod 555 own/closed; chmod 777 home",
+    );
+    cli.all_ok(&["fs sync DIR/home /home", "export create home /home"]);
+    cli.ok("user create laptop --role client --export home --run-as 4242:4242");
+    let sync = "--context laptop fs sync --delete DIR/own /own";
+    cli.ok(sync);
+    shell(&cluster, "cd own/closed; chmod u+w .; echo 2 >> changed; rm gone; mkdir new; chmod u-w .");
+    cli.ok(sync);
+    let again = cli.json(sync);
+    assert!(again["files"] == 0 && again["updated"] == 0, "{again}");
+    assert_eq!(cli.ok("fs cat /home/own/closed/changed"), "1\n2\n");
+    assert_eq!(cli.ok("fs ls /home/own/closed").split_whitespace().collect::<Vec<_>>(), ["changed", "new"]);
+    let closed = cli.json("fs stat /home/own/closed");
+    assert!(closed["mode"] == "0555" && closed["uid"] == 4242, "{closed}");
+    shell(&cluster, "chmod u+w own/closed");
+}
+
+#[test]
 fn sync_deletes_nothing_that_it_could_not_read() {
     let cluster = Cluster::formed(1).unwrap();
     shell(
@@ -187,6 +242,9 @@ fn rollback_changes_only_what_differs_and_can_be_undone() {
     let done = cli.json("snapshot rollback monday /tree");
 
     assert_eq!(done["changes"], planned["changes"]);
+    let audit = cli.ok("audit");
+    let audited: Vec<_> = audit.lines().filter(|line| line.contains("snapshot.rollback")).collect();
+    assert_eq!(audited.iter().map(|line| line.contains("/tree (dry run)")).collect::<Vec<_>>(), [false, true]);
     assert_tree(&cluster, "monday", "rolled-back");
     assert_eq!(identity(&cluster, "/tree/t/many/1"), before);
     cli.ok("fs stat /outside/new");
@@ -237,12 +295,13 @@ fn rollback_over_a_quota_changes_nothing() {
     ]);
     cli.all_ok(&["fs rm -r /tree/a", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
 
+    cli.exits(12, "snapshot rollback monday /tree --dry-run");
     cli.exits(12, "snapshot rollback monday /tree").assert_stderr("/tree to 100000 bytes, but its quota is 99999");
     cli.exits(12, "snapshot rollback monday /tree/a").assert_stderr("/tree to 160000 bytes");
 
     assert_tree(&cluster, "new", "refused");
     assert_eq!(cli.rows("snapshot list").len(), 1);
-    // Both versions together would not fit.
+    // Both versions together do not fit.
     cli.all_ok(&["quota set /tree --bytes 100000", "snapshot rollback monday /tree"]);
     assert_tree(&cluster, "old", "rolled-back");
 }
@@ -288,4 +347,163 @@ fn rollback_that_loses_its_node_finishes_with_one_undo_snapshot() {
     cli.ok("snapshot delete monday");
     cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
     assert_tree(&cluster, "new", "undone");
+}
+
+#[test]
+fn cancelled_rollback_leaves_no_file_missing() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    shell(
+        &cluster,
+        "for tree in old new; do mkdir -p $tree/z; head -c 3000000 /dev/urandom | split -b 5000 - $tree/file-; done
+        echo kept > old/z/before; cp -p old/z/before new/after",
+    );
+    cli.all_ok(&["fs sync DIR/old /tree", "snapshot create monday", "fs sync --delete DIR/new /tree"]);
+    let read = |path: &str| fs::read(cluster.path(path)).ok();
+    cli.ok("snapshot rollback monday /tree --detach");
+    eventually("the first file", || Some(cli.run("fs cat /tree/file-aa").stdout) == read("old/file-aa"));
+
+    cli.all_ok(&[
+        "job cancel snapshot-rollback-1",
+        "snapshot create cancelled",
+        "fs get -r --at cancelled /tree DIR/mixed",
+    ]);
+
+    let names = fs::read_dir(cluster.path("old")).unwrap().map(|entry| entry.unwrap().file_name());
+    for name in names.map(|name| name.into_string().unwrap()).filter(|name| name != "z") {
+        let versions = [read(&format!("old/{name}")), read(&format!("new/{name}"))];
+        assert!(versions.contains(&read(&format!("mixed/{name}"))), "{name}");
+    }
+    assert!(read("mixed/after").or_else(|| read("mixed/z/before")).is_some());
+    cli.ok("snapshot rollback monday /tree");
+    assert_tree(&cluster, "old", "finished");
+}
+
+#[test]
+fn rollback_moves_renamed_directories_back() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let directories = ["limited", "deleted/exported", "left", "right", "outer", "outer/inner", "covered"];
+    shell(
+        &cluster,
+        &format!("for d in {} leaving; do mkdir -p tree/$d; echo $d > tree/$d/file; done", directories.join(" ")),
+    );
+    cli.all_ok(&[
+        "fs sync DIR/tree /tree",
+        "quota set /tree/limited --bytes 8",
+        "export create e /tree/deleted/exported",
+    ]);
+    cli.ok("snapshot create monday");
+    let lins = || directories.map(|directory| identity(&cluster, &format!("/tree/{directory}"))[0].clone());
+    let before = lins();
+    let rename = |from: &str, to: &str| cli.ok(&format!("fs mv /tree/{from} /tree/{to}"));
+    cli.all_ok(&["fs mkdir /tree/new", "fs mv /tree/leaving /outside"]);
+    rename("limited", "new/limited");
+    rename("deleted/exported", "exported");
+    cli.all_ok(&["fs rm -r /tree/deleted", "fs ln -s /outside /tree/deleted"]);
+    rename("left", "swap");
+    rename("right", "left");
+    rename("swap", "right");
+    rename("outer/inner", "swap");
+    rename("outer", "swap/outer");
+    rename("swap", "outer");
+    rename("covered", "covered.old");
+    cli.all_ok(&["fs mkdir /tree/covered", "fs get -r /tree DIR/renamed"]);
+
+    // The quota follows its directory, so the check must too.
+    cli.all_ok(&["fs rm /tree/new/limited/file", "quota set /tree/new/limited --bytes 7"]);
+    cli.exits(12, "snapshot rollback monday /tree").assert_stderr("/tree/new/limited to 8 bytes");
+    cli.all_ok(&["quota set /tree/new/limited --bytes 8", "fs sync DIR/renamed /tree"]);
+    let planned = cli.ok("snapshot rollback monday /tree --dry-run");
+    assert_eq!(planned.lines().filter(|line| line.starts_with("R ")).count(), directories.len(), "{planned}");
+    let done = cli.json("snapshot rollback monday /tree");
+
+    assert_tree(&cluster, "tree", "rolled-back");
+    assert_eq!(lins(), before);
+    assert!(cli.ok("quota list").contains("/tree/limited"));
+    cli.all_ok(&["fs --export e stat /file", "fs stat /outside/file"]);
+    cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
+    assert_tree(&cluster, "renamed", "undone");
+    assert!(cli.ok("quota list").contains("/tree/new/limited"));
+    cli.ok("fsck");
+}
+
+/// Backs up `/tree` to a new site.
+fn back_up(cluster: &Cluster) {
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    cluster.cli(1).add_site("file://DIR/bucket");
+    cluster.cli(1).all_ok(&["policy create daily --site cloud /tree", "backup run daily"]);
+}
+
+const OVERWRITE: &str = "restore --kit DIR/kit --path /tree --to-cluster --overwrite /tree";
+
+#[test]
+fn overwrite_replaces_only_what_differs_and_can_be_undone() {
+    let cluster = cluster_with_tree();
+    let cli = cluster.cli(1);
+    shell(&cluster, "head -c 17000000 /dev/urandom > tree/t/huge; cp -a tree monday");
+    cli.ok("fs sync DIR/tree /tree");
+    back_up(&cluster);
+    assert!(cli.ok(OVERWRITE).contains("nothing differs"));
+    shell(&cluster, CHANGES);
+    // Other content with the same size and mtime, and a file that the backup lacks.
+    shell(
+        &cluster,
+        "cd tree/t; setfattr -n user.new -v x mode; echo forged | dd of=huge conv=notrunc seek=33000
+        touch -r ../../monday/t/huge huge; cd ../..
+        touch -r monday/t/many times; cp -p tree/t/many/6a monday/t/many; touch -r times monday/t/many",
+    );
+    cli.all_ok(&["fs rm /tree/t/huge", "fs sync --delete DIR/tree /tree"]);
+    let unchanged = identity(&cluster, "/tree/t/many/1");
+    cli.fails("restore --kit DIR/kit --path /tree --to-cluster /tree", "use --overwrite");
+
+    let planned = cli.ok(&format!("{OVERWRITE} --dry-run"));
+    for line in ["+ /tree/t/gone/below/file", "M /tree/t/huge", "M /tree/t/mode", "M /tree/t/link"] {
+        assert!(planned.lines().any(|planned| planned == line), "{line}: {planned}");
+    }
+    assert_eq!(snapshots(&cli, "before-"), [] as [String; 0]);
+    assert_tree(&cluster, "tree", "after-dry-run");
+    // No directory is removed to make room for a file.
+    let done = cli.run(OVERWRITE).assert_code(1).assert_stderr("/tree/t/to-directory").text();
+    cli.ok("fs rm -r /tree/t/to-directory");
+    let rest = cli.json("restore --kit DIR/kit --to-cluster --overwrite /");
+    assert_eq!(rest["files"], 1, "{rest}");
+
+    assert_tree(&cluster, "monday", "restored");
+    assert_eq!(identity(&cluster, "/tree/t/many/1"), unchanged);
+    cli.ok(done.lines().find_map(|line| line.strip_prefix("to undo this: holdfast ")).unwrap());
+    assert_tree(&cluster, "tree", "undone");
+    assert!(cli.ok("audit").contains("restore.overwrite"));
+    cli.ok("fsck");
+}
+
+#[test]
+fn overwrite_keeps_the_files_if_a_quota_is_too_small_or_the_backup_is_damaged() {
+    let cluster = Cluster::formed(3).unwrap();
+    let cli = cluster.cli(1);
+    shell(
+        &cluster,
+        "mkdir old new; fill() { head -c $2 /dev/urandom > $1; }
+        fill old/a 90000; fill old/b 10000; fill new/a 10000; fill new/b 80000",
+    );
+    cli.all_ok(&["fs mkdir /tree", "quota set /tree --bytes 100000", "fs sync DIR/old /tree"]);
+    back_up(&cluster);
+    cli.all_ok(&["fs rm /tree/a /tree/b", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
+
+    cli.exits(12, OVERWRITE).assert_stderr("/tree to 100000 bytes, but its quota is 99999");
+    cli.exits(12, "restore --kit DIR/kit --path /tree --to-cluster --overwrite /tree/missing/parent");
+    assert_tree(&cluster, "new", "refused");
+    assert_eq!(snapshots(&cli, "before-"), [] as [String; 0]);
+
+    // The file that grows comes first.
+    cli.ok("quota set /tree --bytes 100000");
+    let done = cli.json(OVERWRITE);
+    assert_tree(&cluster, "old", "restored");
+
+    cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
+    shell(&cluster, "for object in $(find bucket/objects -type f); do chmod u+w $object; shred -x -n 1 $object; done");
+    cli.run(OVERWRITE).assert_code(7);
+    for name in ["a", "b"] {
+        assert!(cli.bytes(&format!("fs cat /tree/{name}")) == fs::read(cluster.path("new").join(name)).unwrap());
+    }
 }

@@ -28,6 +28,29 @@ fn administration_sees_logged_changes() {
 }
 
 #[test]
+fn restores_in_place_recall_leases_and_leave_open_files_readable() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    std::fs::create_dir(fixture.cluster.path("bucket")).unwrap();
+    fixture.cluster.cli(1).add_site("file://DIR/bucket");
+    fixture.shell(
+        "round=0; mkdir -p a/d/sub; echo old > a/d/file; echo old > a/d/sub/file; holdfast snapshot create monday
+        holdfast policy create daily --site cloud /d; holdfast backup run daily
+        for restore in 'restore --kit kit --path /d --to-cluster --overwrite' 'snapshot rollback monday'; do
+            mkdir a/d/own$((++round)); echo new > a/d/file; exec 3< a/d/file; sync a/d
+            holdfast fs leases | grep /d | grep \"process $PID_a\"
+            echo buffered > a/d/own$round/file; echo buffered > a/d/sub/file
+            undo=$(holdfast $restore /d | sed -n 's/^to undo this: //p')
+            test \"$(cat a/d/file a/d/sub/file - <&3 | xargs)\" = 'old old new'
+            if [ $round = 2 ]; then test \"$(ls a/d | xargs)\" = 'file sub'; fi
+            $undo
+            test \"$(cat a/d/file a/d/sub/file a/d/own$round/file | xargs)\" = 'new buffered buffered'
+        done
+        cd a/d/sub; mv ../sub ../renamed; holdfast snapshot rollback monday /d
+        echo here > new; test $(holdfast fs cat /d/sub/new) = here; holdfast fsck",
+    );
+}
+
+#[test]
 fn exclusive_create_has_one_winner() {
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.python(

@@ -175,6 +175,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast restore --kit cloud.kit restored",
         "holdfast restore --kit cloud.kit --path /home/a --to-cluster /home/a.restored",
+        "holdfast restore --kit cloud.kit --path /home/a --to-cluster --overwrite --dry-run /home/a",
         "holdfast restore --kit cloud.kit --backup 2 --path /photos/2025 restored",
         "holdfast restore --kit cloud.kit --url s3://moved/prefix --overwrite restored",
         "holdfast restore --url s3://bucket/prefix --passphrase-file passphrase --dry-run restored",

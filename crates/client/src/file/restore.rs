@@ -1,6 +1,6 @@
 //! Restores a file or tree from a snapshot. Files share their blocks with the snapshot, so no data is copied.
 //!
-//! Nothing is overwritten. A file appears only once it is complete, and an interrupted restore leaves those that it has
+//! Only a [`RestoreEntry`] overwrites anything. A file appears only once it is complete, and an interrupted restore leaves those that it has
 //! finished. Memory grows with the depth of the tree, and with the hard links whose other names are still to come.
 
 use std::collections::BTreeMap;
@@ -54,8 +54,10 @@ pub struct RestoreEntry {
     pub source: Lin,
     /// The live directory.
     pub parent: Lin,
-    /// An unused name in it.
+    /// The name in it.
     pub name: Name,
+    /// Whether to replace a non-directory of that name, atomically.
+    pub replace: bool,
     /// The resulting path, for messages.
     pub path: FilePath,
 }
@@ -186,9 +188,13 @@ impl SnapshotRestore {
             let parts = Parts { xattrs: true, content: true };
             let inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
             let mut items = Vec::new();
-            for (RestoreEntry { parent, name, path, .. }, inode) in page.iter().cloned().zip(inodes) {
+            for (RestoreEntry { parent, name, replace, path, .. }, inode) in page.iter().cloned().zip(inodes) {
                 match inode {
-                    Ok(inode) => items.push(Item::new(inode, parent, name, path)),
+                    Ok(inode) => {
+                        let mut item = Item::new(inode, parent, name, path);
+                        item.create.replace = replace;
+                        items.push(item);
+                    }
                     Err(failure) => self.fail(&path, ClientError::Rejected { action: RESTORE, failure })?,
                 }
             }
@@ -217,12 +223,12 @@ impl SnapshotRestore {
         }
     }
 
-    /// Applies [`Change::Remove`]s that make room for the restore. An entry that is gone already is no failure.
-    pub async fn remove(&mut self, removals: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
-        let (paths, changes): (Vec<_>, Vec<_>) = removals.into_iter().unzip();
+    /// Applies removals and renames. An entry that is gone already is no failure.
+    pub async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
+        let (paths, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
             if let Some(failure) = result.err().filter(|failure| failure.kind != ErrorKind::NotFound) {
-                self.fail(path, ClientError::Rejected { action: "remove", failure })?;
+                self.fail(path, ClientError::Rejected { action: RESTORE, failure })?;
             }
         }
         Ok(())
@@ -315,8 +321,14 @@ impl SnapshotRestore {
         if left > 1 {
             self.links.insert(source, (lin, left - 1));
         }
-        let link = Change::Link { lin, parent: item.create.parent, name: item.create.name.clone() };
-        let result = self.session.execute_one(RESTORE, link).await.map(|_| lin);
+        let Create { parent, name, replace, .. } = item.create.clone();
+        let result = if replace {
+            let linked = self.session.link_replacing(lin, parent, name).await?;
+            linked.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })
+        } else {
+            self.session.execute_one(RESTORE, Change::Link { lin, parent, name }).await
+        };
+        let result = result.map(|_| lin);
         match self.or_earlier(&item, result).await {
             Ok(_) => self.restored.counts.hard_links += 1,
             Err(error) => self.fail(&item.path, error)?,
@@ -353,7 +365,7 @@ impl SnapshotRestore {
     }
 
     /// Records the failure of one path, or returns the error if the others would fail too.
-    fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
+    pub fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
         let is_general = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
         if is_general || matches!(error, ClientError::SessionExpired { .. }) {
             return Err(error);

@@ -11,6 +11,7 @@ use wire::{Failure, InvalidMessage};
 
 use crate::{ChangeResult, ClientError, Session};
 
+/// The start of all temporary names.
 pub const TEMPORARY_PREFIX: &str = ".holdfast-put-";
 
 const CREATE: &str = "create the file";

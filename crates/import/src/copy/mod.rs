@@ -23,7 +23,7 @@ use self::fetch::{Payload, Wanted, fetch, read_options};
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, overwrite};
 
 /// Smaller files use the placement group of their directory (docs/protocols.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
@@ -86,6 +86,12 @@ impl Copier<'_> {
         let mut steps = Vec::new();
         let mut failures = Vec::new();
         for ((item, found), content) in items.iter().zip(found).zip(contents) {
+            if let Some(lin) = Item::existing(item.lin).filter(|_| self.job.scope.overwrites()) {
+                failures
+                    .push(overwrite::update_directory(self.context, lin, &item.inode).await?.as_ref().map(rejected));
+                steps.push(Vec::new());
+                continue;
+            }
             let created = match (&item.data, found) {
                 (_, Found::Complete) => Ok(None),
                 (Data::Listed(_), _) => content.map(|content| Some(self.create(item, content, true))),
@@ -251,7 +257,7 @@ impl Copier<'_> {
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {
                 report.restored.add(item.counts());
-                if let Some((Item::DESTINATION, _)) = item.links.first() {
+                if !self.job.scope.overwrites() && matches!(item.links.first(), Some((Item::DESTINATION, _))) {
                     self.touch(self.lin(Item::DESTINATION)).await?;
                 }
                 continue;
@@ -285,9 +291,11 @@ impl Copier<'_> {
 
     /// Translates a LIN of the plan into one of the cluster.
     fn lin(&self, planned: Lin) -> Lin {
+        let relative = Lin(planned.0.saturating_add(self.job.lin_offset.unwrap_or_default()));
         match self.job.scope {
-            Scope::Path { parent, .. } if planned == Item::DESTINATION => parent,
-            _ => Lin(planned.0.saturating_add(self.job.lin_offset.unwrap_or_default())),
+            Scope::Path { .. } if planned == Item::DESTINATION => self.job.parent,
+            Scope::Path { .. } => Item::existing(planned).unwrap_or(relative),
+            Scope::Cluster { .. } => relative,
         }
     }
 }

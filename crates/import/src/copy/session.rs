@@ -78,7 +78,7 @@ impl<'a> Publisher<'a> {
         };
         let mut pending = self.tiered.lock();
         let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
-        Import { lock: self.job.lock(), step, tiered }
+        Import { lock: self.job.lock(), step, tiered, overwrite: self.job.scope.overwrites() }
     }
 
     /// Stores blocks on a quorum of replicas, and returns their extents in order.

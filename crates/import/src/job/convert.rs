@@ -6,7 +6,7 @@ use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{Failure, JobDetails as _, JobName};
 
-use super::{Counts, Job, Report, Scope, Source, Stage};
+use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
 
 /// The failed paths that the problems of a job name.
 const FAILURES_SHOWN: usize = 5;
@@ -35,6 +35,7 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
     let started = job.started;
     let recall_started = job.recall_started.unwrap_or(started);
     let has_open_failure = job.has_open_failure();
+    let error_kind = if job.is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
     let subject = job.scope.subject();
     let details = details(view, job)?;
     let bytes = |counts: Option<v1::RestoreCounts>| counts.unwrap_or_default().bytes;
@@ -68,7 +69,7 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
         let what = if details.incomplete { "the recovery is incomplete" } else { "the restore failed" };
         problems.push(format!("{what}: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"));
     }
-    let error = || Failure::new(ErrorKind::Internal, "job", details.problem.clone()).into();
+    let error = || Failure::new(error_kind, "job", details.problem.clone()).into();
     Ok(v1::Job {
         name: name.to_string(),
         kind: name.kind,
@@ -88,13 +89,20 @@ impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
         let incomplete = job.is_incomplete();
         let waiting = job.problem.clone().or_else(|| thaw_advice(&job));
+        let changes = match (&job.scope, job.differences.clone()) {
+            (Scope::Path { destination, mode, .. }, Some(differences)) => {
+                let undo_snapshot = job.undo.clone().map(|undo| undo.name).unwrap_or_default();
+                Some(differences.describe(destination, *mode == Mode::DryRun, undo_snapshot))
+            }
+            _ => None,
+        };
         let mut total = job.report.restored;
         let mut report = job.report;
         total.add(job.queue.plan.unwrap_or_default().counts);
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());
         let (phase, problem) = match job.stage {
-            Stage::Prepare | Stage::Adopt => (RestorePhase::Preparing, waiting),
+            Stage::Prepare | Stage::Adopt | Stage::Compare => (RestorePhase::Preparing, waiting),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
             Stage::Configure => (RestorePhase::Configuring, waiting),
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
@@ -129,6 +137,7 @@ impl From<Job> for v1::RestoreJob {
             tiered_bytes: 0,
             configuration_time: job.configuration_time.map(Into::into),
             incomplete,
+            changes,
         }
     }
 }
@@ -148,9 +157,14 @@ impl From<Scope> for restore_job::Scope {
             Scope::Cluster { adopt, instant, at } => {
                 Self::Cluster(v1::RecoverCluster { adopt, instant, at: at.map(Into::into), has_kit: false })
             }
-            Scope::Path { backup, interval, path, destination, .. } => {
-                Self::Path(v1::RestorePath { backup: backup.0, interval: interval.map(Into::into), path, destination })
-            }
+            Scope::Path { backup, interval, path, destination, mode, .. } => Self::Path(v1::RestorePath {
+                backup: backup.0,
+                interval: interval.map(Into::into),
+                path,
+                destination,
+                overwrite: mode != Mode::Create,
+                dry_run: mode == Mode::DryRun,
+            }),
         }
     }
 }

@@ -14,6 +14,7 @@ use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotI
 
 pub use self::convert::{get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
+use crate::in_place::{self, Differences};
 
 /// Warnings kept per job.
 const WARNINGS_MAX: usize = 50;
@@ -64,6 +65,20 @@ pub struct Job {
     pub request: Option<String>,
     /// Whether an administrator has accepted that it has failed or is incomplete, or has started it again.
     pub is_dismissed: bool,
+    /// Whether it has failed because of a quota.
+    pub is_over_quota: bool,
+    /// Of a path: the directory of the destination.
+    pub parent: Lin,
+    /// Of an overwrite: the result of the comparison.
+    pub differences: Option<Differences>,
+    pub undo: Option<Undo>,
+}
+
+/// The snapshot that an overwrite took before its first change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    pub snapshot: SnapshotId,
+    pub name: String,
 }
 
 impl Record for Job {
@@ -75,8 +90,18 @@ impl Record for Job {
 pub enum Scope {
     /// The files of all policies under their original LINs, and the configuration.
     Cluster { adopt: bool, instant: bool, at: Option<Timestamp> },
-    /// One file or directory of a backup, as the new entry `name` in `parent`.
-    Path { backup: Epoch, interval: Option<Timestamp>, path: Bytes, destination: Bytes, parent: Lin, name: Name },
+    /// One file or directory of a backup, as `destination`, whose components are `names`.
+    Path { backup: Epoch, interval: Option<Timestamp>, path: Bytes, destination: Bytes, names: Vec<Name>, mode: Mode },
+}
+
+/// What the restore of a path does with existing files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// There must be none.
+    Create,
+    Overwrite,
+    /// It only reports what an overwrite would change.
+    DryRun,
 }
 
 /// A backup that a job restores.
@@ -104,6 +129,7 @@ pub struct Source {
 pub enum Stage {
     Prepare,
     Adopt,
+    Compare,
     Copy(usize),
     Snapshot(usize),
     Configure,
@@ -118,13 +144,17 @@ impl Scope {
     /// Returns what is written to, for people.
     pub fn subject(&self) -> String {
         match self {
-            Self::Path { destination, .. } => String::from_utf8_lossy(destination).into_owned(),
+            Self::Path { destination, mode, .. } => in_place::subject(destination, *mode == Mode::DryRun),
             Self::Cluster { .. } => "the whole cluster".to_owned(),
         }
     }
 
     pub const fn adopts(&self) -> bool {
         matches!(self, Self::Cluster { adopt: true, .. })
+    }
+
+    pub const fn overwrites(&self) -> bool {
+        matches!(self, Self::Path { mode: Mode::Overwrite | Mode::DryRun, .. })
     }
 
     pub const fn is_instant(&self) -> bool {
@@ -157,7 +187,11 @@ impl Job {
     pub fn new(scope: Scope, site: types::Site) -> Self {
         Self {
             id: 0,
-            stage: if matches!(scope, Scope::Cluster { .. }) { Stage::Prepare } else { Stage::Copy(0) },
+            stage: match scope {
+                Scope::Cluster { .. } => Stage::Prepare,
+                Scope::Path { mode: Mode::Create, .. } => Stage::Copy(0),
+                Scope::Path { .. } => Stage::Compare,
+            },
             scope,
             site,
             adoption: None,
@@ -178,6 +212,10 @@ impl Job {
             recall_started: None,
             request: None,
             is_dismissed: false,
+            is_over_quota: false,
+            parent: Lin::ROOT,
+            differences: None,
+            undo: None,
         }
     }
 
@@ -278,6 +316,7 @@ impl Job {
         self.enter(match (&self.stage, &self.scope) {
             (Stage::Prepare, _) if self.adoption.is_some() || self.scope.is_instant() => Stage::Adopt,
             (Stage::Prepare | Stage::Adopt, _) => Stage::Copy(0),
+            (Stage::Compare, _) if self.undo.is_some() => Stage::Copy(0),
             (Stage::Copy(index), Scope::Cluster { .. }) => Stage::Snapshot(*index),
             (Stage::Snapshot(index), _) if index + 1 < self.sources.len() => Stage::Copy(index + 1),
             (Stage::Snapshot(_), _) => Stage::Configure,

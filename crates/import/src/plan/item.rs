@@ -38,6 +38,19 @@ impl Item {
     /// Stands for the existing directory into which a path is restored.
     pub const DESTINATION: Lin = Lin(0);
 
+    /// Marks the LIN of a directory that an overwrite keeps. No relative LIN is that large.
+    const EXISTING: u64 = 1 << 63;
+
+    /// Returns the LIN by which a plan names an existing directory.
+    pub const fn of_existing(lin: Lin) -> Lin {
+        Lin(lin.0 | Self::EXISTING)
+    }
+
+    /// Inverts [`Self::of_existing`].
+    pub fn existing(planned: Lin) -> Option<Lin> {
+        planned.0.checked_sub(Self::EXISTING).map(Lin)
+    }
+
     /// Returns an item without data.
     pub fn new(lin: Lin, links: Vec<(Lin, Name)>, inode: InodeRecord) -> Self {
         Self { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 }

@@ -5,6 +5,7 @@
 //! unless an instant recovery leaves that in the repository.
 
 mod coverage;
+mod existing;
 mod item;
 mod newer;
 mod walk;
@@ -20,9 +21,11 @@ use runtime::{File, FileError, blocking};
 use types::ErrorKind;
 
 use self::coverage::Coverage;
+use self::existing::Existing;
 pub use self::item::{Data, Item};
 use self::newer::Newer;
 use self::walk::Walk;
+use crate::in_place::{Differences, Growth};
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
 use crate::{ImportContext, ImportError};
@@ -37,6 +40,8 @@ pub struct Plan {
     pub summary: PlanSummary,
     /// The last prune before the plan was made. A later one may have moved its data.
     pub pruned: Option<u64>,
+    /// Of an overwrite: what it changes.
+    pub changes: Option<(Differences, Growth)>,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -57,6 +62,7 @@ impl Plan {
             coverage.push(Coverage::new(repository.at(newer.set, newer.epoch)?.info(), newer.definition.clone())?);
         }
         let snapshot = restored.last().and_then(|previous| previous.snapshot);
+        let undo = job.undo.as_ref().map(|undo| undo.snapshot);
         let view = context.view().await?;
         let scope = job.scope.clone();
         let files = context.files.clone();
@@ -68,13 +74,15 @@ impl Plan {
         let planned = blocking(move || {
             let deleted = |error: namespace::Failure| ImportError::rejected(error.kind(), error.to_string());
             let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
-            drop(view);
+            let overwritten = undo.map(|id| view.at(id)).transpose().map_err(deleted)?.unwrap_or(view);
+            let existing = Some(overwritten).filter(|_| scope.overwrites());
+            let existing = existing.map(|view| Existing::new(view, backup.keys().clone()));
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
             let newer = snapshot.map(|view| Newer { view, coverage, spare_lins, recreated: BTreeMap::new() });
             let units = UnitWriter::new(file, scope.clone());
-            let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), units);
+            let walk = Walk::new(backup, scope, newer, existing, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
         });
@@ -107,7 +115,7 @@ struct UnitWriter {
 
 impl UnitWriter {
     fn new(file: File, scope: Scope) -> Self {
-        let plan = Plan { summary: PlanSummary::default(), pruned: None, file, units: Vec::new() };
+        let plan = Plan { summary: PlanSummary::default(), pruned: None, changes: None, file, units: Vec::new() };
         Self { plan, scope, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use types::{ErrorKind, FileKind, Lin, Name};
 
 use super::coverage::Candidate;
+use super::existing::{ContentHash, Existing, Place};
 use super::newer::{Newer, Origin};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::ImportError;
@@ -29,12 +30,15 @@ struct Link {
     entry: Option<(Lin, Name)>,
     /// That of the directory, if this is a subdirectory and there are newer backups.
     origin: Option<Box<Origin>>,
+    /// Its path in the cluster, in an overwrite.
+    place: Option<Box<Place>>,
 }
 
 impl Sortable for Link {
     fn memory_size(&self) -> usize {
         let origin = self.origin.as_ref().map_or(0, |origin| 2 * origin.path.len() + size_of_val(&*origin.moved));
-        size_of::<Self>() + origin + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
+        let place = self.place.as_deref().map_or(0, Place::memory_size);
+        size_of::<Self>() + origin + place + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
     }
 }
 
@@ -50,6 +54,7 @@ pub struct Walk {
     backup: Backup,
     scope: Scope,
     newer: Option<Newer>,
+    existing: Option<Existing>,
     spill: Arc<SpillDir>,
     units: UnitWriter,
     /// The names of non-directories.
@@ -64,10 +69,12 @@ impl Walk {
         backup: Backup,
         scope: Scope,
         newer: Option<Newer>,
+        existing: Option<Existing>,
         spill: Arc<SpillDir>,
         units: UnitWriter,
     ) -> Self {
-        Self { backup, scope, newer, files: Sorter::new(&spill, SORT_BYTES), spill, units, count: 0, is_exact: true }
+        let files = Sorter::new(&spill, SORT_BYTES);
+        Self { backup, scope, newer, existing, files, spill, units, count: 0, is_exact: true }
     }
 
     pub async fn run(mut self) -> Result<Plan, ImportError> {
@@ -81,7 +88,8 @@ impl Walk {
             if level.is_empty() {
                 self.units.end_directories()?;
                 self.plan_files().await?;
-                return Ok(self.units.finish(self.is_exact)?);
+                let changes = self.existing.map(|existing| (existing.differences, existing.growth));
+                return Ok(Plan { changes, ..self.units.finish(self.is_exact)? });
             }
             let directories = std::mem::replace(&mut level, Sorter::new(&self.spill, SORT_BYTES)).finish();
             let mut reader = directories.read().await?;
@@ -95,12 +103,17 @@ impl Walk {
         Err(self.damaged("its directories form a cycle"))
     }
 
-    async fn top(&self) -> Result<(Link, FileKind), ImportError> {
-        let Scope::Path { path, name, .. } = &self.scope else {
-            return Ok((Link { source: Lin::ROOT, entry: None, origin: None }, FileKind::Directory));
+    async fn top(&mut self) -> Result<(Link, FileKind), ImportError> {
+        let Scope::Path { path, names, .. } = &self.scope else {
+            return Ok((Link { source: Lin::ROOT, entry: None, origin: None, place: None }, FileKind::Directory));
         };
         let entry = self.backup.lookup(components(path)).await?.ok_or_else(|| self.damaged("the path has vanished"))?;
-        Ok((Link { source: entry.lin, entry: Some((Item::DESTINATION, name.clone())), origin: None }, entry.kind))
+        if names.is_empty() && entry.kind != FileKind::Directory {
+            return Err(ImportError::rejected(ErrorKind::InvalidRequest, "a file cannot replace the root directory"));
+        }
+        let place = self.existing.as_mut().map(|existing| existing.destination(names)).transpose()?.map(Box::new);
+        let name = names.last().map(|name| (Item::DESTINATION, name.clone()));
+        Ok((Link { source: entry.lin, entry: name, origin: None, place }, entry.kind))
     }
 
     async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), ImportError> {
@@ -109,14 +122,12 @@ impl Walk {
             Target::Nowhere => return Ok(()),
             Target::Existing(lin, origin) => (lin, Some(origin), false),
             Target::New => {
-                let inode = self.inode(source).await?;
-                let links = link.entry.iter().cloned().collect();
-                let item = self.item(source, links, inode, true)?;
-                let lin = item.lin;
-                self.units.push(item)?;
+                let lin = self.add_directory(&link).await?;
                 (lin, link.origin.zip(link.entry).map(|(origin, (_, name))| origin.kept(&name, lin)), true)
             }
         };
+        let existing = self.existing.as_ref().zip(link.place);
+        let overwritten = existing.map(|(existing, place)| existing.enter(*place)).transpose()?;
         let mut entries = self.backup.directory(source).await?;
         while let Some(row) = entries.next().await? {
             let (Some(entry), mut parent) = (row.entry, lin) else { continue };
@@ -130,13 +141,29 @@ impl Walk {
                 self.units.plan.summary.left_behind += 1;
                 parent = self.recreate(origin).await?;
             }
-            let link = Link { source: entry.lin, entry: Some((parent, row.name)), origin: None };
+            let existing = self.existing.as_ref().zip(overwritten.as_ref());
+            let place = existing.map(|(existing, parent)| existing.entry(parent, &row.name)).transpose()?.map(Box::new);
+            let link = Link { source: entry.lin, entry: Some((parent, row.name)), origin: None, place };
             match entry.kind {
                 FileKind::Directory => next_level.push(Link { origin: origin.clone().map(Box::new), ..link }).await?,
                 _ => self.files.push(link).await?,
             }
         }
         Ok(())
+    }
+
+    /// Plans a new directory, or the update of one that is overwritten. Returns its LIN in the plan.
+    async fn add_directory(&mut self, link: &Link) -> Result<Lin, ImportError> {
+        let item = self.item(link.entry.iter().cloned().collect(), self.inode(link.source).await?, true)?;
+        let kept = match self.existing.as_mut().zip(link.place.as_deref()) {
+            Some((existing, place)) => existing.keep_directory(place, &item.inode)?,
+            None => None,
+        };
+        let lin = kept.map_or_else(|| self.new_lin(link.source), |(lin, _)| Item::of_existing(lin));
+        if kept.is_none_or(|(_, differs)| differs) {
+            self.units.push(Item { lin, ..item })?;
+        }
+        Ok(lin)
     }
 
     /// Returns whether a newer backup has replaced or deleted an entry of an existing directory.
@@ -226,18 +253,26 @@ impl Walk {
             Scope::Cluster { .. } => FileRows::scan(&self.backup).await?,
             Scope::Path { .. } => FileRows::lookup(&self.backup),
         };
-        while let Some(Link { source, entry, .. }) = reader.next().await? {
+        while let Some(Link { source, entry, place, .. }) = reader.next().await? {
             let mut names = Vec::from_iter(entry);
+            let mut places = Vec::from_iter(place.map(|place| *place));
             while let Some(link) = reader.next_if(|next| next.source == source).await? {
                 names.extend(link.entry);
+                places.extend(link.place.map(|place| *place));
             }
             // Such a file keeps its newer content, and only gains these names.
             if let Some(newer) = &self.newer {
                 self.is_exact &= !newer.has_inode(source)?;
             }
             let inode = rows.inode(source).await?.ok_or_else(|| self.damaged("an entry has no inode"))?;
-            let mut item = self.item(source, names, inode, false)?;
-            self.add_data(&mut item, source, &mut rows).await?;
+            let mut item = self.item(names, inode, false)?;
+            let content = self.add_data(&mut item, source, &mut rows).await?;
+            if let Some(existing) = &mut self.existing
+                && existing.keep_file(&places, &item.inode, content.as_ref())?
+            {
+                continue;
+            }
+            item.lin = self.new_lin(source);
             if self.scope.is_instant() { self.units.push(item)? } else { items.push(item).await? }
         }
         let items = items.finish();
@@ -248,29 +283,38 @@ impl Walk {
         Ok(())
     }
 
-    fn item(
-        &mut self,
-        source: Lin,
-        links: Vec<(Lin, Name)>,
-        inode: InodeRecord,
-        is_directory: bool,
-    ) -> Result<Item, ImportError> {
+    /// Returns an item whose LIN is still to be assigned.
+    fn item(&self, links: Vec<(Lin, Name)>, inode: InodeRecord, is_directory: bool) -> Result<Item, ImportError> {
         if (inode.kind == FileKind::Directory) != is_directory {
             return Err(self.damaged("an entry differs in type from its inode"));
         }
-        self.count += 1;
-        Ok(Item::new(if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) }, links, inode))
+        Ok(Item::new(Item::DESTINATION, links, inode))
     }
 
-    async fn add_data(&self, item: &mut Item, source: Lin, rows: &mut FileRows) -> Result<(), RepoError> {
+    const fn new_lin(&mut self, source: Lin) -> Lin {
+        self.count += 1;
+        if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) }
+    }
+
+    /// In an overwrite, returns the hash of the data, unless the backup lacks that.
+    async fn add_data(
+        &self,
+        item: &mut Item,
+        source: Lin,
+        rows: &mut FileRows,
+    ) -> Result<Option<ContentHash>, RepoError> {
         if self.backup.info().unreadable.contains(&source) {
             item.data = Data::Unreadable;
-            return Ok(());
+            return Ok(None);
         }
+        let mut hash = self.existing.is_some().then(ContentHash::default);
         let mut downloaded = 0;
         while item.inode.kind == FileKind::File
             && let Some((offset, extent)) = rows.extent(source).await?
         {
+            if let Some(hash) = &mut hash {
+                hash.add(offset, extent.length.into(), &extent.digest, extent.block_offset);
+            }
             if item.bytes == 0 {
                 item.position = (extent.location.object, extent.location.slot_offset);
             }
@@ -283,7 +327,7 @@ impl Walk {
                 data => *data = Data::Large(source),
             }
         }
-        Ok(())
+        Ok(hash)
     }
 
     fn damaged(&self, reason: &'static str) -> ImportError {

@@ -98,16 +98,17 @@ impl Transaction<'_> {
     }
 
     /// Fails if a step of a restore has to wait for a lease.
-    pub fn check_leases_for_import(&mut self, step: &ImportStep) -> Result<(), Failure> {
+    pub fn check_leases_for_import(&mut self, step: &ImportStep, overwrite: bool) -> Result<(), Failure> {
         if !self.others_have_leases()? {
             return Ok(());
         }
         let modified = match *step {
             ImportStep::Create { lin: Lin::ROOT, .. } => vec![(Lin::ROOT, None)],
-            ImportStep::Create { anchor: Anchor::Entry(lin, _), .. } | ImportStep::AddXattrs { lin, .. } => {
-                vec![(lin, None)]
+            ImportStep::Create { anchor: Anchor::Entry(parent, ref name), .. } => {
+                vec![(parent, overwrite.then_some(name))]
             }
-            ImportStep::Link { lin, parent, .. } => vec![(lin, None), (parent, None)],
+            ImportStep::AddXattrs { lin, .. } => vec![(lin, None)],
+            ImportStep::Link { lin, parent, ref name, .. } => vec![(lin, None), (parent, overwrite.then_some(name))],
             // No lease covers a file without a name.
             ImportStep::Create { anchor: Anchor::Handle(_), .. }
             | ImportStep::Extend { .. }

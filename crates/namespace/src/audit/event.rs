@@ -56,7 +56,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::Logged(_)
         | Operation::Lease(_)
         | Operation::Job(_)
-        | Operation::Quota(QuotaOperation::Count { .. })
+        | Operation::Quota(QuotaOperation::Count { .. } | QuotaOperation::Exempt { .. })
         | Operation::Replicas(_)
         | Operation::Relocate(_)
         | Operation::Pool(_)

@@ -1,7 +1,7 @@
 //! Imports from a backup (docs/protocols.md#repository-owner).
 //!
 //! A file gets its name in the same operation as its content, or after its last extent, so no reader sees a part of
-//! it. No step updates a timestamp, not even the parent directory's.
+//! it. No step updates a timestamp, not even the parent directory's, except for its `ctime` in an overwrite.
 
 use bytes::Bytes;
 use types::{
@@ -26,25 +26,26 @@ use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
 /// Applies a step, if its job is still running.
-pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import) -> Result<Outcome, Failure> {
+pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Failure> {
+    let &Import { ref lock, ref step, ref tiered, overwrite } = import;
     if !has_lock(tx, lock)? {
         let kind = ImportLock::KIND.to_owned();
         let name = lock.clone();
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
-    tx.check_leases_for_import(step)?;
+    tx.check_leases_for_import(step, overwrite)?;
     tx.imported.extend(tiered.iter().cloned());
     match step {
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
         ImportStep::SetBase { policy, target, taken } => policy::set_base(tx, *policy, target, *taken),
         ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
-        ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor),
+        ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor, overwrite),
         ImportStep::Extend { lin, from, to, extents } => extend(tx, *lin, *from, *to, extents),
         ImportStep::AddXattrs { lin, xattrs } => add_xattrs(tx, *lin, xattrs),
-        ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, *parent, name),
+        ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, *parent, name, overwrite),
     }?;
-    tx.settle_accounts(Enforcement::Enforced)?;
+    tx.settle_accounts(if overwrite { Enforcement::Skip } else { Enforcement::Enforced })?;
     tx.free_unused_blocks()?;
     Ok(Outcome::Done)
 }
@@ -102,6 +103,7 @@ fn create(
     new: &NewInode,
     ctime: Timestamp,
     anchor: &Anchor,
+    overwrite: bool,
 ) -> Result<(), Failure> {
     if let Some(existing) = version::<Inodes>(tx, ReadPoint::Head, &lin)? {
         return match anchor {
@@ -117,7 +119,7 @@ fn create(
     let row = InodeRow { ctime, ..store_content(tx, lin, new, body)? };
     match anchor {
         Anchor::Entry(parent, name) => {
-            add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind })?;
+            add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind }, overwrite)?;
             tx.insert_inode(lin, tx.scope_in(*parent)?, row)?;
             tx.check_placement_of_imported(lin, &new.content)?;
         }
@@ -173,7 +175,14 @@ fn add_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> 
     Ok(())
 }
 
-fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name) -> Result<(), Failure> {
+fn link(
+    tx: &mut Transaction<'_>,
+    lin: Lin,
+    size: u64,
+    parent: Lin,
+    name: &Name,
+    overwrite: bool,
+) -> Result<(), Failure> {
     let mut inode = tx.inode(lin)?;
     let key = entry_key(parent, name);
     if tx.entry(&key)?.is_some_and(|entry| entry.lin == lin) {
@@ -186,18 +195,30 @@ fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name)
         LINKS_MAX.. => return Err(OperationError::TooManyLinks { lin }.into()),
         _ => tx.link_scope(&inode, parent)?,
     }
-    add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind })?;
+    add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind }, overwrite)?;
     tx.check_placement_later(lin)?;
     inode.row.nlink += 1;
     tx.save_without_ctime(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?;
     Ok(())
 }
 
-/// Adds a directory entry under a free name.
-fn add_entry(tx: &mut Transaction<'_>, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+/// Adds a directory entry under a free name or, with `overwrite`, in place of a non-directory.
+fn add_entry(tx: &mut Transaction<'_>, key: &EntryKey, entry: EntryRow, overwrite: bool) -> Result<(), Failure> {
     let mut parent = tx.linked_directory(key.parent)?;
-    if tx.entry(key)?.is_some() {
-        return Err(entry_exists(key).into());
+    match tx.entry(key)? {
+        None => {}
+        Some(_) if !overwrite => return Err(entry_exists(key).into()),
+        Some(old) if old.kind == FileKind::Directory => return Err(OperationError::IsDirectory { lin: old.lin }.into()),
+        Some(old) => {
+            let mtime = parent.row.mtime;
+            tx.unlink(key, old)?;
+            parent = tx.directory(key.parent)?;
+            parent.row.mtime = mtime;
+        }
+    }
+    if overwrite {
+        // NFS clients may have cached the directory, and notice a change by its times.
+        parent.row.ctime = tx.file_time();
     }
     parent.row.size += 1;
     let nlink = parent.row.nlink.checked_add((entry.kind == FileKind::Directory).into());

@@ -17,7 +17,7 @@ use crate::storage::transaction::{PendingUsage, Transaction};
 pub enum Enforcement {
     /// Reject the operation if it exceeds a limit.
     Enforced,
-    /// Only update usage: the operation accounts for data that already exists.
+    /// Only update usage: the operation accounts for data that already exists, or that its job has checked.
     Skip,
 }
 
@@ -26,7 +26,10 @@ impl Transaction<'_> {
     pub fn settle_accounts(&mut self, enforcement: Enforcement) -> Result<(), Failure> {
         for (account, pending) in std::mem::take(&mut self.accounts) {
             if enforcement == Enforcement::Enforced {
-                self.enforce_quota(account, &pending)?;
+                match self.enforce_quota(account, &pending) {
+                    Err(Failure::Rejected(_)) if self.is_caller_exempt()? => {}
+                    result => result?,
+                }
             }
             if pending.now == pending.stored {
                 continue;
@@ -39,6 +42,11 @@ impl Transaction<'_> {
             }
         }
         Ok(())
+    }
+
+    fn is_caller_exempt(&self) -> Result<bool, Failure> {
+        let Some(caller) = self.caller else { return Ok(false) };
+        Ok(self.live_session(caller)?.is_some_and(|session| session.is_quota_exempt))
     }
 
     fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {

@@ -13,12 +13,12 @@ pub mod ancestor_index;
 pub mod enforcement;
 mod scopes;
 
-use types::{Account, Limits, OperationError, Outcome, QuotaOperation};
+use types::{Account, Limits, OperationError, Outcome, QuotaOperation, SessionId};
 
 use crate::error::Failure;
 use crate::quota::enforcement::Enforcement;
-use crate::schema::rows::QuotaRow;
-use crate::schema::tables::Quotas;
+use crate::schema::rows::{QuotaRow, SessionRow};
+use crate::schema::tables::{Quotas, Sessions};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -31,6 +31,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &QuotaOperation) -> Result<O
         QuotaOperation::Set { account, limits } => set(tx, *account, *limits),
         QuotaOperation::Remove { account } => remove(tx, *account),
         QuotaOperation::Count { entries_max } => count(tx, *entries_max),
+        QuotaOperation::Exempt { session } => exempt(tx, *session),
     }?;
     // Existing data is counted, never rejected.
     tx.settle_accounts(Enforcement::Skip)?;
@@ -81,6 +82,12 @@ fn remove(tx: &mut Transaction<'_>, account: Account) -> Result<Outcome, Failure
 fn count(tx: &mut Transaction<'_>, entries_max: u32) -> Result<Outcome, Failure> {
     tx.recount_entries(entries_max.clamp(1, COUNT_ENTRIES_MAX) as usize)?;
     Ok(Outcome::Remaining(u64::from(tx.progress.quotas.recounts > 0)))
+}
+
+fn exempt(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failure> {
+    let row = SessionRow { is_quota_exempt: true, ..tx.session(session)? };
+    tx.put::<Sessions>(&session, &row);
+    Ok(Outcome::Done)
 }
 
 /// Returns the error for an account without a quota.

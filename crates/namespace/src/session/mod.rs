@@ -204,6 +204,7 @@ impl SessionRow {
             published: Vec::new(),
             owner: None,
             leases: SessionLeases::default(),
+            is_quota_exempt: false,
         }
     }
 

@@ -175,6 +175,7 @@ impl Member {
                 metadata_space: self.metadata_space.clone(),
                 peers: self.peers.clone(),
                 keyring: self.keyring.clone(),
+                state: self.state.clone(),
             }),
             tiering: self.tiering(),
             keystore: self.keystore.clone(),

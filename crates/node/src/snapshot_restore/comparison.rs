@@ -1,64 +1,73 @@
 //! Compares a path of a snapshot with the live one, and derives the steps that make them equal.
 //!
-//! Directories are matched by name and kept, so their quotas, exports and placement rules stay. Any other entry that differs
-//! is replaced, never changed in place, because it may have links outside the path. All functions block. Memory grows with
-//! the depth of the tree and the number of hard-linked files.
+//! Directories are kept, so their quotas, exports and placement rules stay. They are matched by LIN if they have been renamed
+//! within the path, and otherwise by name. Any other entry that differs is replaced, never changed in place, because it may have
+//! links outside the path. All functions block. Memory grows with the depth of the tree, the number of hard-linked files and
+//! the number of renamed directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{FilePath, RestoreEntry};
 use cluster::ClusterError;
+use control::optional;
+use import::in_place::{Difference, Differences, Growth, quotas_in};
 use namespace::{StoredContent, View};
-use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, QuotaState, Removal};
+use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
 use wire::Failure;
-use wire::v1::RollbackJob;
+
+use super::moves::{Moves, rename, temporary_name};
 
 /// Directory entries or extents that are read at once.
 const PAGE: usize = 256;
 /// Entries and directories after which [`Comparison::advance`] returns.
 const STEP_COST: usize = 1024;
-/// Changes that the report lists; all are counted.
-const CHANGES_MAX: usize = 200;
 
 /// The steps for a part of the tree. A directory's removal and update follow the steps for its entries.
 #[derive(Default)]
 pub struct Steps {
-    pub removals: Vec<(FilePath, Change)>,
     /// Each is restored with everything below it.
     pub additions: Vec<RestoreEntry>,
+    /// No rename replaces a directory by a file, or the reverse. Such an addition gets a temporary name, and then swaps it.
+    pub exchanges: Vec<(FilePath, Change)>,
+    pub removals: Vec<(FilePath, Change)>,
     /// Directories whose metadata must be restored: in the snapshot, live, and their path.
     pub updates: Vec<(Lin, Lin, FilePath)>,
+}
+
+/// How directories are matched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Matching {
+    /// The steps are only valid once [`Comparison::moves`] have been made.
+    FollowRenames,
+    ByName,
 }
 
 /// A depth-first walk over both versions of a tree.
 pub struct Comparison {
     saved: View,
     live: View,
+    /// The directories at the path, in the snapshot and live, if renames below them are followed.
+    roots: Option<(Lin, Lin)>,
     pending: Vec<Task>,
     steps: Steps,
-    /// The counts and the first changes.
-    pub report: RollbackJob,
-    /// Whether the path itself must be restored, for which there is no step, since its parents may be missing too.
-    pub replaces_root: bool,
+    pub differences: Differences,
+    pub moves: Moves,
+    /// Whether the directory above the path is missing. There are no steps then.
+    pub lacks_parent: bool,
     /// The live copy of each hard-linked file of the snapshot that has one.
     pub kept: BTreeMap<Lin, Lin>,
     /// Live hard-linked files that are kept. Each can stand for only one file of the snapshot.
     claimed: BTreeSet<Lin>,
     /// Hard-linked files that gain a name. They take space only if none of their names is kept.
     added_links: BTreeMap<Lin, (Attributes, Vec<Account>)>,
-    /// How many names each live hard-linked file loses.
-    removed_links: BTreeMap<Lin, u32>,
-    growth: BTreeMap<Account, Growth>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Growth {
-    bytes: i128,
-    inodes: i128,
+    growth: Growth,
+    temporary_names: u64,
 }
 
 enum Task {
     List(Directory),
+    /// Follows the removal of the subdirectories, which changes the directory's times.
+    Finish(Directory),
     Remove(FilePath, Change),
 }
 
@@ -67,8 +76,10 @@ struct Directory {
     saved: Option<Lin>,
     live: Option<Lin>,
     path: FilePath,
-    /// The directory quotas that cover its entries.
+    /// The directory quotas that will cover its entries.
     quotas: Vec<Account>,
+    /// Those that cover them now, which differ below a renamed directory.
+    live_quotas: Vec<Account>,
     /// The last entry that has been compared.
     after: Option<Name>,
     /// Whether one of its entries is added or removed, which changes its times.
@@ -77,23 +88,33 @@ struct Directory {
 
 impl Comparison {
     /// Starts at `path`, which is the inode `source` in the snapshot.
-    pub fn start(saved: View, live: View, path: &FilePath, source: Lin) -> Result<Self, ClusterError> {
+    pub fn start(
+        saved: View,
+        live: View,
+        path: &FilePath,
+        source: Lin,
+        matching: Matching,
+    ) -> Result<Self, ClusterError> {
         let mut this = Self {
             saved,
             live,
+            roots: None,
             pending: Vec::new(),
             steps: Steps::default(),
-            report: RollbackJob::default(),
-            replaces_root: false,
+            differences: Differences::default(),
+            moves: Moves::new(),
+            lacks_parent: false,
             kept: BTreeMap::new(),
             claimed: BTreeSet::new(),
             added_links: BTreeMap::new(),
-            removed_links: BTreeMap::new(),
-            growth: BTreeMap::new(),
+            growth: Growth::default(),
+            temporary_names: 0,
         };
+        let roots = |live: Option<Lin>| live.filter(|_| matching == Matching::FollowRenames).map(|live| (source, live));
         let mut names: Vec<_> = path.prefixes().iter().filter_map(|prefix| prefix.last().cloned()).collect();
-        let mut parent = this.directory(None, Some(Lin::ROOT), FilePath::new("/").expect("a valid path"), &[])?;
+        let mut parent = this.directory(None, Some(Lin::ROOT), FilePath::new("/").expect("a valid path"), &[], &[])?;
         let Some(last) = names.pop() else {
+            this.roots = roots(parent.live);
             this.pending.push(Task::List(Directory { saved: Some(source), ..parent }));
             return Ok(this);
         };
@@ -106,17 +127,19 @@ impl Comparison {
                 let message = format!("{path}: {above} is no longer a directory: roll back {above} instead");
                 return Err(Failure::new(ErrorKind::InvalidRequest, "not_directory", message).into());
             }
-            parent = this.directory(None, found, above, &parent.quotas)?;
+            parent = this.subdirectory(&parent, None, found, above)?;
         }
         let found = this.live_entry(&parent, &last)?;
-        this.report.was_missing = found.is_none();
-        this.replaces_root = this.compare(&parent, last, Some(source), found)?;
+        this.differences.is_missing = found.is_none();
+        this.lacks_parent = parent.live.is_none();
+        this.compare(&parent, last, Some(source), found)?;
+        this.roots = roots(found);
         Ok(this)
     }
 
     /// Compares some more entries and returns their steps, or `None` at the end.
     pub fn advance(&mut self) -> Result<Option<Steps>, ClusterError> {
-        if self.pending.is_empty() && self.steps.removals.is_empty() {
+        if self.pending.is_empty() && self.steps.additions.is_empty() {
             return Ok(None);
         }
         let mut cost = 0;
@@ -126,6 +149,7 @@ impl Comparison {
             cost += 1;
             match task {
                 Task::List(directory) => cost += self.compare_page(directory)?,
+                Task::Finish(directory) => self.compare_metadata(directory)?,
                 Task::Remove(path, change) => self.steps.removals.push((path, change)),
             }
         }
@@ -136,35 +160,25 @@ impl Comparison {
     pub fn check_quotas(&mut self) -> Result<(), ClusterError> {
         for (lin, (inode, quotas)) in std::mem::take(&mut self.added_links) {
             if !self.kept.contains_key(&lin) {
-                self.charge(&inode, &quotas, 1);
+                self.growth.add(inode.kind, inode.uid, inode.size, &quotas);
             }
         }
-        for (&account, growth) in &self.growth {
-            let quota = found(self.live.quota(account))?.filter(|quota| quota.state == QuotaState::Enforced);
-            let Some(quota) = quota else { continue };
-            for (unit, more, used, limit) in [
-                ("bytes", growth.bytes, quota.used_bytes, quota.limits.bytes),
-                ("inodes", growth.inodes, quota.used_inodes, quota.limits.inodes),
-            ] {
-                let needed = i128::from(used) + more;
-                let Some(limit) = limit.filter(|limit| more > 0 && needed > i128::from(*limit)) else { continue };
-                let owner = match account {
-                    Account::Directory(lin) => client::printable(&self.live.directory_path(lin)?.unwrap_or_default()),
-                    Account::User(_) => account.to_string(),
-                };
-                let message = format!(
-                    "the rollback would bring {owner} to {needed} {unit}, but its quota is {limit}: raise it with \
-                     `holdfast quota set`, or roll back a smaller path"
-                );
-                return Err(Failure::new(ErrorKind::OverQuota, "over_quota", message).into());
-            }
-        }
-        Ok(())
+        self.growth.check(&self.live, "rollback")
     }
 
     fn live_entry(&self, parent: &Directory, name: &Name) -> Result<Option<Lin>, ClusterError> {
         let Some(parent) = parent.live else { return Ok(None) };
-        Ok(found(self.live.lookup(parent, name))?.map(|entry| entry.lin))
+        Ok(optional(self.live.lookup(parent, name))?.map(|entry| entry.lin))
+    }
+
+    fn subdirectory(
+        &self,
+        parent: &Directory,
+        saved: Option<Lin>,
+        live: Option<Lin>,
+        path: FilePath,
+    ) -> Result<Directory, ClusterError> {
+        self.directory(saved, live, path, &parent.quotas, &parent.live_quotas)
     }
 
     fn directory(
@@ -173,12 +187,12 @@ impl Comparison {
         live: Option<Lin>,
         path: FilePath,
         above: &[Account],
+        live_above: &[Account],
     ) -> Result<Directory, ClusterError> {
-        let mut quotas = above.to_vec();
-        if let Some(lin) = live {
-            quotas.extend(found(self.live.quota(Account::Directory(lin)))?.map(|quota| quota.account));
-        }
-        Ok(Directory { saved, live, path, quotas, after: None, is_touched: false })
+        let own = quotas_in(&self.live, live, &[])?;
+        let quotas = [above, &own].concat();
+        let live_quotas = [live_above, &own].concat();
+        Ok(Directory { saved, live, path, quotas, live_quotas, after: None, is_touched: false })
     }
 
     /// Compares the next page of a directory, and returns the number of names in it.
@@ -200,10 +214,11 @@ impl Comparison {
         for (name, (saved, live)) in pairs {
             directory.is_touched |= self.compare(&directory, name, saved, live)?;
         }
-        match end {
-            Some(_) => self.pending.insert(below_subdirectories, Task::List(Directory { after: end, ..directory })),
-            None => self.compare_metadata(directory)?,
-        }
+        let next = match end {
+            Some(_) => Task::List(Directory { after: end, ..directory }),
+            None => Task::Finish(directory),
+        };
+        self.pending.insert(below_subdirectories, next);
         Ok(count)
     }
 
@@ -213,10 +228,9 @@ impl Comparison {
         let live = self.live.attributes(copy)?;
         let differs = !self.has_same_metadata(&saved, &live)? || (saved.mtime != live.mtime && !directory.is_touched);
         if differs {
-            self.report.modified += 1;
-            self.list('M', &directory.path);
-            self.charge(&live, &[], -1);
-            self.charge(&saved, &[], 1);
+            self.differences.record(Difference::Modified, &directory.path);
+            self.growth.subtract(&live, &[]);
+            self.growth.add(saved.kind, saved.uid, saved.size, &[]);
         }
         if differs || directory.is_touched {
             self.steps.updates.push((source, copy, directory.path));
@@ -232,77 +246,125 @@ impl Comparison {
         saved: Option<Lin>,
         live: Option<Lin>,
     ) -> Result<bool, ClusterError> {
-        let saved = saved.map(|lin| self.saved.attributes(lin)).transpose()?;
-        let live = live.map(|lin| self.live.attributes(lin)).transpose()?;
         let path = parent.path.join(&name);
-        let symbol = match (&saved, &live) {
-            (Some(saved), Some(live)) => {
-                if saved.kind == FileKind::Directory && live.kind == FileKind::Directory {
-                    let both = self.directory(Some(saved.lin), Some(live.lin), path, &parent.quotas)?;
-                    self.pending.push(Task::List(both));
-                    return Ok(false);
-                }
-                if self.is_same_file(saved, live)? && self.claim(saved, live) {
-                    return Ok(false);
-                }
-                self.report.modified += 1;
-                'M'
+        let is_in_place = saved == live;
+        let mut saved = saved.map(|lin| self.saved.attributes(lin)).transpose()?;
+        let mut live = live.map(|lin| self.live.attributes(lin)).transpose()?;
+        let mut is_renamed = false;
+        if let Some((saved_root, live_root)) = self.roots.filter(|_| !is_in_place) {
+            // A renamed directory is compared where the snapshot has it.
+            if ancestors_within(&self.saved, live.as_ref(), saved_root)?.is_some() {
+                live = None;
+                is_renamed = true;
             }
-            (Some(_), None) => {
-                self.report.added += 1;
-                '+'
+            if let Some(ancestors) = ancestors_within(&self.live, saved.as_ref(), live_root)?
+                && let Some(directory) = saved.take()
+            {
+                self.move_back(&directory, &ancestors, parent, path.clone())?;
+                is_renamed = true;
             }
-            (None, _) => {
-                self.report.removed += 1;
-                '-'
-            }
+        }
+        let difference = match (&saved, &live) {
+            (Some(saved), Some(live)) if self.keep(saved, live, parent, &path)? => return Ok(false),
+            (Some(_), Some(_)) => Difference::Modified,
+            (Some(_), None) => Difference::Added,
+            (None, Some(_)) => Difference::Removed,
+            (None, None) => return Ok(is_renamed),
         };
-        self.list(symbol, &path);
-        if let Some((inode, directory)) = live.zip(parent.live) {
-            self.remove(&inode, directory, name.clone(), path.clone(), &parent.quotas)?;
-        }
-        if let Some(inode) = saved {
-            self.add(inode, parent, name, path)?;
-        }
+        self.differences.record(difference, &path);
+        self.replace(saved, live, parent, name, path)?;
         Ok(true)
     }
 
-    fn remove(
+    /// Returns whether `live` can stay in the place of `saved`.
+    fn keep(
         &mut self,
-        inode: &Attributes,
-        parent: Lin,
-        name: Name,
-        path: FilePath,
-        quotas: &[Account],
-    ) -> Result<(), ClusterError> {
-        if inode.kind == FileKind::Directory {
-            self.pending.push(Task::Remove(path.clone(), Change::Remove { parent, name, expect: Removal::Directory }));
-            self.pending.push(Task::List(self.directory(None, Some(inode.lin), path, quotas)?));
-        } else {
-            self.steps.removals.push((path, Change::Remove { parent, name, expect: Removal::NotDirectory }));
-            if inode.nlink > 1 {
-                let removed = self.removed_links.entry(inode.lin).or_default();
-                *removed += 1;
-                if *removed < inode.nlink {
-                    return Ok(());
-                }
-            }
+        saved: &Attributes,
+        live: &Attributes,
+        parent: &Directory,
+        path: &FilePath,
+    ) -> Result<bool, ClusterError> {
+        if saved.kind == FileKind::Directory && live.kind == FileKind::Directory {
+            self.pending.push(Task::List(self.subdirectory(parent, Some(saved.lin), Some(live.lin), path.clone())?));
+        } else if !self.is_same_file(saved, live)? || !self.claim(saved, live) {
+            return Ok(false);
         }
-        self.charge(inode, quotas, -1);
+        self.transfer(live, &parent.live_quotas, &parent.quotas);
+        Ok(true)
+    }
+
+    /// Plans to move a directory from below `ancestors` into `parent`.
+    fn move_back(
+        &mut self,
+        saved: &Attributes,
+        ancestors: &[Lin],
+        parent: &Directory,
+        path: FilePath,
+    ) -> Result<(), ClusterError> {
+        let mut above = Vec::new();
+        for ancestor in ancestors.iter().rev() {
+            above = quotas_in(&self.live, Some(*ancestor), &above)?;
+        }
+        self.differences.record(Difference::Renamed, &path);
+        self.moves.insert(saved.lin, path.clone());
+        self.transfer(saved, &above, &parent.quotas);
+        self.pending.push(Task::List(self.directory(
+            Some(saved.lin),
+            Some(saved.lin),
+            path,
+            &parent.quotas,
+            &above,
+        )?));
         Ok(())
     }
 
-    fn add(&mut self, inode: Attributes, parent: &Directory, name: Name, path: FilePath) -> Result<(), ClusterError> {
-        if inode.kind == FileKind::Directory {
-            self.pending.push(Task::List(self.directory(Some(inode.lin), None, path.clone(), &parent.quotas)?));
+    fn transfer(&mut self, inode: &Attributes, from: &[Account], to: &[Account]) {
+        if from != to {
+            self.growth.subtract(inode, from);
+            self.growth.add(inode.kind, inode.uid, inode.size, to);
         }
-        if let Some((_, live)) = parent.saved.zip(parent.live) {
-            self.steps.additions.push(RestoreEntry { source: inode.lin, parent: live, name, path });
+    }
+
+    /// Plans the steps that put `saved` in the place of `live`, without a moment in which the name is missing.
+    fn replace(
+        &mut self,
+        saved: Option<Attributes>,
+        live: Option<Attributes>,
+        parent: &Directory,
+        mut name: Name,
+        path: FilePath,
+    ) -> Result<(), ClusterError> {
+        let is_directory = |inode: &Attributes| inode.kind == FileKind::Directory;
+        let both = saved.as_ref().zip(live.as_ref());
+        let replace = both.is_some_and(|(saved, live)| !is_directory(saved) && !is_directory(live));
+        if let Some(directory) = parent.live.filter(|_| both.is_some() && !replace) {
+            self.temporary_names += 1;
+            let temporary = temporary_name(self.live.revision(), self.temporary_names);
+            let exchange = rename((directory, temporary.clone()), (directory, name), RenameMode::Exchange);
+            self.steps.exchanges.push((path.clone(), exchange));
+            name = temporary;
         }
-        if inode.kind != FileKind::Directory && inode.nlink > 1 {
+        if let Some((inode, directory)) = live.zip(parent.live) {
+            self.growth.unlink(&inode, &parent.live_quotas);
+            let remove = |expect| Change::Remove { parent: directory, name: name.clone(), expect };
+            if is_directory(&inode) {
+                self.pending.push(Task::Remove(path.clone(), remove(Removal::Directory)));
+                self.pending.push(Task::List(self.subdirectory(parent, None, Some(inode.lin), path.clone())?));
+            } else if !replace {
+                self.steps.removals.push((path.clone(), remove(Removal::NotDirectory)));
+            }
+        }
+        let Some(inode) = saved else { return Ok(()) };
+        if is_directory(&inode) {
+            self.pending.push(Task::List(self.subdirectory(parent, Some(inode.lin), None, path.clone())?));
+        }
+        if let Some(live) = parent.live {
+            self.steps.additions.push(RestoreEntry { source: inode.lin, parent: live, name, replace, path });
+        }
+        if !is_directory(&inode) && inode.nlink > 1 {
             self.added_links.insert(inode.lin, (inode, parent.quotas.clone()));
         } else {
-            self.charge(&inode, &parent.quotas, 1);
+            self.growth.add(inode.kind, inode.uid, inode.size, &parent.quotas);
         }
         Ok(())
     }
@@ -353,30 +415,15 @@ impl Comparison {
         }
         Ok(true)
     }
-
-    /// Adds an inode to its owner and to `quotas` if `sign` is 1, and subtracts it if that is -1.
-    fn charge(&mut self, inode: &Attributes, quotas: &[Account], sign: i128) {
-        let bytes = if inode.kind == FileKind::File { inode.size } else { 0 };
-        for account in quotas.iter().copied().chain([Account::User(inode.uid)]) {
-            let growth = self.growth.entry(account).or_default();
-            growth.bytes += sign * i128::from(bytes);
-            growth.inodes += sign;
-        }
-    }
-
-    fn list(&mut self, symbol: char, path: &FilePath) {
-        // Paths can be long, and the report must fit in the job's record.
-        let changes = &mut self.report.changes;
-        if changes.len() < CHANGES_MAX && changes.iter().map(String::len).sum::<usize>() < CHANGES_MAX * 80 {
-            changes.push(format!("{symbol} {path}"));
-        }
-    }
 }
 
-/// Turns the rejection of a lookup into `None`.
-fn found<T>(result: Result<T, namespace::Failure>) -> Result<Option<T>, namespace::Failure> {
-    match result {
-        Err(namespace::Failure::Rejected(_)) => Ok(None),
-        result => result.map(Some),
+/// If `inode` is a directory that `view` has below `root`, returns all directories above it there, nearest first.
+fn ancestors_within(view: &View, inode: Option<&Attributes>, root: Lin) -> Result<Option<Vec<Lin>>, ClusterError> {
+    let mut ancestors = Vec::new();
+    let mut next = inode.filter(|inode| inode.kind == FileKind::Directory).map(|inode| inode.lin);
+    while let Some(lin) = next {
+        next = optional(view.links(lin))?.and_then(|mut links| links.pop()).map(|(parent, _)| parent);
+        ancestors.extend(next);
     }
+    Ok(ancestors.contains(&root).then_some(ancestors))
 }

@@ -2,6 +2,7 @@
 //! the gateway.
 
 mod comparison;
+mod moves;
 mod rollback;
 
 pub use rollback::Rollback;

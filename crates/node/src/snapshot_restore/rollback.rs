@@ -1,20 +1,22 @@
 //! The job that makes a path equal to its version in a snapshot.
 //!
-//! It checks the quotas, takes the snapshot that undoes it, removes what differs, and restores what is then missing. Removing
-//! first keeps the usage below the larger of the old and the new. An interrupted attempt leaves entries missing, which the
-//! next one finds by comparing again.
+//! It checks the quotas and takes the snapshot that undoes it. Then it moves renamed directories back, restores what is missing or
+//! differs, and only then removes what the snapshot lacks. Each name is replaced atomically, so an interrupted attempt leaves a mix
+//! of both versions without a gap. The next one compares again.
 
 use client::{FilePath, Restored, Session};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
+use import::in_place;
 use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, ErrorKind, Lin, Operation};
+use types::{Action, Change, ErrorKind, Lin, Operation, QuotaOperation};
 use wire::Failure;
 use wire::v1::RollbackJob;
 
-use super::comparison::{Comparison, Steps};
+use super::comparison::{Comparison, Matching, Steps};
+use super::moves::{Mover, Moves};
 use super::{SnapshotRestore, SnapshotRestorer, job_error};
 
 #[derive(Serialize, Deserialize)]
@@ -28,13 +30,13 @@ pub struct Rollback {
 
 impl JobKind for Rollback {
     const NAME: &'static str = "snapshot-rollback";
-    const ACTION: Action = Action::RestoreSnapshot;
+    const ACTION: Action = Action::RollBack;
 
     type Context = SnapshotRestorer;
     type Report = RollbackJob;
 
     fn subject(&self) -> String {
-        self.restore.subject()
+        in_place::subject(&self.restore.path, self.dry_run)
     }
 
     fn is_partial(report: &RollbackJob) -> bool {
@@ -45,12 +47,7 @@ impl JobKind for Rollback {
         let (session, guard) = Box::pin(self.restore.open_session(restorer, progress)).await?;
         let result = Box::pin(self.roll_back(&session, &restorer.state, progress)).await;
         guard.close().await;
-        Ok(RollbackJob {
-            snapshot: self.restore.snapshot_name.clone(),
-            path: self.restore.path.clone().into(),
-            dry_run: self.dry_run,
-            ..result?
-        })
+        result
     }
 }
 
@@ -65,9 +62,21 @@ struct Versions {
 }
 
 impl Versions {
-    async fn compare(&self) -> Result<Comparison, Failure> {
+    async fn compare(&self, matching: Matching) -> Result<Comparison, Failure> {
         let Self { saved, live, path, source } = self.clone();
-        Ok(blocking(move || Comparison::start(saved, live, &path, source)).await?)
+        Ok(blocking(move || Comparison::start(saved, live, &path, source, matching)).await?)
+    }
+
+    /// Runs a comparison to its end, and discards the steps.
+    async fn survey(&self, matching: Matching) -> Result<Comparison, Failure> {
+        let mut comparison = self.compare(matching).await?;
+        loop {
+            let (rest, steps) = advance(comparison).await?;
+            if steps.is_none() {
+                return Ok(rest);
+            }
+            comparison = rest;
+        }
     }
 }
 
@@ -93,25 +102,34 @@ impl Rollback {
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved, live, path, source };
-        let report = Box::pin(plan(&versions)).await?;
-        let is_equal = report.added + report.removed + report.modified == 0;
+        let mut plan = Box::pin(versions.survey(Matching::FollowRenames)).await?;
+        let checked = blocking(move || plan.check_quotas().map(|()| (plan.differences, plan.moves))).await;
+        let (differences, moves) = checked.map_err(Failure::from)?;
         // An earlier attempt may have done all the work, and its snapshot must still be reported.
-        if self.dry_run || (is_equal && !progress.is_repeated()) {
+        let is_idle = self.dry_run || (differences.is_empty() && !progress.is_repeated());
+        let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
+        let report = RollbackJob {
+            snapshot: self.restore.snapshot_name.clone(),
+            changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot.clone())),
+            ..RollbackJob::default()
+        };
+        if is_idle {
             return Ok(report);
         }
 
         // The comparison may have taken long enough for mounts to buffer more.
         state.flush_holders().await.map_err(Failure::from)?;
-        let undo_snapshot = self.undo_snapshot.clone();
+        state
+            .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
+            .await
+            .map_err(Failure::from)?;
         let take = Operation::Change(Change::CreateSnapshot { name: undo_snapshot.clone() });
         match state.propose(take).await.map_err(Failure::from) {
             Err(failure) if failure.kind != ErrorKind::AlreadyExists => return Err(failure.into()),
             _ => {}
         }
-        // What was written while the first comparison ran is rolled back too.
-        let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
-        match Box::pin(self.apply(&Versions { live, ..versions }, session, progress)).await {
-            Ok(report) => Ok(RollbackJob { undo_snapshot, ..report }),
+        match Box::pin(self.apply(versions, &moves, session, state, progress)).await {
+            Ok(Restored { failed, failures, .. }) => Ok(RollbackJob { failed, failures, ..report }),
             Err(JobError::Failed(failure)) => {
                 let message = format!("{failure}; the state before the rollback is in snapshot {undo_snapshot}");
                 Err(JobError::Failed(Failure { message, ..failure }))
@@ -122,59 +140,54 @@ impl Rollback {
 
     async fn apply(
         &self,
-        versions: &Versions,
+        mut versions: Versions,
+        moves: &Moves,
         session: &Session,
+        state: &ReplicatedState,
         progress: &Progress,
-    ) -> Result<RollbackJob, JobError> {
+    ) -> Result<Restored, JobError> {
         let snapshot = self.restore.snapshot;
-        progress.begin("removing");
-        let mut remover = session.restore_entries(snapshot, Default::default());
-        let mut comparison = versions.compare().await?;
-        let Comparison { mut report, kept, replaces_root, .. } = loop {
-            let (rest, steps) = advance(comparison).await?;
-            let Some(steps) = steps else { break rest };
-            remover.remove(steps.removals).await.map_err(job_error)?;
-            comparison = rest;
-        };
-        add_failures(&mut report, remover.restored());
+        let mut unmoved = Vec::new();
+        let mover = Mover { session, state, saved: &versions.saved, moves };
+        for path in moves.values() {
+            unmoved.extend(Box::pin(mover.move_back(path)).await.err().map(|error| (path, error)));
+        }
 
+        // What was written while the first comparison ran is rolled back too.
+        versions.live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
+        let Comparison { kept, lacks_parent, .. } = Box::pin(versions.survey(Matching::ByName)).await?;
         progress.begin("cloning");
         let path = &versions.path;
-        let mut restore = match replaces_root {
+        let mut restore = match lacks_parent {
             true => Box::pin(session.restore_from_snapshot(snapshot, path, path, false)).await.map_err(job_error)?,
             false => session.restore_entries(snapshot, kept),
         };
-        // The views have not changed, so this comparison yields the same steps.
-        let mut comparison = versions.compare().await?;
+        for (path, error) in unmoved {
+            restore.fail(path, error).map_err(job_error)?;
+        }
+        // The views do not change, so each comparison yields the same steps.
+        let mut comparison = versions.compare(Matching::ByName).await?;
+        let mut exchanges = Vec::new();
         loop {
             while Box::pin(restore.step()).await.map_err(job_error)? {
                 progress.set_bytes(restore.restored().counts.bytes);
             }
+            restore.apply(exchanges).await.map_err(job_error)?;
             let (rest, Some(steps)) = advance(comparison).await? else { break };
             Box::pin(restore.add(&steps.additions)).await.map_err(job_error)?;
+            exchanges = steps.exchanges;
+            comparison = rest;
+        }
+
+        progress.begin("removing");
+        let mut comparison = versions.compare(Matching::ByName).await?;
+        while let (rest, Some(steps)) = advance(comparison).await? {
+            restore.apply(steps.removals).await.map_err(job_error)?;
             for (source, copy, path) in steps.updates {
                 Box::pin(restore.restore_metadata(source, copy, &path)).await.map_err(job_error)?;
             }
             comparison = rest;
         }
-        add_failures(&mut report, restore.restored());
-        Ok(report)
+        Ok(restore.restored().clone())
     }
-}
-
-/// Returns what a rollback would change. Fails if that would exceed a quota.
-async fn plan(versions: &Versions) -> Result<RollbackJob, Failure> {
-    let mut comparison = versions.compare().await?;
-    loop {
-        let (mut rest, steps) = advance(comparison).await?;
-        if steps.is_none() {
-            return Ok(blocking(move || rest.check_quotas().map(|()| rest.report)).await?);
-        }
-        comparison = rest;
-    }
-}
-
-fn add_failures(report: &mut RollbackJob, restored: &Restored) {
-    report.failed += restored.failed;
-    report.failures.extend_from_slice(&restored.failures);
 }

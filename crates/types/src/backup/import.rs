@@ -31,6 +31,10 @@ pub struct Import {
     /// The blocks of the step's extents that are tiered from the start, and so need no replicas. The caller must keep
     /// prunes of their sites from running.
     pub tiered: Vec<(crate::BlockId, crate::CloudCopy)>,
+    /// Whether a new name replaces a non-directory that has it. Quotas do not apply then, because the job has checked the
+    /// usage at its end.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub overwrite: bool,
 }
 
 /// What an [`Import`] does. Each step returns [`Outcome::Done`](crate::Outcome::Done) unless stated otherwise.

@@ -94,4 +94,7 @@ pub enum QuotaOperation {
         /// The batch size, at most 10,000.
         entries_max: u32,
     },
+    /// Lets a session's changes exceed quotas, for a job that has checked the usage at its end. Returns
+    /// [`Outcome::Done`](crate::Outcome::Done).
+    Exempt { session: crate::SessionId },
 }

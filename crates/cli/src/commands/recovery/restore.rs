@@ -54,9 +54,10 @@ pub struct Arguments {
     dry_run: bool,
     /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
     ///
-    /// It cannot be combined with --include, --exclude, --overwrite, --dry-run, --rebuild-tables, --at-commit or
+    /// With --overwrite it may exist: a snapshot that undoes the restore is taken first, and --dry-run lists what would be
+    /// added (+) or modified (M). It cannot be combined with --include, --exclude, --rebuild-tables, --at-commit or
     /// --version-at.
-    #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run", "include", "exclude", "at_commit", "version_at"])]
+    #[arg(long, conflicts_with_all = ["rebuild_tables", "include", "exclude", "at_commit", "version_at"])]
     to_cluster: bool,
     /// With --to-cluster, return as soon as the job has started
     #[arg(long, requires = "to_cluster")]
@@ -68,16 +69,15 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let wanted = arguments.source.for_path(arguments.path.as_deref().map(OsStrExt::as_bytes));
     let Copies { sources, opened } = Box::pin(find_copies(&wanted, &invocation.output)).await?;
-    if let (Arguments { to_cluster: true, path, target, .. }, Some(source)) = (&arguments, sources.first()) {
-        return Box::pin(crate::commands::recovery::import::restore(
-            source,
-            &opened,
-            path.as_deref(),
-            target.as_os_str(),
-            arguments.detach,
-            invocation,
-        ))
-        .await;
+    if let Some(source) = sources.first().filter(|_| arguments.to_cluster) {
+        let wanted = wire::v1::RestorePath {
+            path: arguments.path.as_deref().map_or(b"/".as_slice(), OsStrExt::as_bytes).to_vec().into(),
+            destination: arguments.target.as_os_str().as_bytes().to_vec().into(),
+            overwrite: arguments.overwrite,
+            dry_run: arguments.dry_run,
+            ..Default::default()
+        };
+        return Box::pin(super::import::restore(source, &opened, wanted, arguments.detach, invocation)).await;
     }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();

@@ -112,7 +112,7 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
                 backup: backup.0,
                 path: location.path().into(),
                 destination: destination.path().into(),
-                interval: None,
+                ..v1::RestorePath::default()
             };
             let request = v1::StartRestoreRequest {
                 site: Some(site.0),

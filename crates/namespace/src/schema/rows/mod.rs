@@ -319,6 +319,9 @@ pub struct SessionRow {
     /// Who opened the session.
     pub owner: Option<types::Principal>,
     pub leases: SessionLeases,
+    /// Whether its changes may exceed quotas.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub is_quota_exempt: bool,
 }
 
 /// A result cached for retries.

@@ -355,6 +355,7 @@ impl Replay {
             lock: types::ImportLock::RECOVERY.to_owned(),
             step,
             tiered: Vec::new(),
+            overwrite: false,
         })));
         self.reject_change(Change::Remove {
             parent: Lin::ROOT,

@@ -130,7 +130,9 @@ fn restore_waits_for_leases_and_recovery_cancels_reservations() {
     let (mut fixture, session) = Fixture::with_pool();
     acquire(&mut fixture, session, &[Lin::ROOT], LeaseMode::Shared);
     fixture.run(RecordUpdate::default().put("1", &ImportLock, Condition::Absent).into()).unwrap();
-    let import = |step| request(Operation::Import(Box::new(Import { lock: "1".into(), step, tiered: Vec::new() })));
+    let import = |step| {
+        request(Operation::Import(Box::new(Import { lock: "1".into(), step, tiered: Vec::new(), overwrite: false })))
+    };
     let Ok(Outcome::Lin(before)) = fixture.apply(vec![import(ImportStep::ReserveLins { count: 2 })]).remove(0) else {
         panic!("no reservation")
     };

@@ -82,7 +82,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Wait { id: None } => Box::pin(wait_for_newest(&client, invocation)).await,
         Command::Cancel { id } => {
             let job = client.cancel_job(&id).await?;
-            if let Some(note) = job.unpack().as_ref().and_then(import::fence_note) {
+            if let Some(note) = job.unpack().as_ref().and_then(import::aftermath) {
                 warn(output.format(), &note);
             }
             show(&job, &client, output).await

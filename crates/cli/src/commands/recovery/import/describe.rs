@@ -5,6 +5,7 @@ use restore::Counts;
 use serde_json::{Value, json};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 
+use crate::commands::protection::snapshot::rollback;
 use crate::ui::summary::counts_line;
 use crate::ui::text;
 
@@ -30,8 +31,11 @@ pub fn counts(job: &RestoreJob) -> String {
     format!("{}{failed}", counts_line(copied(job.restored)))
 }
 
-/// Says that a recovery which has stopped early leaves the old cluster fenced.
-pub fn fence_note(job: &RestoreJob) -> Option<String> {
+/// Says what a job that has stopped early leaves behind: some files overwritten, or the old cluster fenced.
+pub fn aftermath(job: &RestoreJob) -> Option<String> {
+    if let (Some(changes), RestorePhase::Cancelled | RestorePhase::Failed) = (&job.changes, job.phase()) {
+        return rollback::undo_advice(changes);
+    }
     let adopts = matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.adopt);
     let state = match (job.phase(), job.generation) {
         (RestorePhase::Cancelled, 0) if adopts => "may already be fenced",
@@ -56,6 +60,10 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
     let sources: Vec<_> = job.sources.iter().map(source).collect();
     let origin = if sources.is_empty() { printable(job.url.as_bytes()) } else { sources.join(", ") };
     let restored = format!("restored {} from {origin}", counts_line(copied(job.restored)));
+    if let Some(changes) = job.changes.as_ref().filter(|_| job.phase() == RestorePhase::Finished) {
+        let target = format!("{} from {origin}", destination(job));
+        return Some(rollback::describe(changes, &format!("restore {target}"), &format!("restored {target}")));
+    }
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
             Some(format!("{restored} to {}", destination(job)))
@@ -110,5 +118,6 @@ pub fn value(job: &RestoreJob) -> Value {
         "configuration_time": text::time_of(job.configuration_time).map(text::exact_time),
         "incomplete": job.incomplete,
     });
-    text::merged(json!(copied(job.restored)), fields)
+    let changes = job.changes.as_ref().map_or_else(|| json!({}), rollback::changes_value);
+    text::merged(text::merged(json!(copied(job.restored)), fields), changes)
 }

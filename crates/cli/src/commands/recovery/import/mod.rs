@@ -5,9 +5,7 @@ mod describe;
 mod recover;
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::ops::ControlFlow;
-use std::os::unix::ffi::OsStrExt as _;
 
 use client::{Client, printable};
 use restore::Report;
@@ -15,7 +13,7 @@ use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, start_restore_request};
 
 use self::describe::summary;
-pub use self::describe::{counts, fence_note, value};
+pub use self::describe::{aftermath, counts, value};
 pub use self::recover::{Recover, recover};
 use crate::commands::cluster::job;
 use crate::commands::recovery::repo::kits::Opened;
@@ -32,18 +30,17 @@ pub enum Until {
     Ended,
 }
 
-/// Restores `path`, or else the whole backup, as `destination` in the cluster. The others of `all` supply lost blocks.
+/// Restores a path of the chosen backup, whose number and interval this adds to `wanted`. The others of `all` supply lost blocks.
 pub async fn restore(
     source: &BackupOptions,
     all: &[Opened],
-    path: Option<&OsStr>,
-    destination: &OsStr,
+    wanted: v1::RestorePath,
     detach: bool,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let (repository, backup) = source.open(&invocation.output).await?;
-    let path = path.unwrap_or(OsStr::new("/")).as_bytes();
+    let path = &wanted.path;
     // The nodes check this for a backup, but would have to replay a journal first.
     let names = types::path_components(path).filter(|name| *name != b".").collect();
     if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
@@ -52,8 +49,7 @@ pub async fn restore(
     let scope = start_restore_request::Scope::Path(v1::RestorePath {
         backup: backup.info().epoch.0,
         interval: backup.interval().map(|interval| interval.time.into()),
-        path: path.to_vec().into(),
-        destination: destination.as_bytes().to_vec().into(),
+        ..wanted
     });
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));
     let mut request = source.repository.grant(key, scope).await?;
@@ -85,7 +81,7 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
     let job: RestoreJob = described.unpack().unwrap_or_default();
     job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
     progress.finish();
-    job.warnings.iter().chain(&fence_note(&job)).for_each(|warning| warn(output.format(), warning));
+    job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| warn(output.format(), warning));
     output.summary(summary(&job).unwrap_or_else(|| job::status_line(&described)), &job::value(&described, &[]))?;
     job::check_outcome(&described)?;
     let report = Report { failed: job.failed, damaged: job.damaged, unreadable: job.unreadable, ..Report::default() };

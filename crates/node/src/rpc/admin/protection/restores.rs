@@ -1,6 +1,7 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
 use import::ImportError;
+use import::in_place::undo_snapshot_name;
 use tonic::{Request, Response, Status};
 use types::SnapshotId;
 use wire::v1::restores_server::Restores;
@@ -38,7 +39,7 @@ impl Restores for AdminService {
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
         let rollback = Rollback {
             restore: self.snapshot_restore(in_place).await?,
-            undo_snapshot: format!("before-rollback-{:012x}", member.platform.seed.u64() >> 16),
+            undo_snapshot: undo_snapshot_name("rollback", &member.platform.seed),
             dry_run,
         };
         Ok(Response::new(member.jobs().start(principal, &rollback).await?))

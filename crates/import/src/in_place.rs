@@ -1,0 +1,166 @@
+//! What the jobs that restore in place share: `snapshot rollback` and `restore --to-cluster --overwrite`.
+//!
+//! Each compares first, and checks the usage that it will end with. It is exempt from quotas after that, since it adds before
+//! it removes, and must not stop half-way.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use cluster::ClusterError;
+use control::optional;
+use namespace::View;
+use runtime::Seed;
+use serde::{Deserialize, Serialize};
+use types::{Account, Attributes, ErrorKind, FileKind, Lin, QuotaState};
+use wire::{Failure, v1};
+
+/// Paths that are listed; all are counted.
+const LISTED_MAX: usize = 200;
+/// Paths can be long, and the list must fit in a job's record.
+const LISTED_LENGTH_MAX: usize = LISTED_MAX * 80;
+
+/// How a path changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// It is created.
+    Added,
+    /// It is removed.
+    Removed,
+    /// It is replaced, or gets other metadata.
+    Modified,
+    /// A directory is moved back to it.
+    Renamed,
+}
+
+/// The paths that a job changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Differences {
+    added: u64,
+    removed: u64,
+    modified: u64,
+    /// The first of them, each after a symbol.
+    pub listed: Vec<String>,
+    /// Whether the top path does not exist.
+    pub is_missing: bool,
+}
+
+impl Differences {
+    /// Counts a path.
+    pub fn record(&mut self, difference: Difference, path: impl Display) {
+        let (symbol, count) = match difference {
+            Difference::Added => ('+', &mut self.added),
+            Difference::Removed => ('-', &mut self.removed),
+            Difference::Modified => ('M', &mut self.modified),
+            Difference::Renamed => ('R', &mut self.modified),
+        };
+        *count += 1;
+        if self.listed.len() < LISTED_MAX && self.listed.iter().map(String::len).sum::<usize>() < LISTED_LENGTH_MAX {
+            self.listed.push(format!("{symbol} {path}"));
+        }
+    }
+
+    /// Returns whether nothing differs.
+    pub const fn is_empty(&self) -> bool {
+        self.added + self.removed + self.modified == 0
+    }
+
+    /// Returns the wire form. `undo_snapshot` is empty if none was taken.
+    pub fn describe(self, path: &[u8], dry_run: bool, undo_snapshot: String) -> v1::InPlaceChanges {
+        let Self { added, removed, modified, listed, is_missing: was_missing } = self;
+        let path = path.to_vec().into();
+        v1::InPlaceChanges { path, dry_run, undo_snapshot, added, removed, modified, listed, was_missing }
+    }
+}
+
+/// Returns an unused name for the snapshot that undoes a job, which is a `rollback` or a `restore`.
+pub fn undo_snapshot_name(job: &str, seed: &Seed) -> String {
+    format!("before-{job}-{:012x}", seed.u64() >> 16)
+}
+
+/// Returns how lists of jobs and the audit log name a job. A dry run must not pass for the real job, or supersede its failure.
+pub fn subject(path: &[u8], dry_run: bool) -> String {
+    format!("{}{}", String::from_utf8_lossy(path), if dry_run { " (dry run)" } else { "" })
+}
+
+/// How a job changes the usage of each account. Memory grows with the hard-linked files that lose a name.
+#[derive(Default)]
+pub struct Growth {
+    accounts: BTreeMap<Account, Usage>,
+    removed_links: BTreeMap<Lin, u32>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    bytes: i128,
+    inodes: i128,
+}
+
+impl Growth {
+    /// Charges a new inode to its owner and to the directory quotas above it. `size` is its `st_size`.
+    pub fn add(&mut self, kind: FileKind, uid: u32, size: u64, quotas: &[Account]) {
+        self.charge(kind, uid, size, quotas, 1);
+    }
+
+    /// Credits an inode, regardless of its other names.
+    pub fn subtract(&mut self, inode: &Attributes, quotas: &[Account]) {
+        self.charge(inode.kind, inode.uid, inode.size, quotas, -1);
+    }
+
+    /// Credits an inode once it has lost all its names.
+    pub fn unlink(&mut self, inode: &Attributes, quotas: &[Account]) {
+        if inode.kind != FileKind::Directory && inode.nlink > 1 {
+            let removed = self.removed_links.entry(inode.lin).or_default();
+            *removed += 1;
+            if *removed < inode.nlink {
+                return;
+            }
+        }
+        self.subtract(inode, quotas);
+    }
+
+    fn charge(&mut self, kind: FileKind, uid: u32, size: u64, quotas: &[Account], sign: i128) {
+        let bytes = if kind == FileKind::File { size } else { 0 };
+        for account in quotas.iter().copied().chain([Account::User(uid)]) {
+            let usage = self.accounts.entry(account).or_default();
+            usage.bytes += sign * i128::from(bytes);
+            usage.inodes += sign;
+        }
+    }
+
+    /// Fails if an account would grow beyond its quota. `job` is `rollback` or `restore`. Blocks.
+    pub fn check(&self, live: &View, job: &str) -> Result<(), ClusterError> {
+        for (&account, growth) in &self.accounts {
+            let quota = optional(live.quota(account))?.filter(|quota| quota.state == QuotaState::Enforced);
+            let Some(quota) = quota else { continue };
+            for (unit, more, used, limit) in [
+                ("bytes", growth.bytes, quota.used_bytes, quota.limits.bytes),
+                ("inodes", growth.inodes, quota.used_inodes, quota.limits.inodes),
+            ] {
+                let needed = i128::from(used) + more;
+                let Some(limit) = limit.filter(|limit| more > 0 && needed > i128::from(*limit)) else { continue };
+                let owner = match account {
+                    Account::Directory(lin) => {
+                        let path = live.directory_path(lin)?.unwrap_or_default();
+                        String::from_utf8_lossy(&path).replace(char::is_control, "?")
+                    }
+                    Account::User(_) => account.to_string(),
+                };
+                let message = format!(
+                    "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \
+                     changed: raise it with `holdfast quota set`, or choose a smaller path"
+                );
+                return Err(Failure::new(ErrorKind::OverQuota, "over_quota", message).into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the directory quotas that cover the entries of `directory`, given those `above` it. Blocks.
+pub fn quotas_in(live: &View, directory: Option<Lin>, above: &[Account]) -> Result<Vec<Account>, namespace::Failure> {
+    let mut quotas = above.to_vec();
+    if let Some(lin) = directory {
+        quotas.extend(optional(live.quota(Account::Directory(lin)))?.map(|quota| quota.account));
+    }
+    Ok(quotas)
+}

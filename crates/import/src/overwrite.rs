@@ -1,0 +1,86 @@
+//! The steps that only a restore over existing files has.
+//!
+//! Its first stage plans against the live files, checks the quotas, and takes the snapshot that undoes the restore. The copy stage
+//! plans against that snapshot, so that all nodes agree. A crash in the first stage may leave an unused snapshot behind.
+
+use std::path::PathBuf;
+
+use cluster::ClusterError;
+use control::optional;
+use repo::{InodeRecord, Listed, Repository};
+use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
+
+use crate::in_place::undo_snapshot_name;
+use crate::job::{Job, Mode, Scope, Undo};
+use crate::plan::Plan;
+use crate::runner::no_source;
+use crate::{ImportContext, ImportError, parents};
+
+/// Records what differs. Unless that is nothing or this is a dry run, takes the snapshot and creates the missing parents.
+pub async fn compare(
+    context: &ImportContext,
+    scratch: PathBuf,
+    job: &mut Job,
+    repository: &Repository<Listed>,
+) -> Result<(), ImportError> {
+    let Scope::Path { path, names, mode, .. } = job.scope.clone() else { return Ok(()) };
+    let Some((mut differences, growth)) = Plan::build(context, scratch, job, 0, repository).await?.changes else {
+        return Ok(());
+    };
+    let view = context.view().await?;
+    match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
+        Err(failure) if failure.kind == ErrorKind::OverQuota => {
+            return Err(ImportError::rejected(failure.kind, failure.message));
+        }
+        checked => checked.map_err(ClusterError::from)?,
+    }
+    if mode == Mode::Overwrite && !differences.is_empty() {
+        // The record is rewritten for each work unit.
+        differences.listed.clear();
+        job.undo = Some(take_snapshot(context).await?);
+        let source = job.sources.first().ok_or_else(no_source)?;
+        let backup = repository.at(source.set, source.epoch)?;
+        job.parent = Box::pin(parents::create(context, &names, &backup, &path)).await?;
+    }
+    job.differences = Some(differences);
+    Ok(())
+}
+
+async fn take_snapshot(context: &ImportContext) -> Result<Undo, ImportError> {
+    // The comparison may have taken long enough for mounts to buffer more.
+    context.host.flush_holders().await?;
+    let name = undo_snapshot_name("restore", &context.seed);
+    match context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
+        Outcome::Snapshot(snapshot) => Ok(Undo { snapshot: snapshot.id, name: snapshot.name }),
+        other => Err(ClusterError::unexpected("CreateSnapshot", &other).into()),
+    }
+}
+
+/// Gives an existing directory the metadata that it has in the backup. Returns the first rejection.
+pub async fn update_directory(
+    context: &ImportContext,
+    lin: Lin,
+    saved: &InodeRecord,
+) -> Result<Option<OperationError>, ImportError> {
+    let current = context.state.read(move |view| optional(view.xattrs(lin))).await?.unwrap_or_default();
+    let stale = current.iter().filter(|(name, _)| saved.xattrs.iter().all(|(wanted, _)| wanted != name));
+    let removals = stale.map(|(name, _)| Change::RemoveXattr { lin, name: name.clone() });
+    let missing = saved.xattrs.iter().filter(|xattr| !current.contains(xattr)).cloned();
+    let additions = missing.map(|(name, value)| Change::SetXattr { lin, name, value, mode: XattrMode::Any });
+    let changes = AttributeChanges {
+        mode: Some(saved.mode),
+        uid: Some(saved.uid),
+        gid: Some(saved.gid),
+        atime: Some(saved.atime),
+        mtime: Some(saved.mtime),
+        ..AttributeChanges::default()
+    };
+    let all: Vec<_> = removals.chain(additions).chain([Change::SetAttributes { lin, changes }]).collect();
+    for change in all {
+        match context.state.propose(Operation::Change(change)).await {
+            Err(control::StateError::Rejected(error)) if error.errno().is_some() => return Ok(Some(error)),
+            result => result.map(drop)?,
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,193 @@
+//! Compares a backup with the files that it overwrites.
+//!
+//! Directories are matched by name and kept. Any other entry that differs is replaced, never changed in place, because it may
+//! have links outside the path. All functions block. Memory grows with the hard-linked files.
+
+use std::collections::BTreeSet;
+
+use cluster::ClusterError;
+use control::optional;
+use namespace::{StoredContent, View};
+use repo::{InodeRecord, KeyedDigest, WriterKeys};
+use serde::{Deserialize, Serialize};
+use types::{Account, Attributes, FileExtent, FileKind, Lin, Name};
+
+use crate::in_place::{Difference, Differences, Growth, quotas_in};
+
+/// Extents that are read at once.
+const PAGE: usize = 256;
+
+/// A path in the cluster.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Place {
+    /// Empty for the root directory.
+    path: String,
+    /// The inode that has it now.
+    inode: Option<Lin>,
+    /// The directory quotas that cover it.
+    quotas: Vec<Account>,
+}
+
+impl Place {
+    pub fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.path.len() + size_of_val(&*self.quotas)
+    }
+
+    fn path(&self) -> &str {
+        if self.path.is_empty() { "/" } else { &self.path }
+    }
+}
+
+/// A directory whose entries are compared.
+pub struct Parent(Place);
+
+/// A hash of a file's extents. Files with the same one have the same content, which size and mtime cannot prove.
+#[derive(Default)]
+pub struct ContentHash(blake3::Hasher);
+
+impl ContentHash {
+    pub fn add(&mut self, offset: u64, length: u64, digest: &KeyedDigest, block_offset: u32) {
+        self.0.update(&offset.to_be_bytes()).update(&length.to_be_bytes());
+        self.0.update(&digest.0).update(&block_offset.to_be_bytes());
+    }
+}
+
+/// The files in the cluster, and how the restore changes them.
+pub struct Existing {
+    view: View,
+    keys: WriterKeys,
+    /// Hard-linked files that are kept. Each can stand for only one file of the backup.
+    claimed: BTreeSet<Lin>,
+    pub differences: Differences,
+    pub growth: Growth,
+}
+
+impl Existing {
+    pub fn new(view: View, keys: WriterKeys) -> Self {
+        Self { view, keys, claimed: BTreeSet::new(), differences: Differences::default(), growth: Growth::default() }
+    }
+
+    /// Finds the destination, without following symbolic links.
+    pub fn destination(&mut self, names: &[Name]) -> Result<Place, ClusterError> {
+        let mut place = Place { path: String::new(), inode: Some(Lin::ROOT), quotas: Vec::new() };
+        for name in names {
+            place = self.entry(&self.enter(place)?, name)?;
+        }
+        self.differences.is_missing = place.inode.is_none();
+        Ok(place)
+    }
+
+    pub fn enter(&self, place: Place) -> Result<Parent, ClusterError> {
+        let inode = self.directory_at(&place)?.map(|directory| directory.lin);
+        Ok(Parent(Place { inode, quotas: quotas_in(&self.view, inode, &place.quotas)?, ..place }))
+    }
+
+    pub fn entry(&self, Parent(parent): &Parent, name: &Name) -> Result<Place, ClusterError> {
+        let entry = parent.inode.map(|lin| optional(self.view.lookup(lin, name))).transpose()?.flatten();
+        let path = format!("{}/{}", parent.path, String::from_utf8_lossy(name.as_bytes()));
+        Ok(Place { path, inode: entry.map(|entry| entry.lin), quotas: parent.quotas.clone() })
+    }
+
+    /// Returns the directory at `place` and whether it needs the metadata of `saved`, or `None` if one must be created.
+    pub fn keep_directory(&mut self, place: &Place, saved: &InodeRecord) -> Result<Option<(Lin, bool)>, ClusterError> {
+        let Some(found) = self.directory_at(place)? else {
+            self.replace(std::slice::from_ref(place), saved)?;
+            return Ok(None);
+        };
+        let differs = !self.has_same_metadata(&found, saved)?;
+        if differs {
+            self.differences.record(Difference::Modified, place.path());
+            self.growth.subtract(&found, &[]);
+            self.growth.add(saved.kind, saved.uid, saved.size, &[]);
+        }
+        Ok(Some((found.lin, differs)))
+    }
+
+    /// Returns whether all `places` are names of one file that equals `saved`. `content` is `None` if the backup lacks it.
+    pub fn keep_file(
+        &mut self,
+        places: &[Place],
+        saved: &InodeRecord,
+        content: Option<&ContentHash>,
+    ) -> Result<bool, ClusterError> {
+        let first = places.first().and_then(|place| place.inode);
+        if let Some((lin, content)) = first.filter(|_| places.iter().all(|place| place.inode == first)).zip(content) {
+            let found = self.view.attributes(lin)?;
+            if self.has_same_metadata(&found, saved)?
+                && self.has_same_content(&found, saved, content)?
+                && (found.nlink == 1 || self.claimed.insert(lin))
+            {
+                return Ok(true);
+            }
+        }
+        self.replace(places, saved)?;
+        Ok(false)
+    }
+
+    /// Records that a new inode gets these names.
+    fn replace(&mut self, places: &[Place], saved: &InodeRecord) -> Result<(), ClusterError> {
+        for place in places {
+            let found = place.inode.map(|lin| self.view.attributes(lin)).transpose()?;
+            self.differences
+                .record(if found.is_some() { Difference::Modified } else { Difference::Added }, place.path());
+            if let Some(found) = found.filter(|found| found.kind != FileKind::Directory) {
+                self.growth.unlink(&found, &place.quotas);
+            }
+        }
+        let quotas = places.first().map_or(&[][..], |place| &place.quotas);
+        self.growth.add(saved.kind, saved.uid, saved.size, quotas);
+        Ok(())
+    }
+
+    fn directory_at(&self, place: &Place) -> Result<Option<Attributes>, ClusterError> {
+        let found = place.inode.map(|lin| self.view.attributes(lin)).transpose()?;
+        Ok(found.filter(|found| found.kind == FileKind::Directory))
+    }
+
+    fn has_same_metadata(&self, found: &Attributes, saved: &InodeRecord) -> Result<bool, ClusterError> {
+        Ok((found.kind, found.mode, found.uid, found.gid, found.mtime)
+            == (saved.kind, saved.mode, saved.uid, saved.gid, saved.mtime)
+            && ((found.xattrs == 0 && saved.xattrs.is_empty()) || self.view.xattrs(found.lin)? == saved.xattrs))
+    }
+
+    fn has_same_content(
+        &self,
+        found: &Attributes,
+        saved: &InodeRecord,
+        content: &ContentHash,
+    ) -> Result<bool, ClusterError> {
+        let mut hash = ContentHash::default();
+        let add_bytes = |hash: &mut ContentHash, offset, bytes: &[u8]| {
+            if !bytes.is_empty() {
+                hash.add(offset, bytes.len() as u64, &self.keys.keyed(&block::digest(bytes)), 0);
+            }
+        };
+        let mut next = None;
+        match self.view.content(found.lin)? {
+            StoredContent::Target(target) => return Ok(target == saved.target),
+            StoredContent::Device(device) => return Ok(Some(device) == saved.device()),
+            StoredContent::Nothing | StoredContent::Entries => return Ok(true),
+            _ if found.size != saved.size => return Ok(false),
+            StoredContent::Inline(bytes) => add_bytes(&mut hash, 0, &bytes),
+            StoredContent::Extents => next = Some(0),
+        }
+        while let Some(offset) = next {
+            let page = self.view.list_extents(found.lin, offset, PAGE)?;
+            for extent in page.extents {
+                match extent {
+                    FileExtent::Tail(tail) => add_bytes(&mut hash, tail.offset, &tail.bytes),
+                    FileExtent::Block(block) => {
+                        hash.add(
+                            block.offset,
+                            block.length.into(),
+                            &self.keys.keyed(&block.digest),
+                            block.block_offset,
+                        );
+                    }
+                }
+            }
+            next = page.next;
+        }
+        Ok(hash.0.finalize() == content.0.finalize())
+    }
+}
