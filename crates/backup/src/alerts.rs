@@ -33,6 +33,14 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
             alerts.push(AlertCode::SiteDamaged.alert(&site.name, summary));
         }
     }
+    for policy in view.policies()? {
+        if policy.targets.iter().any(|target| target.released.is_some()) {
+            let name = &policy.spec.name;
+            let summary =
+                format!("The base snapshot of policy {name} was deleted to free space. Its backups are intact.");
+            alerts.push(AlertCode::BaseReleased.alert(name, summary));
+        }
+    }
     alerts.extend(of_uncovered_files(view)?);
     Ok(alerts)
 }

@@ -45,6 +45,7 @@ pub(crate) fn exposure(
     let position = journal.ahead_of_base(view, policy);
     let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
     let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
+    let taken = taken.or(policy.target.released.map(|released| released.created));
     let changes = Changes::since(view, policy, point.as_ref(), top)?;
     let now = now.max(view.state_time());
 
@@ -68,7 +69,7 @@ pub(crate) fn exposure(
         _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS))
             .then(|| format!("the journal is {seconds} s behind")),
     });
-    let is_lost = point.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
+    let is_lost = taken.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
     let lost =
         || format!("site {} has lost all its backups: run `holdfast backup run {}`", site.name, policy.spec.name);
     let problem = is_lost.then(lost).or(problem);
@@ -116,8 +117,16 @@ impl Changes {
                 (lins, is_full)
             }
         };
+        // Without the base snapshot, an inode that has changed since counts in full.
+        let is_redefined = policy.target.base_definition.as_ref() != Some(&policy.spec.definition);
+        let released = policy.target.released.filter(|_| point.is_none() && !is_redefined);
         let mut changes = Self { is_truncated, ..Self::default() };
         for lin in lins {
+            if let Some(released) = released
+                && view.attributes(lin)?.revision.0 <= released.snapshot.0
+            {
+                continue;
+            }
             let was_within = || base.as_ref().map_or(Ok(false), |base| is_within(base, lin, top));
             if top == Lin::ROOT || is_within(view, lin, top)? || was_within()? {
                 changes.add(&mut differ, lin, view, base.as_ref())?;

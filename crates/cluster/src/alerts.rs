@@ -11,7 +11,7 @@ use crate::status::count;
 
 const NEARLY_FULL_PERCENT: u64 = 85;
 /// A volume with less space refuses a block of the largest size.
-const VOLUME_FREE_MIN: u64 = (4 << 20) + (64 << 10);
+pub(crate) const VOLUME_FREE_MIN: u64 = (4 << 20) + (64 << 10);
 /// Far more than a survey takes, or than NTP leaves.
 const SKEW_MAX_SECONDS: u64 = 60;
 
@@ -151,8 +151,17 @@ fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {
 }
 
 fn nearly_full(what: &str, capacity_bytes: u64, free_bytes: u64) -> Option<String> {
-    let percent = capacity_bytes.saturating_sub(free_bytes).saturating_mul(100).checked_div(capacity_bytes)?;
-    (percent >= NEARLY_FULL_PERCENT).then(|| format!("{what} has only {}% of its space available.", 100 - percent))
+    let percent = 100 - used_percent(capacity_bytes, free_bytes);
+    is_nearly_full(capacity_bytes, free_bytes).then(|| format!("{what} has only {percent}% of its space available."))
+}
+
+/// Returns whether a disk deserves a warning. One of unknown capacity does not.
+pub(crate) fn is_nearly_full(capacity_bytes: u64, free_bytes: u64) -> bool {
+    used_percent(capacity_bytes, free_bytes) >= NEARLY_FULL_PERCENT
+}
+
+fn used_percent(capacity_bytes: u64, free_bytes: u64) -> u64 {
+    capacity_bytes.saturating_sub(free_bytes).saturating_mul(100).checked_div(capacity_bytes).unwrap_or(0)
 }
 
 fn clocks(status: &v1::ClusterStatus) -> Vec<v1::Alert> {

@@ -61,6 +61,17 @@ pub fn stat(label: impl Render, value: impl Render, detail: impl Render) -> Mark
     html! { div.card.stat { div.label { (label) } div.value { (value) } div.detail { (detail) } } }
 }
 
+/// Says so if the figures of retained space are not current. `now` is in Unix seconds.
+pub fn measurement(space: &wire::v1::RetainedSpace, now: i64) -> Markup {
+    html! {
+        @if let Some(time) = space.measure_time {
+            span.muted { "(sizes measured " (ago(now, time.seconds)) ")" }
+        } @else if space.truncated {
+            span.muted { "(sizes are lower bounds, and still being measured)" }
+        }
+    }
+}
+
 /// A table of `tr` elements. A heading that starts with `#` is right-aligned, as are cells with the class `num`.
 pub fn table(headings: &[&str], rows: impl Render) -> Markup {
     html! {

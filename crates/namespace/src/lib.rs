@@ -71,8 +71,8 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, Lease, MisplacedBlock, NamedLock,
-    OutstandingRecall, PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage,
-    UsageWalk, View,
+    OutstandingRecall, PathChange, PlacementWalk, Repair, RetainedSpace, Scan, SeekResult, SessionState, SpaceWalk,
+    StoredContent, TieredPage, UsageWalk, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -53,6 +53,7 @@ impl Scope {
         for base in targets.iter().filter_map(|target| target.base_snapshot) {
             backed_up.push(view.snapshot(base)?.created);
         }
+        backed_up.extend(targets.iter().filter_map(|target| Some(target.released?.created)));
         backed_up.sort_unstable();
         let Some(&changed_by) = backed_up.iter().rev().nth(spec.required_copies().saturating_sub(1)) else {
             return Ok(None);

@@ -28,7 +28,9 @@ pub use backup::credentials::{SiteCredentials, SiteIdentity};
 pub use backup::import::{Anchor, Import, ImportLock, ImportStep};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::maintenance::{Maintenance, MaintenanceStep};
-pub use backup::policy::{Copies, Distinct, Policy, PolicySpec, PolicyTarget, SetDefinition, Target, TargetId};
+pub use backup::policy::{
+    Copies, Distinct, Policy, PolicySpec, PolicyTarget, ReleasedBase, SetDefinition, Target, TargetId,
+};
 pub use backup::schedule::{
     Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
     ScheduledTask, SnapshotSchedule,

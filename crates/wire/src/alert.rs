@@ -74,7 +74,7 @@ alert_codes! {
         "Check the disk, its cable and the node's kernel log.";
     VolumeFull = "volume_full", Error,
         "The volume refuses writes. Writing a file fails if that holds for half of its replicas.",
-        "Delete files and snapshots, or add capacity with `holdfast disk add`.";
+        "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";
     DataDirFull = "data_dir_full", Error,
         "Changes are refused unless a majority of the voters has space, and the node stops if the disk fills up.",
         "Free space on the disk of the node's data directory, or enlarge it.";
@@ -113,7 +113,7 @@ alert_codes! {
         "Remove the cause; tiering retries by itself.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
         "Writes will fail when it is full.",
-        "Delete files and snapshots, or add capacity with `holdfast disk add`.";
+        "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";
     DataDirNearlyFull = "data_dir_nearly_full", Warning,
         "Changes will be refused when it is full.",
         "Free space on the disk of the node's data directory, or enlarge it.";
@@ -153,6 +153,9 @@ alert_codes! {
     BackupWaiting = "backup_waiting", Info,
         "Changes are not backed up until a backup runs.",
         "Run `holdfast backup run SUBJECT`, and give the policy a schedule that is not paused.";
+    BaseReleased = "base_released", Info,
+        "The next backup examines every file. Until then, the status of a path cannot show that it is backed up.",
+        "Run `holdfast backup run SUBJECT`, or wait for the policy's schedule.";
     NodeNotInService = "node_not_in_service", Info,
         "The node receives no new replicas.",
         "See `holdfast node show SUBJECT`.";

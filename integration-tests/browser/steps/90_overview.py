@@ -12,7 +12,13 @@ def run(b):
     b.cli("backup", "run", "watched")
     b.cli("fs", "append", "/watched/new", input=b"x" * 2048)
     b.expect("1 file, 2.00 KiB")
+    b.cli("fs", "append", "/watched/large", input=bytes(range(256)) * 4096)
+    b.cli("snapshot", "create", "holds")
+    b.cli("fs", "rm", "/watched/large")
+    b.expect("by backup bases")
     b.shot("overview")
+    b.goto("/snapshots")
+    b.expect("1.00 MiB", "tbody tr")
 
     b.press("Nodes")
     b.expect("up")

@@ -9,7 +9,7 @@ use testkit::cloud::{Action, FaultProxy, ObjectStore, Request, Response};
 use testkit::cluster::{Cli, Cluster, wait_for};
 use testkit::tree::{TreeOptions, make};
 
-use crate::support::{assert_same, files_under, write_random};
+use crate::support::{assert_same, files_under, snapshots, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 
@@ -128,6 +128,9 @@ fn journal_survives_outage_failover_and_disaster() {
     points.push(protect(&admin, &[]));
     points.push(protect(&admin, &["fs rm /data/moved", "backup run p", "repo prune cloud --grace 0"]));
     points.push(protect(&admin, &["fs mv /data/tree /data/renamed", "fs put DIR/block /data/last"]));
+    // The journal continues without the base snapshot.
+    let delete_base = format!("snapshot delete {}", snapshots(&admin, "backup-p-")[0]);
+    points.push(protect(&admin, &[&delete_base, "fs mkdir /data/released"]));
     for point in &points {
         assert_restores(&admin, &format!("--at {}", point.time), point);
     }

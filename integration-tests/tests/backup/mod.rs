@@ -7,4 +7,5 @@ mod restores;
 mod schedules;
 mod sets;
 mod sites;
+mod space;
 mod tiering;

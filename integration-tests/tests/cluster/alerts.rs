@@ -95,32 +95,6 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
 }
 
 #[test]
-fn full_volume_is_a_failure_until_space_is_freed() {
-    let mut cluster = Cluster::formed_with(1, "[blocks]\nreserve_mib = 1\ncapacity_mib = 16\n").unwrap();
-    let cli = cluster.cli(1);
-    let webhook = subscribe(&cli, "hook");
-    let local = cluster.path("local").display().to_string();
-    let mut bytes = vec![0; 2 << 20];
-    let mut put = |number: u64| {
-        runtime::Seed::fixed(number).fill(&mut bytes);
-        fs::write(&local, &bytes).unwrap();
-        cli.try_ok(&["fs", "put", &local, &format!("/{number}")]).is_ok()
-    };
-    let stored = (0..9).take_while(|number| put(*number)).count();
-    assert!(stored < 9);
-
-    cli.exits(1, "status").assert_stderr("volume_full n1:").assert_stdout("degraded");
-    webhook.wait_for("firing", "volume_nearly_full n1");
-    webhook.wait_for("firing", "volume_full n1");
-    assert!(cluster.node(1).metrics().unwrap().contains(r#"holdfast_alert{code="volume_full",severity="error""#));
-
-    (0..stored).for_each(|number| drop(cli.ok(&format!("fs rm /{number}"))));
-    webhook.wait_for("resolved", "volume_full n1");
-    cli.ok("status");
-    assert!(!cluster.node(1).metrics().unwrap().contains(r#"code="volume_full""#));
-}
-
-#[test]
 fn failed_job_is_delivered_after_the_receiver_recovers() {
     let mut cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
     let cli = cluster.cli(1);

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use testkit::cluster::{Cli, Cluster, eventually, wait_for};
+use testkit::SmallDisk;
+use testkit::cluster::{Cli, Cluster, Programs, eventually, wait_for};
 
-use crate::support::{Holder, files_under};
+use crate::support::{Holder, PROMPT_ALERTS, Webhook, files_under, snapshots, write_random};
 
 const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -262,6 +263,117 @@ fn cluster_forms_again_after_all_addresses_changed() {
     (1..=3).for_each(|node| cluster.node(node).reconfigure(&peers, "").unwrap());
     start(&mut cluster, &[1, 2, 3]);
     put(&context, "after");
+}
+
+/// Gives a cluster what the runbook "A full cluster" names, and a webhook.
+fn prepare_to_fill(cli: &Cli) -> Webhook {
+    fs::create_dir(cli.dir().join("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["fs mkdir /home /scratch", "policy create daily --site cloud /home"]);
+    Webhook::subscribe(cli, "hook")
+}
+
+/// Stores 2 MiB of random bytes, and returns whether there was space.
+#[track_caller]
+fn fits(cli: &Cli, directory: &str, name: &str) -> bool {
+    write_random(&cli.dir().join(name), 2 << 20);
+    let put = cli.run(&format!("fs put DIR/{name} {directory}/{name}"));
+    assert!(put.code == Some(0) || put.stderr.contains("volumes are full: see `holdfast fs df`"), "{}", put.stderr);
+    put.code == Some(0)
+}
+
+/// Stores files until one is refused.
+fn fill(cli: &Cli, directory: &str) {
+    assert!((0..17).any(|number| !fits(cli, directory, &format!("file-{number}"))));
+}
+
+#[test]
+fn full_volume_recovers_by_deletions_or_a_new_disk() {
+    let [find, delete, add_disk, check] = blocks("A full cluster");
+    let configuration = format!("{PROMPT_ALERTS}[blocks]\nreserve_mib = 1\ncapacity_mib = 32\n");
+    let mut cluster = Cluster::formed_with(1, &configuration).unwrap();
+    let cli = cluster.cli(1);
+    let webhook = prepare_to_fill(&cli);
+    let alerts = ["volume_nearly_full n1", "volume_full n1"];
+    let wait_for_alerts = |state, count| {
+        for key in alerts {
+            eventually(&format!("{key} to be {state}"), || webhook.reports(state, key).len() == count);
+        }
+    };
+    fill(&cli, "/scratch");
+    cli.all_ok(&["backup run daily", "snapshot create monday", "fs rm /scratch/file-0"]);
+    cli.exits(1, "status").assert_stderr("volume_full n1:").assert_stdout("degraded");
+    wait_for_alerts("firing", 1);
+    assert!(cluster.node(1).metrics().unwrap().contains(r#"holdfast_alert{code="volume_full",severity="error""#));
+    let report = shell(&cli, &find);
+    assert!(report.contains("/scratch") && report.contains("monday") && report.contains("2.00 MiB"), "{report}");
+    assert_eq!(snapshots(&cli, "").len(), 2, "the base holds nothing alone");
+
+    shell(&cli, &delete);
+    wait_for_alerts("resolved", 1);
+    assert!(!cluster.node(1).metrics().unwrap().contains(r#"code="volume_full""#));
+    assert!(fits(&cli, "/home", "after-deleting"));
+    shell(&cli, &check);
+
+    fill(&cli, "/home");
+    wait_for_alerts("firing", 2);
+    fs::create_dir(cluster.path("disk2")).unwrap();
+    cli.ok(&add_disk[0].replace("holdfast ", "").replace("/srv/disk2", "DIR/disk2"));
+    wait_for_alerts("resolved", 2);
+    assert!(fits(&cli, "/home", "after-adding"));
+    shell(&cli, &check);
+}
+
+#[test]
+fn full_data_directory_allows_deletions_and_releases_the_base() {
+    let [find, delete, _, check] = blocks("A full cluster");
+    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+    let Some(disk) = SmallDisk::mount(&cluster.path("n1/disk"), 256) else {
+        return testkit::skip("cannot mount a small disk on this machine");
+    };
+    let node = cluster.node(1);
+    node.reconfigure(r#"data_dir = "data""#, r#"data_dir = "disk/data""#).unwrap();
+    node.configure(&format!("{PROMPT_ALERTS}[metadata]\nreserve_mib = 48\n")).unwrap();
+    node.run_through(&format!("nsenter --mount=/proc/{}/ns/mnt", disk.pid()));
+    node.start().unwrap();
+    cluster.form().unwrap();
+    let cli = cluster.cli(1);
+    let webhook = prepare_to_fill(&cli);
+    cli.all_ok(&["fs put DIR/passphrase /scratch/small", "backup run daily", "snapshot create monday"]);
+
+    disk.fill_until_free(72 << 20);
+    eventually("a warning", || cli.exits(0, "status").text().contains("data directory of node n1 has only"));
+    cli.ok("fs mkdir /home/fits");
+    disk.fill_until_free(32 << 20);
+    webhook.wait_for("firing", "data_dir_nearly_full n1");
+    webhook.wait_for("firing", "data_dir_full n1");
+    cli.fails("fs mkdir /home/more", "below its reserve");
+    shell(&cli, &find);
+    shell(&cli, &delete);
+    eventually("the base to give way", || cli.rows("snapshot list").is_empty());
+
+    disk.remove_filler();
+    webhook.wait_for("resolved", "data_dir_full n1");
+    webhook.wait_for("resolved", "data_dir_nearly_full n1");
+    cli.ok("fs mkdir /home/more");
+    shell(&cli, &check);
+}
+
+#[test]
+fn replicas_without_space_are_reported_until_data_is_deleted() {
+    let mut cluster = Cluster::prepare(2, &Programs::find().unwrap()).unwrap();
+    cluster.node(1).configure(PROMPT_ALERTS).unwrap();
+    cluster.node(2).configure("[blocks]\nreserve_mib = 1\ncapacity_mib = 8\n").unwrap();
+    start(&mut cluster, &[1, 2]);
+    let cli = cluster.cli(1);
+    cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster status --wait"]);
+    let webhook = prepare_to_fill(&cli);
+    assert!((0..8).all(|number| fits(&cli, "/scratch", &format!("file-{number}"))));
+    cluster.join(2, 1).unwrap();
+    cli.ok("pool set default --replicas 2");
+    webhook.wait_for("firing", "no_space_for_replicas");
+    cli.ok("fs rm -r /scratch");
+    webhook.wait_for("resolved", "no_space_for_replicas");
 }
 
 #[test]

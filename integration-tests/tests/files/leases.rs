@@ -36,3 +36,22 @@ fn incremental_backup_includes_buffered_file_with_lin_older_than_its_base() {
     let status = || cli.command("status /data/sub/later").output().unwrap().stdout;
     assert!(!holder.while_buffering(Change::Create(create(directory, "later")), status).is_empty());
 }
+
+#[test]
+fn du_of_a_client_includes_what_is_buffered_in_its_tree_and_disturbs_no_other() {
+    let mut cluster = Cluster::formed(1).unwrap();
+    cluster.cli(1).all_ok(&[
+        "fs mkdir -p /home/sub/deep /home/other",
+        "export create home /home",
+        "user create laptop --role client --export home",
+    ]);
+    let mut holder = Holder::new(&mut cluster);
+    let directory = holder.lin("/home/sub/deep");
+    holder.lease(directory);
+    let laptop = cluster.cli_without_cluster();
+    // The holder does not answer now, so a flush request would cost it its lease.
+    laptop.ok("--context laptop fs du /other");
+    let total = || laptop.run_json("--context laptop fs du /").last_row();
+    assert_eq!(holder.while_buffering(Change::Create(create(directory, "late")), total)["bytes"], 4);
+    assert_eq!(laptop.json("--context laptop fs df")["snapshot_bytes"], Value::Null);
+}

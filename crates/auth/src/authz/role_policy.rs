@@ -120,6 +120,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Snapshots/Create", Access::Operator),
     rule("/holdfast.v1.Snapshots/Get", Access::Viewer),
     rule("/holdfast.v1.Snapshots/List", Access::Viewer),
+    rule("/holdfast.v1.Snapshots/GetSpace", Access::Viewer),
     rule("/holdfast.v1.Snapshots/Delete", Access::Operator),
     rule("/holdfast.v1.Snapshots/Diff", Access::Operator),
     rule("/holdfast.v1.Sites/Add", Access::Admin),

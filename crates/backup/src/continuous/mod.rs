@@ -79,7 +79,7 @@ pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreErr
     let mut active = Vec::new();
     for policy in view.policies()? {
         let mut targets: Vec<_> = policy.spec.sites.iter().filter_map(|site| policy.at(*site)).collect();
-        targets.sort_by_key(|at| Reverse(at.target.base_snapshot));
+        targets.sort_by_key(|at| Reverse(at.target.last_snapshot()));
         active.extend(targets.into_iter().take(policy.spec.required_copies()));
     }
     Ok(active)

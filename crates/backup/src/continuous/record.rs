@@ -93,7 +93,7 @@ impl Journal {
 
     /// Returns the position, if it is a later recovery point than the policy's newest backup.
     pub fn ahead_of_base(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
-        let base = policy.target.base_snapshot?;
+        let base = policy.target.last_snapshot()?;
         self.position
             .as_ref()
             .filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
@@ -101,6 +101,6 @@ impl Journal {
 
     /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.
     pub fn resumable(&self, view: &View, policy: &PolicyTarget) -> Option<&Position> {
-        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.target.base_snapshot)
+        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.target.last_snapshot())
     }
 }

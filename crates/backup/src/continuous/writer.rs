@@ -151,7 +151,7 @@ impl Writer {
         let id = self.target;
         let seen = self.context.state.read_local(move |view| observe(&view, id)).await?;
         if let Some(prepared) = &seen.record.prepared
-            && Some(prepared.position.anchor) == seen.policy.target.base_snapshot
+            && Some(prepared.position.anchor) == seen.policy.target.last_snapshot()
         {
             return Box::pin(self.complete(&seen.site, prepared)).await.map(|()| Some(Duration::ZERO));
         }
@@ -207,7 +207,7 @@ impl Writer {
             _ => packing.new_packer(Arc::clone(&self.sequence)),
         };
         let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
-        let anchor = seen.policy.target.base_snapshot.unwrap_or_default();
+        let anchor = seen.policy.target.last_snapshot().unwrap_or_default();
         self.packer = Some((journal, packer));
         if objects.is_empty() {
             return Ok((Position { journal, anchor, last, point }, None));

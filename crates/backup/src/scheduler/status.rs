@@ -41,7 +41,7 @@ impl ScheduleStatus {
             (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
             if let Some(newest) = destinations.policy.newest() {
                 let target = TargetId { policy, site: newest.site };
-                last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.base_snapshot)?;
+                last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.last_snapshot())?;
             }
             warnings = last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
             if schedule.state.failure.is_none() {

@@ -101,6 +101,11 @@ impl Client {
         checked(action, each(all_pages!(self, action, snapshots.list(ListSnapshotsRequest).snapshots).snapshots))
     }
 
+    /// Returns the space that snapshots hold, and what is being freed.
+    pub async fn retained_space(&self) -> Result<v1::RetainedSpace, ClientError> {
+        call!(self, "measure the snapshots", snapshots.get_space(v1::GetSpaceRequest {})).await
+    }
+
     /// Returns a snapshot by name.
     pub async fn get_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "get the snapshot";

@@ -296,7 +296,7 @@ impl Tally {
 fn no_space_message(last: &Option<Failure>) -> String {
     let last = last.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
     let hint = "the space of failed writes returns by itself, normally within 30 minutes";
-    format!("volumes are full: delete files or snapshots, or add capacity; {hint}{last}")
+    format!("volumes are full: see `holdfast fs df`, then delete files or snapshots, or add capacity; {hint}{last}")
 }
 
 #[cfg(test)]

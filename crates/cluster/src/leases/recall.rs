@@ -5,7 +5,9 @@ use std::time::Duration;
 use namespace::{StoreError, View};
 use runtime::blocking;
 use tokio::time::Instant;
-use types::{LeaseConflict, LeaseOperation, Operation, OperationError, Outcome, Recall, Request, Revision, SessionId};
+use types::{
+    LeaseConflict, LeaseOperation, Lin, Operation, OperationError, Outcome, Recall, Request, Revision, SessionId,
+};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -74,14 +76,28 @@ impl ReplicatedState {
     /// # Errors
     /// Raft failed, or a holder is slow ([`OperationError::Leased`]).
     pub async fn flush_holders(&self) -> Result<(), ClusterError> {
-        let deadline = self.clock.now() + WAIT_MAX;
         let view = self.consensus.read().await?;
         if view.lease_counts().held.exclusive == 0 {
             return Ok(());
         }
+        self.flush(view.revision(), LeaseOperation::Flush).await
+    }
+
+    /// Like [`Self::flush_holders`], for the holders of leases on `directory` and below it.
+    pub async fn flush_holders_below(&self, directory: Lin) -> Result<(), ClusterError> {
+        let read = move |view: View| view.writers_below(directory).map(|writers| (view.revision(), writers));
+        let (revision, writers) = self.read(read).await?;
+        if writers.is_empty() {
+            return Ok(());
+        }
+        self.flush(revision, LeaseOperation::FlushSessions(writers.into_iter().collect())).await
+    }
+
+    async fn flush(&self, current: Revision, request: LeaseOperation) -> Result<(), ClusterError> {
+        let deadline = self.clock.now() + WAIT_MAX;
         // A holder may already have answered an earlier request, and a session has only one at a time.
-        Box::pin(self.await_flushes(view.revision(), deadline)).await?;
-        Box::pin(self.propose_lease_operation(LeaseOperation::Flush)).await?;
+        Box::pin(self.await_flushes(current, deadline)).await?;
+        Box::pin(self.propose_lease_operation(request)).await?;
         Box::pin(self.await_flushes(self.consensus.local_view()?.revision(), deadline)).await
     }
 

@@ -111,7 +111,8 @@ impl Task for MetadataSpace {
         let free = space.free;
         self.free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
         let is_low = free < self.reserve;
-        let report = v1::DataDirSpace { capacity_bytes: space.total, free_bytes: free, full: is_low };
+        let free_bytes = free.saturating_sub(self.reserve);
+        let report = v1::DataDirSpace { capacity_bytes: space.total, free_bytes, full: is_low };
         let before = std::mem::replace(&mut *self.space.lock(), report);
         if before.full != is_low {
             tracing::warn!(is_low, free, reserve = self.reserve, "free space for metadata crossed the reserve");

@@ -1,16 +1,20 @@
 //! Routine upkeep of volumes (scrub, compaction, retries) and of the replicated state (consistency checks, deferred
 //! work, free space).
 
+mod base_release;
 mod compact;
 mod consistency;
 mod housekeeping;
 mod metadata_space;
 mod reopen;
 mod scrub;
+mod space_meter;
 
+pub use base_release::BaseReleaser;
 pub use compact::Compactor;
 pub use consistency::{ConsistencyChecker, StateSamples};
 pub use housekeeping::Housekeeper;
 pub use metadata_space::MetadataSpace;
 pub use reopen::Reopener;
 pub use scrub::{ScrubPace, Scrubber};
+pub use space_meter::SpaceMeter;

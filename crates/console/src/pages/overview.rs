@@ -8,6 +8,7 @@ use wire::v1::alerts_client::AlertsClient;
 use wire::v1::cluster_client::ClusterClient;
 use wire::v1::pools_client::PoolsClient;
 use wire::v1::schedules_client::SchedulesClient;
+use wire::v1::snapshots_client::SnapshotsClient;
 use wire::v1::verification_client::VerificationClient;
 use wire::{AlertCode, v1};
 
@@ -19,7 +20,7 @@ const BACKED_UP_WITH_WARNINGS: &str = "Backed up, with warnings";
 const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
 const WARNING_ICON: &str = "M12 3l10 17H2zM12 10v4M12 17h.1";
 
-/// The answers of the status methods. Schedules and sites are empty unless the cluster is ready, because without a
+/// The answers of the status methods. Schedules, sites and space are empty unless the cluster is ready, because without a
 /// leader the requests would only time out.
 #[derive(Default)]
 struct SystemStatus {
@@ -27,6 +28,7 @@ struct SystemStatus {
     alerts: Vec<v1::Alert>,
     schedules: v1::ScheduleStatusResponse,
     sites: Vec<v1::SiteVerification>,
+    retained: Option<v1::RetainedSpace>,
 }
 
 pub fn routes() -> Router<App> {
@@ -60,7 +62,8 @@ async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
     }
     let schedules = SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner();
     let sites = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
-    Ok(SystemStatus { cluster, alerts, schedules, sites })
+    let retained = Some(SnapshotsClient::new(page.api()).get_space(v1::GetSpaceRequest {}).await?.into_inner());
+    Ok(SystemStatus { cluster, alerts, schedules, sites, retained })
 }
 
 /// Sums up the alerts.
@@ -130,6 +133,12 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
                 a href="/nodes" { "Cluster " (status.cluster.health_name()) }
             }))
             (ui::stat("Data stored", data, replicas.map_or_else(String::new, |count| format!("in blocks, with {count}"))))
+            @if let Some(space) = &status.retained {
+                (ui::stat("Held by snapshots", format::bytes(space.snapshot_bytes), html! {
+                    (format::bytes(space.base_bytes)) " by backup bases; " (format::bytes(space.freeing_bytes)) " being freed "
+                    (ui::measurement(space, now))
+                }))
+            }
             (ui::stat("Free disk space", format::bytes(free), html! {
                 "of " (format::bytes(capacity)) (nodes::fill(capacity, free))
             }))

@@ -169,7 +169,7 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
     tx.put::<Jobs>(&job.id, &job);
     tx.put::<Sites>(&site.id, &site);
     let open_job = (!over).then_some(job.id);
-    let is_full = job.set != policy.target.set;
+    let is_full = job.set != policy.target.next_set();
     policy::put_target(tx, policy.id, Target { open_job, ..policy.target })?;
     if matches!(job.phase, JobPhase::Failed(_)) {
         // While the failed job still pins the snapshot.

@@ -1,8 +1,8 @@
 //! Backup policies and their sets.
 
 use types::{
-    Copies, JobId, OperationError, Outcome, Policy, PolicyId, PolicySpec, PolicyTarget, Quantity, RecordKind, Revision,
-    SetId, SiteId, Target, TargetId, Timestamp, UseKind,
+    Copies, JobId, OperationError, Outcome, Policy, PolicyId, PolicySpec, PolicyTarget, Quantity, RecordKind,
+    ReleasedBase, Revision, SetId, SiteId, Snapshot, Target, TargetId, Timestamp, UseKind,
 };
 
 use super::{schedule, site};
@@ -84,6 +84,29 @@ pub fn drop_bases(tx: &mut Transaction<'_>, site: SiteId) -> Result<(), Failure>
     Ok(())
 }
 
+/// Makes the idle targets whose base is `snapshot` do without it, and returns their number. The caller must drop that many
+/// references (docs/protocols.md#base-snapshot).
+pub fn give_up_base(tx: &mut Transaction<'_>, snapshot: &Snapshot) -> Result<u32, Failure> {
+    let policies = tx.rows::<Policies>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    let mut count = 0;
+    for (id, policy) in policies {
+        for target in policy.targets {
+            if target.base_snapshot != Some(snapshot.id) || target.open_job.is_some() {
+                continue;
+            }
+            if count > 0 {
+                // Recovered policies can share a snapshot and a site, but must not get the same set.
+                tx.skip_revisions(1)?;
+            }
+            let next_set = SetId(tx.revision().0);
+            let released = Some(ReleasedBase { snapshot: snapshot.id, created: snapshot.created, next_set });
+            put_target(tx, id, Target { base_snapshot: None, released, ..target })?;
+            count += 1;
+        }
+    }
+    Ok(count)
+}
+
 /// Returns the policies that use a site.
 pub fn at_site(rows: &impl Read, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
     rows.rows::<Policies>(KeyRange::all())
@@ -97,7 +120,7 @@ pub fn set_base(tx: &mut Transaction<'_>, id: PolicyId, recovered: &Target, take
     let is_new = policy.target(recovered.site).is_some_and(|target| target.base.is_none() && target.open_job.is_none());
     let Some(snapshot) = recovered.base_snapshot.filter(|_| is_new) else { return Ok(()) };
     snapshot::pin(tx, snapshot)?;
-    put_target(tx, id, Target { open_job: None, ..recovered.clone() })?;
+    put_target(tx, id, Target { open_job: None, released: None, ..recovered.clone() })?;
     schedule::modify(tx, id.into(), |state, _| state.last_success = Some(taken))
 }
 

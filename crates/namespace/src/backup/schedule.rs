@@ -88,7 +88,7 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
         return Ok(());
     }
     let copies = jobs.iter().filter(|job| matches!(job.phase, JobPhase::Succeeded(_))).count();
-    let is_superseded = destinations.all.iter().any(|to| to.target.base_snapshot > Some(job.snapshot));
+    let is_superseded = destinations.all.iter().any(|to| to.target.last_snapshot() > Some(job.snapshot));
     modify(tx, destinations.policy.id.into(), |state, now| {
         if copies >= destinations.policy.spec.required_copies() {
             if jobs.iter().any(Job::is_partial) {

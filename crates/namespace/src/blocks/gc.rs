@@ -221,12 +221,12 @@ impl Transaction<'_> {
         self.delete::<Blocks>(&block);
         // Unreachable: only empty placement groups are deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
-        self.leave_group(block, &group)?;
+        let length = self.leave_group(block, &group)?;
         let freed = FreedReplica { since, block };
         for replica in &group.replicas {
             self.put::<Freed>(
                 &FreedKey { node: replica.node, replica: freed },
-                &FreedRow { pg, revision: self.revision() },
+                &FreedRow { pg, revision: self.revision(), length },
             );
         }
         Ok(())

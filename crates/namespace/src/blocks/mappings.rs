@@ -25,6 +25,10 @@ pub struct Use {
     pub key: Vec<u8>,
     /// The revision that wrote the extent.
     pub birth: Revision,
+    /// The revision that moved it to the history.
+    pub death: Option<Revision>,
+    /// Its offset in the file.
+    pub offset: u64,
     pub mapping: MappingKey,
     pub row: BlockExtentRow,
 }
@@ -44,8 +48,10 @@ pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<
     let ExtentRow::Block(row) = row else { return Ok(None) };
     let (head_key, birth) =
         if family == Extents::HISTORY { split_history_key::<Extents>(&key)? } else { (&key[..], revision) };
-    let mapping = MappingKey::of(decode_key(family, head_key)?, &row);
-    Ok(Some(Use { family, key, birth, mapping, row }))
+    let death = (family == Extents::HISTORY).then_some(revision);
+    let extent: ExtentKey = decode_key(family, head_key)?;
+    let mapping = MappingKey::of(extent, &row);
+    Ok(Some(Use { family, key, birth, death, offset: extent.offset, mapping, row }))
 }
 
 /// Returns the first extent that uses a mapping.

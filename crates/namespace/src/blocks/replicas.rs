@@ -68,15 +68,16 @@ impl Transaction<'_> {
     }
 
     /// Removes a dead block from the index of its placement group, and cancels its repairs.
-    pub fn leave_group(&mut self, block: BlockId, group: &PlacementGroup) -> Result<(), StoreError> {
+    /// Returns the block's length.
+    pub fn leave_group(&mut self, block: BlockId, group: &PlacementGroup) -> Result<u32, StoreError> {
         self.set_missing(group, block, &BTreeSet::new())?;
         let key = GroupBlockKey { pg: group.id, block };
-        let Some(length) = self.row::<GroupBlocks>(&key)? else { return Ok(()) };
+        let Some(length) = self.row::<GroupBlocks>(&key)? else { return Ok(0) };
         self.delete::<GroupBlocks>(&key);
         let mut usage = self.group_usage(group.id)?;
         usage.live.remove(length);
         self.put_group_usage(group.id, &usage);
-        Ok(())
+        Ok(length)
     }
 
     /// Records that a volume has received a block, unless the node's replica is now on another volume.

@@ -31,6 +31,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
     match *operation {
         LeaseOperation::Recall(ref conflict) => tx.recall_leases(conflict)?,
         LeaseOperation::Flush => tx.request_flush()?,
+        LeaseOperation::FlushSessions(ref sessions) => tx.request_flush_of(sessions)?,
         LeaseOperation::Revoke { session, directory, issued } => {
             if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
                 tx.end_epoch(session)?;
@@ -195,6 +196,16 @@ impl Transaction<'_> {
     fn request_flush(&mut self) -> Result<(), StoreError> {
         let mut holders = self.sessions_where(|leases| leases.held.exclusive > 0)?.into_iter();
         holders.try_for_each(|session| self.issue_recall(RecallKey { session, directory: None }, false))
+    }
+
+    fn request_flush_of(&mut self, sessions: &[SessionId]) -> Result<(), StoreError> {
+        self.budget.charge(sessions.len());
+        for &session in sessions {
+            if self.row::<Sessions>(&session)?.is_some_and(|row| row.leases.held.exclusive > 0) {
+                self.issue_recall(RecallKey { session, directory: None }, false)?;
+            }
+        }
+        Ok(())
     }
 
     /// Cancels all reservations of LINs. Their sessions learn of it by the end of their epoch.

@@ -35,9 +35,12 @@ pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> 
     Ok(Outcome::Snapshot(take(tx, name, None)?))
 }
 
-/// Marks a snapshot as deleting, unless a policy, job or session still uses it.
+/// Marks a snapshot as deleting, unless a job or session still uses it. Policies give it up as their base.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
-    let row = existing(tx, id)?;
+    let mut row = existing(tx, id)?;
+    if row.snapshot.pins > 0 {
+        row.snapshot.pins = row.snapshot.pins.saturating_sub(crate::backup::policy::give_up_base(tx, &row.snapshot)?);
+    }
     if row.snapshot.pins > 0 {
         return Err(in_use(row, UseKind::Pinned).into());
     }

@@ -1,6 +1,7 @@
 //! Directory leases and their recalls.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use types::{LeaseConflict, LeaseMode, Lin, Recall, Revision, SessionId};
 
@@ -12,6 +13,7 @@ use crate::schema::rows::{LeaseCounts, RecallRow};
 use crate::schema::tables::{Cooldowns, Leases, Recalls};
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
+use crate::storage::tree;
 
 /// A session's lease on a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +82,28 @@ impl View {
             }
         }
         Ok(leases)
+    }
+
+    /// Returns the sessions that may have buffered changes in `top` or below it. Reads every lease.
+    pub fn writers_below(&self, top: Lin) -> Result<BTreeSet<SessionId>, StoreError> {
+        let mut writers = BTreeSet::new();
+        if self.progress.leases.held.exclusive == 0 {
+            return Ok(writers);
+        }
+        for row in self.rows.rows::<Leases>(KeyRange::all()) {
+            let (directory, lease) = row?;
+            if lease.mode != LeaseMode::Exclusive || lease.holders.iter().all(|holder| writers.contains(holder)) {
+                continue;
+            }
+            let mut above = Some(directory);
+            while let Some(lin) = above.filter(|lin| *lin != top) {
+                above = tree::parent(&*self.rows, ReadPoint::Head, lin)?;
+            }
+            if above.is_some() {
+                writers.extend(lease.holders);
+            }
+        }
+        Ok(writers)
     }
 
     /// Iterates over the outstanding recalls of one session, or of all. A session's flush request comes first.

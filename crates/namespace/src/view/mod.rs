@@ -16,6 +16,7 @@ mod replicas;
 mod rules;
 mod scan;
 mod schedules;
+mod space;
 mod tree;
 mod usage;
 
@@ -28,6 +29,7 @@ pub use registry::SessionState;
 pub use replicas::{Backlog, Repair};
 pub use rules::{MisplacedBlock, PlacementWalk};
 pub use scan::Scan;
+pub use space::{RetainedSpace, SpaceWalk};
 pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
 pub use usage::UsageWalk;
 

@@ -194,13 +194,39 @@ fn backup_advances_head_and_releases_old_base() {
     let base = view.snapshot(second.snapshot).unwrap();
     let name = format!("backup-daily-2-job-{}", second.id);
     assert_eq!((base.state, base.pins, &base.name[..]), (SnapshotState::Live, 1, &name[..]));
-    let pinned = fixture.change(types::Change::DeleteSnapshot { snapshot: second.snapshot });
-    assert!(matches!(pinned, Err(OperationError::InUse { .. })));
     assert!(fixture.view().open_jobs().unwrap().is_empty());
     fixture.check();
     register(&mut fixture, Registration::DeletePolicy { policy }).unwrap();
     assert_eq!(fixture.view().snapshot(second.snapshot).unwrap().state, SnapshotState::Deleting);
     assert!(fixture.view().jobs().next().is_none());
+}
+
+#[test]
+fn deleted_base_makes_the_next_backup_start_a_set_but_not_a_full_one() {
+    let (mut fixture, _, policy) = prepared();
+    let first = back_up(&mut fixture, policy, None);
+    let target = |fixture: &Fixture| fixture.view().policy(policy).unwrap().targets.remove(0);
+    let running = start(&mut fixture, policy).unwrap();
+    for snapshot in [first.snapshot, running.snapshot] {
+        let pinned = fixture.change(types::Change::DeleteSnapshot { snapshot });
+        assert!(matches!(pinned, Err(OperationError::InUse { .. })));
+    }
+    step(&mut fixture, JobOperation::Cancel { job: running.id }).unwrap();
+
+    fixture.drop_snapshot(first.snapshot, 100);
+    fixture.check();
+    assert_eq!(target(&fixture).base, Some(first.epoch));
+    assert_eq!(target(&fixture).last_snapshot(), Some(first.snapshot));
+    let failed = start(&mut fixture, policy).unwrap();
+    step(&mut fixture, JobOperation::Fail { job: failed.id, fence: failed.fence, reason: "test".into() }).unwrap();
+    assert!(!target(&fixture).needs_full);
+
+    let next = back_up(&mut fixture, policy, Some(1));
+    assert_eq!(next.base, None);
+    assert_ne!(next.set, first.set);
+    assert_eq!(target(&fixture).set, next.set);
+    assert_eq!(target(&fixture).released, None);
+    fixture.check();
 }
 
 #[test]

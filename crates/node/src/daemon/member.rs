@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use auth::{Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
-use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
@@ -37,6 +37,7 @@ pub struct Member {
 
     pub state: ReplicatedState,
     pub metadata_space: MetadataSpace,
+    pub space_meter: SpaceMeter,
     /// Caches that the first pool exists; pools are never deleted.
     pub is_formed: AtomicBool,
     /// Admits one `fsck` at a time.

@@ -8,7 +8,7 @@ use cluster::balance::{Backfiller, Balancer};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{RecallWatcher, Revoker};
-use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
+use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
@@ -80,6 +80,9 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     let samples = Arc::clone(&member.state_samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
     runner.spawn("metadata space", member.metadata_space.clone());
+    runner.spawn("space meter", member.space_meter.clone());
+    let releaser = BaseReleaser::new(state.clone(), peers.clone(), survey.clone(), member.space_meter.clone());
+    runner.spawn("base release", releaser);
     let volumes = Arc::clone(&member.volumes);
     runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
 }

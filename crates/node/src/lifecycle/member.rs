@@ -7,7 +7,7 @@ use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
-use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
 use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
@@ -83,6 +83,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
         metadata_space,
+        space_meter: SpaceMeter::new(state.clone()),
         alert_history: notify::History::default(),
         reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
         reads: Arc::new(tiering::Reads::new(

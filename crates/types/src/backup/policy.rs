@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, JobId, Lin, PolicyId, Retention, Revision, ScheduleSpec, SetId, SiteId, SnapshotId};
+use crate::{Epoch, JobId, Lin, PolicyId, Retention, Revision, ScheduleSpec, SetId, SiteId, SnapshotId, Timestamp};
 
 /// A backup policy, and how far it has come at each of its sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Policy {
 
     /// Returns the target with the newest backup; among equals, the preferred one.
     pub fn newest(&self) -> Option<&Target> {
-        self.targets.iter().rev().max_by_key(|target| target.base_snapshot)
+        self.targets.iter().rev().max_by_key(|target| target.last_snapshot())
     }
 }
 
@@ -71,12 +71,36 @@ pub struct Target {
     pub needs_full: bool,
     /// The running job.
     pub open_job: Option<JobId>,
+    /// Replaces `base_snapshot` once that has been deleted. Not sent to clients.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub released: Option<ReleasedBase>,
+}
+
+/// A base snapshot that was deleted to free its space (docs/protocols.md#base-snapshot).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedBase {
+    /// The ID that it had.
+    pub snapshot: SnapshotId,
+    /// When it was taken.
+    pub created: Timestamp,
+    /// The set that the next backup starts, since it cannot tell which files were deleted.
+    pub next_set: SetId,
 }
 
 impl Target {
     /// Returns a target that has no backup yet.
     pub fn new(site: SiteId, set: SetId) -> Self {
         Self { site, set, ..Self::default() }
+    }
+
+    /// Returns the ID of the last backup's snapshot, which may have been released.
+    pub fn last_snapshot(&self) -> Option<SnapshotId> {
+        self.base_snapshot.or(self.released.map(|released| released.snapshot))
+    }
+
+    /// Returns the set of the next backup, unless that is a full one.
+    pub fn next_set(&self) -> SetId {
+        self.released.map_or(self.set, |released| released.next_set)
     }
 }
 

@@ -228,8 +228,8 @@ numbered! {
 numbered! {
     /// The reason why a resource is in use.
     UseKind:
-    /// A policy or a job has pinned it.
-    Pinned = 0, "pinned", "a policy or job has pinned it; delete the policy or wait for the job to finish";
+    /// A running backup has pinned it.
+    Pinned = 0, "pinned", "a running backup needs it; wait for the job to finish or cancel it";
     /// The snapshot has not been marked for deletion.
     Live = 1, "live", "it has not been marked for deletion; delete it first";
     /// A policy backs up to it.

@@ -62,7 +62,8 @@ pub enum Change {
     },
     /// Creates a snapshot. Returns [`crate::Outcome::Snapshot`].
     CreateSnapshot { name: String },
-    /// Marks a snapshot for deletion; rejected while it is pinned. Returns [`crate::Outcome::Done`].
+    /// Marks a snapshot for deletion, even if it is the base of a policy. Rejected while a job or session pins it. Returns
+    /// [`crate::Outcome::Done`].
     DeleteSnapshot { snapshot: SnapshotId },
     /// Drops a batch of rows of a deleted snapshot. Returns [`crate::Outcome::Remaining`], which is 0 once the snapshot
     /// is gone.

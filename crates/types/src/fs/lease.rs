@@ -107,4 +107,6 @@ pub enum LeaseOperation {
     },
     /// Deletes the cooldowns of these directories, if they are over.
     EndCooldowns(Vec<Lin>),
+    /// Like [`Self::Flush`], for these sessions only.
+    FlushSessions(Vec<SessionId>),
 }

@@ -187,7 +187,7 @@ impl Coordinator {
             let lins_in_set = totals.lins_in_set(at_base);
             // The last backup may have gone to another of the policy's sites.
             let all = view.policy(job.policy)?;
-            let newest = all.newest().filter(|last| last.base_snapshot < Some(job.snapshot));
+            let newest = all.newest().filter(|last| last.last_snapshot() < Some(job.snapshot));
             let last = newest.and_then(|last| all.at(last.site));
             check_size(&job, last.as_ref().unwrap_or(&policy), lins_in_set, &options)?;
             dispatcher.complete_plan(totals, lins_in_set);

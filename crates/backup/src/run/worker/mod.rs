@@ -86,7 +86,7 @@ impl Worker {
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
-        let is_full = job.set != policy.target.set;
+        let is_full = job.set != policy.target.next_set();
         let deduplicator = (site_record.state.head.is_some()
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
         .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys).into());

@@ -14,7 +14,9 @@ const SNAPSHOTS_PER_PAGE: usize = 50;
 
 pub async fn list(page: Page) -> PageResult {
     let before = number(&page, "before")?;
-    let mut snapshots = page.client().await?.snapshots().await?;
+    let client = page.client().await?;
+    let mut snapshots = client.snapshots().await?;
+    let space = client.retained_space().await?;
     snapshots.retain(|snapshot| before.is_none_or(|before| snapshot.id.0 < before));
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.id));
     let has_more = snapshots.len() > SNAPSHOTS_PER_PAGE;
@@ -28,12 +30,13 @@ pub async fn list(page: Page) -> PageResult {
             }
         }
     };
-    let rows = html! { @for snapshot in &snapshots { (row(&page, snapshot)) } };
+    let rows = html! { @for snapshot in &snapshots { (row(&page, snapshot, &space)) } };
     let body = html! {
         @if snapshots.is_empty() {
             (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
         } @else {
-            (ui::table(&["Name", "Created", "State", ""], rows))
+            (ui::table(&["Name", "Created", "State", "#Deleting frees", ""], rows))
+            (ui::measurement(&space, page.now()))
         }
         nav.pager aria-label="Pages" {
             @if before.is_some() { a.button href="/snapshots" { "Newest" } }
@@ -45,7 +48,8 @@ pub async fn list(page: Page) -> PageResult {
     Ok(page.render_with("Snapshots", form, body))
 }
 
-fn row(page: &Page, snapshot: &Snapshot) -> Markup {
+fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Markup {
+    let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
     let is_live = snapshot.state == SnapshotState::Live;
     let root = Location { source: Source::Snapshot(snapshot.id), path: types::RelativePath::root() };
     let name = web::name::display(snapshot.name.as_bytes());
@@ -65,6 +69,7 @@ fn row(page: &Page, snapshot: &Snapshot) -> Markup {
                     (ui::badge(Tone::Good, "ok"))
                 }
             }
+            td.num { (web::format::bytes(exclusive_bytes)) }
             td { div.actions {
                 @if is_live && page.may("Namespace/Lookup") { a.button href=(root.url("/files")) { "Browse" } }
                 @if snapshot.is_visible() && snapshot.pins == 0 && page.may("Snapshots/Delete") {

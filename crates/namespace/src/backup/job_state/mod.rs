@@ -75,7 +75,8 @@ pub fn snapshot_name(id: JobId, policy: &str, site: &Site) -> String {
 
 /// Starts a job on a newly taken snapshot: assigns an epoch and a fencing token, and pins the snapshot and the base.
 ///
-/// A full backup starts a new set. It writes no tombstones, so in the old set it would resurrect deleted files.
+/// A full backup starts a new set. It writes no tombstones, so in the old set it would resurrect deleted files. The same
+/// holds for a backup whose base snapshot was released.
 pub fn start(
     id: JobId,
     coordinator: NodeId,
@@ -93,14 +94,14 @@ pub fn start(
         policy: policy.id,
         site: site.id,
         // Set ids are revisions; a job id could collide with the set of another policy.
-        set: if full { SetId(snapshot.revision.0) } else { policy.target.set },
+        set: if full { SetId(snapshot.revision.0) } else { policy.target.next_set() },
         definition: policy.spec.definition.clone(),
         epoch: site.state.epoch,
         fence: site.state.fence,
         takeovers: 0,
         coordinator,
         snapshot: snapshot.id,
-        base: policy.target.base.filter(|_| !full),
+        base: policy.target.base.filter(|_| !full && policy.target.released.is_none()),
         base_snapshot: policy.target.base_snapshot.filter(|_| !full),
         shrinkage,
         phase: JobPhase::Packing,
@@ -207,6 +208,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.target.needs_full = false;
     policy.target.base = Some(job.epoch);
     policy.target.base_snapshot = Some(job.snapshot);
+    policy.target.released = None;
     policy.target.base_definition = Some(job.definition.clone());
     policy.target.base_lins = job.totals.lins_in_set;
     policy.target.base_unreadable = std::mem::take(&mut job.totals.unreadable);
@@ -223,7 +225,8 @@ fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
     let job = &mut records.job;
     let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];
     snapshots.extend(job.base_snapshot.map(SnapshotStep::Unpin));
-    records.policy.target.needs_full = matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.target.set;
+    records.policy.target.needs_full =
+        matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.target.next_set();
     job.totals.unreadable.clear();
     job.phase = phase;
     job.finished = Some(now);

@@ -33,6 +33,7 @@ fn policy() -> PolicyTarget {
             base_lins: 70,
             base_unreadable: Vec::new(),
             needs_full: false,
+            released: None,
         },
     }
 }

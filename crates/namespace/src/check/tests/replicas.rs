@@ -22,7 +22,7 @@ fn detects_invalid_freed_and_missing_replicas() {
     fixture.assert_detects(both, Family::Freed, "freed replica is also queued for repair");
     fixture.assert_detects(both, Family::UnderReplicated, "missing replica belongs to a dead block");
     let used = FreedKey { node, replica: FreedReplica { block: fixture.block(1), ..freed.replica } };
-    let row = FreedRow { pg, revision: Revision(1) };
+    let row = FreedRow { pg, revision: Revision(1), length: 1 };
     fixture.assert_detects(
         |rows| rows.put::<Freed>(&used, &row),
         Family::Freed,

@@ -336,6 +336,8 @@ pub struct FreedRow {
     pub pg: PgId,
     /// The revision at which the block died.
     pub revision: Revision,
+    /// Uncompressed length of the block.
+    pub length: u32,
 }
 
 /// The size of a node's repair queue.

@@ -52,7 +52,8 @@ impl History {
     fn lease_operation(&self, session: SessionId) -> LeaseOperation {
         let recall = self.one_of(self.model.leases.recalls.iter().collect());
         match (self.below(8), recall) {
-            (0, _) => LeaseOperation::Flush,
+            (0, None) => LeaseOperation::Flush,
+            (0, Some(_)) => LeaseOperation::FlushSessions(vec![session]),
             (1, _) => LeaseOperation::Reset { session, epoch: self.below(self.model.leases.log(session).epoch + 1) },
             (2, _) => LeaseOperation::EndCooldowns(vec![self.directory(), self.directory()]),
             (3 | 4, Some((&(session, directory), (issued, _)))) => {

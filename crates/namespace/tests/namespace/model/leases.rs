@@ -69,8 +69,11 @@ impl Model {
         let now = self.time.now();
         match *operation {
             LeaseOperation::Recall(ref conflict) => self.recall(conflict),
-            LeaseOperation::Flush => {
+            LeaseOperation::Flush | LeaseOperation::FlushSessions(_) => {
                 for ((_, session), _) in self.leases.held.iter().filter(|(_, mode)| **mode == LeaseMode::Exclusive) {
+                    if matches!(operation, LeaseOperation::FlushSessions(named) if !named.contains(session)) {
+                        continue;
+                    }
                     self.leases.recalls.entry((*session, None)).or_insert((self.revision, false));
                 }
             }

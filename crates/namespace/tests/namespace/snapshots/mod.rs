@@ -2,3 +2,4 @@
 
 mod diffs;
 mod lifecycle;
+mod space;

@@ -95,6 +95,9 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast fs ln /report /archive", "holdfast fs ln -s photos/2026 /latest"]))]
     Ln(link::Arguments),
     /// Show file system capacity and usage
+    ///
+    /// USED is the size of the live files. SNAPSHOTS is the data that only snapshots hold, and BACKUP BASES the part of it
+    /// that only the base snapshots of policies hold, which give way when space is low. FREEING returns by itself.
     #[command(after_help = examples(&["holdfast fs df", "holdfast fs df /photos"]))]
     Df(df::Arguments),
     /// Show the size of each entry of a directory, with everything below it

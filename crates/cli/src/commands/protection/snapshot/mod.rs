@@ -6,12 +6,15 @@ pub mod rollback;
 mod schedule;
 
 use clap::Subcommand;
+use client::{Client, ClientError};
 use serde_json::{Value, json};
 use types::{Snapshot, SnapshotState};
+use wire::v1::RetainedSpace;
 
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
 use crate::ui::text;
 
 /// Snapshot commands.
@@ -30,7 +33,7 @@ pub enum Command {
         "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24",
     ]))]
     Schedule(schedule::Command),
-    /// List snapshots
+    /// List snapshots, each with the space that deleting it would free
     #[command(after_help = examples(&["holdfast snapshot list"]))]
     List,
     /// Show a snapshot
@@ -63,6 +66,8 @@ pub enum Command {
     ]))]
     Rollback(rollback::Arguments),
     /// Delete a snapshot; its space is reclaimed in the background
+    ///
+    /// If it is the base snapshot of a policy, the next backup examines every file, but uploads only what has changed.
     #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
     Delete {
         /// Snapshot name
@@ -85,11 +90,16 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Schedule(command) => schedule::run(command, &client, &mut invocation.output).await,
         Command::List => {
-            let rows: Vec<_> =
-                client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();
-            invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
+            let snapshots = client.snapshots().await?;
+            let space = retained_space(&client, &invocation.output).await?;
+            let rows: Vec<_> = snapshots.iter().map(|snapshot| row(snapshot, &space)).collect();
+            invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS", "EXCLUSIVE"], &rows)
         }
-        Command::Show { name } => invocation.output.record(&value(&client.get_snapshot(&name).await?)),
+        Command::Show { name } => {
+            let snapshot = client.get_snapshot(&name).await?;
+            let space = retained_space(&client, &invocation.output).await?;
+            invocation.output.record(&row(&snapshot, &space).1)
+        }
         Command::Diff { from, to } => {
             let from = client.get_snapshot(&from).await?;
             let to = client.get_snapshot(&to).await?;
@@ -108,14 +118,33 @@ const fn state(state: SnapshotState) -> &'static str {
     }
 }
 
-fn cells(snapshot: &Snapshot) -> Vec<String> {
-    vec![
+/// Returns the space that no live file uses, with a warning if the figures are not current.
+pub async fn retained_space(client: &Client, output: &Output) -> Result<RetainedSpace, ClientError> {
+    let space = client.retained_space().await?;
+    let caveat = match text::time_of(space.measure_time) {
+        Some(time) => Some(format!("as of {}", text::time(time))),
+        None => space.truncated.then(|| "lower bounds".to_owned()),
+    };
+    if let Some(caveat) = caveat {
+        warn(
+            output.format(),
+            &format!("the sizes of snapshots are {caveat}; they are being measured in the background"),
+        );
+    }
+    Ok(space)
+}
+
+fn row(snapshot: &Snapshot, space: &RetainedSpace) -> (Vec<String>, Value) {
+    let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
+    let cells = vec![
         snapshot.name.clone(),
         text::time(snapshot.created),
         snapshot.revision.to_string(),
         state(snapshot.state).to_owned(),
         snapshot.pins.to_string(),
-    ]
+        text::bytes(exclusive_bytes),
+    ];
+    (cells, text::merged(value(snapshot), json!({ "exclusive_bytes": exclusive_bytes })))
 }
 
 fn value(snapshot: &Snapshot) -> Value {

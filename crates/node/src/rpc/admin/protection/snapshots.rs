@@ -53,6 +53,10 @@ impl Snapshots for AdminService {
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token }))
     }
 
+    async fn get_space(&self, _: Request<v1::GetSpaceRequest>) -> RpcResult<v1::RetainedSpace> {
+        Ok(Response::new(self.daemon.member()?.space_meter.report().await?))
+    }
+
     async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> RpcResult<v1::DeleteSnapshotResponse> {
         let principal = principal(&request)?;
         let change = Change::DeleteSnapshot { snapshot: SnapshotId(request.into_inner().snapshot) };

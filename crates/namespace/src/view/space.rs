@@ -1,0 +1,245 @@
+//! The space that no live file uses: what snapshots hold, and what is being freed.
+//!
+//! Apply keeps no counters for this, because an extent cannot tell whether it is the last use of its block. A walk reads
+//! the dead extents and the deletion queues instead, so its cost does not depend on the number of live files. A block counts
+//! at its first use, which needs no memory of the blocks seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{PgId, Revision, SnapshotId, SnapshotState};
+
+use super::View;
+use crate::blocks::location::location_of;
+use crate::blocks::mappings::{Use, decoded, uses};
+use crate::error::StoreError;
+use crate::fs::truncate::Truncations;
+use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::rows::FreedRow;
+use crate::schema::tables::{Deadlist, Extents, Freed, Orphans, Pgs, References, Table as _, Versioned as _};
+use crate::storage::database::Rows as _;
+use crate::storage::read::{Read as _, decode_row};
+
+/// The seeks that judge one extent cost about as much as reading this many rows.
+const ROWS_PER_EXTENT: usize = 10;
+
+/// Blocks with local replicas that no live file uses, in bytes before compression and replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RetainedSpace {
+    /// Held by at least one live snapshot.
+    pub snapshot_bytes: u64,
+    /// The part of that which only the base snapshots of policies hold.
+    pub base_bytes: u64,
+    /// Held by nothing.
+    pub freeing_bytes: u64,
+    /// What each snapshot holds alone.
+    pub exclusive_bytes: BTreeMap<SnapshotId, u64>,
+    /// The part of `base_bytes` that each base snapshot holds, alone or with other bases.
+    pub bytes_by_base: BTreeMap<SnapshotId, u64>,
+}
+
+/// A measurement in steps. It is exact if the state does not change between them.
+#[derive(Clone, Debug, Default)]
+pub struct SpaceWalk {
+    stage: Stage,
+    /// The first key that the stage has not read.
+    from: Vec<u8>,
+    /// The sums so far.
+    pub space: RetainedSpace,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    History,
+    Orphans,
+    Freed,
+    Finished,
+}
+
+impl SpaceWalk {
+    /// Returns whether the sums are complete.
+    pub fn is_finished(&self) -> bool {
+        self.stage == Stage::Finished
+    }
+
+    /// Returns the unread part of a range.
+    fn rest(&self, range: KeyRange) -> KeyRange {
+        KeyRange { start: range.start.max(self.from.clone()), end: range.end }
+    }
+}
+
+/// One step of a walk.
+struct Step<'a> {
+    view: &'a View,
+    walk: &'a mut SpaceWalk,
+    /// The live snapshots, oldest first.
+    snapshots: Vec<SnapshotId>,
+    bases: BTreeSet<SnapshotId>,
+    rows_left: usize,
+}
+
+impl View {
+    /// Advances a walk by about `rows` rows.
+    pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<(), StoreError> {
+        let snapshots = self.live_snapshot_ids()?;
+        let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows };
+        while step.rows_left > 0 {
+            let next = match step.walk.stage {
+                Stage::History => step.count_history().map(|()| Stage::Orphans)?,
+                Stage::Orphans => step.count_orphans().map(|()| Stage::Freed)?,
+                Stage::Freed => step.count_freed().map(|()| Stage::Finished)?,
+                Stage::Finished => break,
+            };
+            if step.rows_left > 0 {
+                step.walk.stage = next;
+                step.walk.from.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the base snapshots of all policies.
+    pub fn base_snapshots(&self) -> Result<BTreeSet<SnapshotId>, StoreError> {
+        let targets = self.policies()?.into_iter().flat_map(|policy| policy.targets);
+        Ok(targets.filter_map(|target| target.base_snapshot).collect())
+    }
+
+    /// Counts the rows that only `base` and older base snapshots hold, among the first `limit` on its deadlist.
+    pub fn rows_held_by_base(&self, base: SnapshotId, limit: usize) -> Result<usize, StoreError> {
+        let bases = self.base_snapshots()?;
+        let older = self.live_snapshot_ids()?.into_iter().rfind(|id| *id < base && !bases.contains(id));
+        let mut count = 0;
+        for row in self.rows.rows::<Deadlist>(KeyRange::prefix(base.encode())).take(limit) {
+            let (dead, _) = row?;
+            count += usize::from(older.is_none_or(|older| dead.birth.0 > older.0));
+        }
+        Ok(count)
+    }
+
+    fn live_snapshot_ids(&self) -> Result<Vec<SnapshotId>, StoreError> {
+        let live = self.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live);
+        Ok(live.map(|snapshot| snapshot.id).collect())
+    }
+}
+
+impl Step<'_> {
+    const fn charge(&mut self, rows: usize) {
+        self.rows_left = self.rows_left.saturating_sub(rows);
+    }
+
+    fn count_history(&mut self) -> Result<(), StoreError> {
+        self.count_extents(Extents::HISTORY, KeyRange::all())
+    }
+
+    /// Counts the extents that truncations of large files have left in the head.
+    fn count_orphans(&mut self) -> Result<(), StoreError> {
+        let view = self.view;
+        if view.progress.orphans == 0 {
+            return Ok(());
+        }
+        for row in view.rows.rows::<Orphans>(KeyRange::all()) {
+            self.count_extents(Extents::FAMILY, KeyRange::prefix(row?.0.content.encode()))?;
+            if self.rows_left == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_extents(&mut self, family: crate::Family, range: KeyRange) -> Result<(), StoreError> {
+        let range = self.walk.rest(range);
+        if range.is_empty() {
+            return Ok(());
+        }
+        let view = self.view;
+        for pair in view.rows.scan(family, range) {
+            let pair = pair?;
+            self.walk.from = next_key(&pair.0);
+            self.charge(ROWS_PER_EXTENT);
+            if let Some(extent) = decoded(family, Ok(pair))?
+                && let Some(holders) = self.holders(&extent)?
+                && location_of(&*view.rows, extent.row.block)?.is_some_and(|location| location.pg().is_some())
+            {
+                self.add(extent.row.block_length.into(), &holders);
+            }
+            if self.rows_left == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns snapshots that see the block of `extent`: all of them, or enough to show that there are several and that one is
+    /// not a base. Returns `None` if a live file uses the block, or if `extent` is not its first use.
+    fn holders(&mut self, extent: &Use) -> Result<Option<BTreeSet<SnapshotId>>, StoreError> {
+        let rows = &*self.view.rows;
+        let references = rows.rows::<References>(KeyRange::prefix(extent.row.block.encode()));
+        let mut references = references.map(|row| row.map(|(mapping, _)| mapping)).peekable();
+        let sole = references.peek().is_none().then_some(Ok(extent.mapping));
+        let mut holders = None;
+        for mapping in references.chain(sole) {
+            let mapping = mapping?;
+            for found in uses(rows, mapping.range(extent.row.block_length)) {
+                let found = found?;
+                self.charge(1);
+                if found.mapping != mapping {
+                    continue;
+                }
+                if holders.is_none() && found != *extent {
+                    return Ok(None);
+                }
+                let Some(death) = self.death(&found)? else { return Ok(None) };
+                let first = self.snapshots.partition_point(|id| id.0 < found.birth.0);
+                let seeing = self.snapshots.iter().skip(first).take_while(|id| id.0 < death.0);
+                holders.get_or_insert_with(BTreeSet::new).extend(seeing.take(self.bases.len() + 2).copied());
+            }
+        }
+        Ok(holders)
+    }
+
+    fn death(&self, extent: &Use) -> Result<Option<Revision>, StoreError> {
+        if extent.death.is_some() || self.view.progress.orphans == 0 {
+            return Ok(extent.death);
+        }
+        Ok(Truncations::of(&*self.view.rows, extent.mapping.content)?.death(extent.offset, extent.birth))
+    }
+
+    fn add(&mut self, bytes: u64, holders: &BTreeSet<SnapshotId>) {
+        let space = &mut self.walk.space;
+        let Some(&first) = holders.first() else {
+            space.freeing_bytes += bytes;
+            return;
+        };
+        space.snapshot_bytes += bytes;
+        if holders.len() == 1 {
+            *space.exclusive_bytes.entry(first).or_default() += bytes;
+        }
+        if holders.is_subset(&self.bases) {
+            space.base_bytes += bytes;
+            for &base in holders {
+                *space.bytes_by_base.entry(base).or_default() += bytes;
+            }
+        }
+    }
+
+    /// Counts each queued replica as its share of the block.
+    fn count_freed(&mut self) -> Result<(), StoreError> {
+        let rows = &*self.view.rows;
+        let mut groups = BTreeMap::<PgId, u64>::new();
+        for pair in rows.scan(Freed::FAMILY, self.walk.rest(KeyRange::all())) {
+            let (key, value) = pair?;
+            let freed: FreedRow = decode_row(Freed::FAMILY, &key, &value)?;
+            *groups.entry(freed.pg).or_default() += u64::from(freed.length);
+            self.walk.from = next_key(&key);
+            self.charge(1);
+            if self.rows_left == 0 {
+                break;
+            }
+        }
+        for (pg, bytes) in groups {
+            let replicas = rows.row::<Pgs>(&pg)?.map_or(0, |group| group.replicas.len());
+            self.walk.space.freeing_bytes += bytes / replicas.max(1) as u64;
+        }
+        Ok(())
+    }
+}
