@@ -21,6 +21,7 @@ const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
 const GRANT_PREFIX: &str = "grant-";
 const READ_KEY_PREFIX: &str = "read-key-";
+const SERVER_PREFIX: &str = "server-";
 const REPOSITORY_PREFIX: &str = "repository-";
 const REPOSITORY_SUFFIX: &str = ".keys";
 /// Versioned prefix of hex-encoded secret files.
@@ -141,6 +142,17 @@ impl Keystore {
             return Ok(None);
         };
         Ok(Some(Credentials { chain_pem: chain.expose().to_owned(), key_pem }))
+    }
+
+    /// Stores the credentials with which this node serves the clients of a former cluster.
+    pub fn put_server(&self, cluster: ClusterId, credentials: &Credentials) -> Result<(), KeystoreError> {
+        self.put(&format!("{SERVER_PREFIX}{cluster}"), credentials.to_pem().expose().as_bytes())
+    }
+
+    /// Reads the credentials with which this node serves the clients of a former cluster.
+    pub fn server(&self, cluster: ClusterId) -> Result<Option<Credentials>, KeystoreError> {
+        let Some(pem) = self.text(&format!("{SERVER_PREFIX}{cluster}"))? else { return Ok(None) };
+        Ok(Some(Credentials::from_pem(pem.expose())?.0))
     }
 
     /// Stores the seed of the FastCDC gear table.

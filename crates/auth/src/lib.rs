@@ -31,10 +31,10 @@ pub use join::{
 pub use keystore::{Keystore, KeystoreError, RepositoryKeys};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NodeKey, PkiError,
-    Principal, Role, cluster_name, is_expiring, node_name,
+    Principal, Role, USER_CERTIFICATE_LIFETIME, cluster_name, is_expiring, node_name,
 };
 pub use secret::{Secret, SecretText};
-pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, PeerCertificate, TlsConnection};
+pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, FormerClusters, PeerCertificate, TlsConnection};
 
 /// Names and versions of the persistent formats, for `--version`.
 pub const FORMATS: [(&str, u32); 3] = [

@@ -1,22 +1,78 @@
 //! The cluster configuration saved with each backup (docs/protocols.md#table-rebuild), from which a cluster is
-//! recovered. It contains no secrets.
+//! recovered. Nodes can read it, except for its secrets, which are encrypted to the data key.
 //!
-//! Quotas that exceed the size limit are omitted and counted.
+//! Records and quotas that exceed their size limits are omitted and counted.
 
+use std::collections::BTreeMap;
+
+use control::secrets::{NotificationSecret, SharedSecret};
 use namespace::{Failure, View};
+use repo::{PrivateKey, Repository, SealedSecrets, WriterKeys};
+use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Account, Export, Job, Limits, Policy, Quota, Record as _, Revision, SnapshotSchedule, Target};
+use serde_json::Value;
+use types::{
+    Account, ClusterId, Export, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota, Record as _,
+    RecoverySettings, RepositoryId, Revision, SnapshotSchedule, Target, User,
+};
 
+use crate::BackupContext;
 use crate::sites::Verification;
 
 const VERSION: u32 = 4;
-/// The kinds of replicated records that are meaningful in another cluster. Users are not: their certificates come from
-/// this cluster's authority.
-const RECORD_KINDS: [&str; 4] = [BILLING_SETTINGS, Export::KIND, Verification::KIND, TIERING_PIN];
-/// The kind of the settings of the `billing` crate, which is above this one.
-const BILLING_SETTINGS: &str = "billing settings";
-/// The kind of the pins of the `tiering` crate, which is above this one too.
-const TIERING_PIN: &str = "tiering pin";
+/// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
+pub const BILLING_SETTINGS: &str = "billing settings";
+/// The kind of the records of notifications.
+pub const NOTIFICATION: &str = "notification";
+
+/// What a recovery does with the records of a kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recovery {
+    /// They are saved in [`Configuration::records`], so their JSON is part of the repository format.
+    Copied,
+    /// They refer to nodes, pools or secrets, and are created anew from other fields of the configuration.
+    Rebuilt,
+    /// They describe the lost cluster's nodes or work in progress.
+    Dropped,
+}
+
+/// Every kind of replicated record; a test fails if one is missing. The earlier ones are saved if not all fit.
+const RECORD_KINDS: &[(&str, Recovery)] = &[
+    (User::KIND, Recovery::Copied),
+    (Export::KIND, Recovery::Copied),
+    (RecoverySettings::KIND, Recovery::Copied),
+    (NOTIFICATION, Recovery::Copied),
+    (NotificationSecret::KIND, Recovery::Copied),
+    (Verification::KIND, Recovery::Copied),
+    ("tiering pin", Recovery::Copied),
+    (BILLING_SETTINGS, Recovery::Copied),
+    ("billing prices", Recovery::Copied),
+    ("billing meter", Recovery::Copied),
+    ("billing credit", Recovery::Copied),
+    ("share link", Recovery::Copied),
+    ("billing month", Recovery::Copied),
+    ("share figures", Recovery::Copied),
+    (Labels::KIND, Recovery::Rebuilt),
+    (PlacementRule::KIND, Recovery::Rebuilt),
+    ("former cluster", Recovery::Rebuilt),
+    ("balance", Recovery::Dropped),
+    ("import lock", Recovery::Dropped),
+    ("job", Recovery::Dropped),
+    ("job report", Recovery::Dropped),
+    ("journal", Recovery::Dropped),
+    ("node state", Recovery::Dropped),
+    ("open job", Recovery::Dropped),
+    ("placement check", Recovery::Dropped),
+    ("read key", Recovery::Dropped),
+    ("reset of last accesses", Recovery::Dropped),
+    ("restore job", Recovery::Dropped),
+    ("round trips", Recovery::Dropped),
+    ("tiering status", Recovery::Dropped),
+    ("unfenced site", Recovery::Dropped),
+];
+
+/// Bytes available for records, out of the 64 MiB limit for a configuration object.
+const RECORDS_LENGTH_MAX: usize = 24 << 20;
 /// Bytes available for quotas, out of the 64 MiB limit for a configuration object.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// Maximum encoded size of a quota, excluding its path.
@@ -45,6 +101,29 @@ pub struct Configuration {
     pub quotas: Vec<SavedQuota>,
     /// Number of quotas omitted.
     pub quotas_left_out: u64,
+    /// Number of records omitted, by kind.
+    #[serde(default)]
+    pub records_left_out: BTreeMap<String, u64>,
+    /// The labels of the nodes, by node name.
+    #[serde(default)]
+    pub labels: BTreeMap<String, Labels>,
+    /// All pools.
+    #[serde(default)]
+    pub pools: Vec<SavedPool>,
+    /// The cluster that issued the users' certificates. Releases that saved no users omit it.
+    #[serde(default)]
+    pub cluster: Option<ClusterId>,
+    #[serde(default)]
+    secrets: Option<SealedSecrets>,
+}
+
+/// A pool, and the placement rules that name it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedPool {
+    /// Its settings.
+    pub pool: Pool,
+    /// The directories that have these rules.
+    pub directories: Vec<Lin>,
 }
 
 /// A replicated record.
@@ -54,8 +133,33 @@ pub struct SavedRecord {
     pub kind: String,
     /// The record's name.
     pub name: String,
-    /// Its contents.
-    pub value: serde_json::Value,
+    /// Its document, or a string that holds it.
+    value: Value,
+}
+
+impl SavedRecord {
+    fn new(kind: &str, name: String, json: &[u8]) -> Option<Self> {
+        let parsed = serde_json::from_slice(json).ok()?;
+        let value = if needs_quoting(&parsed) { str::from_utf8(json).ok()?.into() } else { parsed };
+        Some(Self { kind: kind.to_owned(), name, value })
+    }
+
+    /// Returns its JSON document.
+    pub fn json(&self) -> String {
+        self.value.as_str().map_or_else(|| self.value.to_string(), str::to_owned)
+    }
+}
+
+/// Returns whether a parsed document looks like a quoted one, or may have been rounded, as the 128-bit numbers of invoices are.
+fn needs_quoting(document: &Value) -> bool {
+    fn has_float(value: &Value) -> bool {
+        match value {
+            Value::Array(items) => items.iter().any(has_float),
+            Value::Object(fields) => fields.values().any(has_float),
+            other => other.is_f64(),
+        }
+    }
+    document.is_string() || has_float(document)
 }
 
 /// A quota without its usage.
@@ -70,9 +174,49 @@ pub struct SavedQuota {
 }
 
 impl Configuration {
-    /// Reads the configuration from the replicated state, for the commit of `job`.
-    pub(crate) fn of(view: &View, job: &Job) -> Result<Self, Failure> {
+    /// Returns the configuration for the commit of `job` to a repository.
+    pub(crate) async fn collect(
+        context: &BackupContext,
+        job: Job,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+    ) -> Result<Self, control::StateError> {
+        let read = move |view: View| Ok::<_, Failure>((Self::of(&view, &job)?, SharedSecret::configured(&view)?));
+        let (configuration, names) = context.state.read(read).await?;
+        let mut secrets = BTreeMap::new();
+        for name in names.into_iter().chain([SharedSecret::Server(context.cluster)]) {
+            match context.peers.secret(name).await.and_then(|bytes| String::from_utf8(bytes).ok()) {
+                Some(text) => drop(secrets.insert(name.to_string(), text)),
+                // The files matter more.
+                None => tracing::warn!(%name, "the backup lacks a secret that no online node has"),
+            }
+        }
+        let plain = serde_json::to_vec(&secrets).expect("strings are representable in JSON");
+        let secrets = SealedSecrets::seal(repository, keys, &plain, &context.seed);
+        Ok(Self { cluster: Some(context.cluster), secrets, ..configuration })
+    }
+
+    /// Returns those secrets that can be decrypted and that this release knows.
+    pub fn secrets(&self, repository: RepositoryId, private: &PrivateKey) -> BTreeMap<SharedSecret, String> {
+        let plain = self.secrets.as_ref().and_then(|sealed| sealed.open(repository, private));
+        let secrets = plain.and_then(|plain| serde_json::from_slice::<BTreeMap<String, String>>(&plain).ok());
+        secrets.into_iter().flatten().filter_map(|(name, text)| Some((name.parse().ok()?, text))).collect()
+    }
+
+    /// Returns a saved configuration with its secrets encrypted for another repository, or `None` if it has none that
+    /// `from` can decrypt.
+    pub(crate) fn reseal<F, T>(json: &[u8], from: &Repository<F>, to: &Repository<T>, seed: &Seed) -> Option<Vec<u8>> {
+        // Not parsed as `Self`, which would drop the fields of a later release.
+        let mut fields: Value = serde_json::from_slice(json).ok()?;
+        let field = fields.get_mut("secrets")?;
+        let plain = SealedSecrets::deserialize(&*field).ok()?.open(from.id(), from.private_key()?)?;
+        *field = serde_json::to_value(SealedSecrets::seal(to.id(), to.keys(), &plain, seed)).ok()?;
+        serde_json::to_vec(&fields).ok()
+    }
+
+    fn of(view: &View, job: &Job) -> Result<Self, Failure> {
         let (quotas, quotas_left_out) = quotas(view)?;
+        let (records, records_left_out) = records(view)?;
         let mut policies = view.policies()?;
         let policy = policies.iter_mut().find(|policy| policy.id == job.policy);
         if let Some(target) = policy.and_then(|policy| policy.target_mut(job.site)) {
@@ -89,9 +233,14 @@ impl Configuration {
             sites: view.sites()?,
             policies,
             snapshot_schedules: view.snapshot_schedules()?,
-            records: records(view)?,
+            records,
             quotas,
             quotas_left_out,
+            records_left_out,
+            labels: labels(view)?,
+            pools: pools(view)?,
+            cluster: None,
+            secrets: None,
         })
     }
 }
@@ -151,15 +300,43 @@ mod saved_policies {
     }
 }
 
-fn records(view: &View) -> Result<Vec<SavedRecord>, Failure> {
+/// Returns the records that fit, and the number of the others by kind.
+fn records(view: &View) -> Result<(Vec<SavedRecord>, BTreeMap<String, u64>), Failure> {
     let mut records = Vec::new();
-    for kind in RECORD_KINDS {
-        records.extend(view.raw_records(kind, "")?.into_iter().filter_map(|record| {
-            let value = serde_json::from_slice(&record.value).ok()?;
-            Some(SavedRecord { kind: kind.to_owned(), name: record.name, value })
-        }));
+    let mut left_out = BTreeMap::new();
+    let mut available = RECORDS_LENGTH_MAX;
+    for &(kind, _) in RECORD_KINDS.iter().filter(|(_, recovery)| *recovery == Recovery::Copied) {
+        for record in view.raw_records(kind, "") {
+            let record = record?;
+            let saved = SavedRecord::new(kind, record.name, &record.value);
+            let length = serde_json::to_vec(&saved).map_or(usize::MAX, |json| json.len());
+            match saved {
+                Some(saved) if length <= available => {
+                    available -= length;
+                    records.push(saved);
+                }
+                _ => *left_out.entry(kind.to_owned()).or_default() += 1,
+            }
+        }
     }
-    Ok(records)
+    Ok((records, left_out))
+}
+
+fn labels(view: &View) -> Result<BTreeMap<String, Labels>, Failure> {
+    let mut labels = BTreeMap::new();
+    for node in view.nodes()? {
+        labels.extend(view.record::<Labels>(&node.id.to_string())?.map(|stored| (node.name, stored.value)));
+    }
+    Ok(labels)
+}
+
+fn pools(view: &View) -> Result<Vec<SavedPool>, Failure> {
+    let rules = view.records::<PlacementRule>()?;
+    let with_rules = |pool: Pool| {
+        let own = rules.iter().filter(|rule| rule.value.pool == pool.id);
+        SavedPool { directories: own.filter_map(|rule| rule.name.parse().ok()).collect(), pool }
+    };
+    Ok(view.pools()?.into_iter().map(with_rules).collect())
 }
 
 /// Returns the quotas that fit, and the number of the others.
@@ -202,6 +379,28 @@ mod tests {
     use types::{Epoch, SiteId};
 
     use super::*;
+
+    /// Returns the kinds that the source files below a directory give their records, outside unit tests.
+    fn declared_kinds(path: &std::path::Path) -> Vec<String> {
+        if let Ok(entries) = path.read_dir() {
+            return entries.flat_map(|entry| declared_kinds(&entry.unwrap().path())).collect();
+        }
+        let source = std::fs::read_to_string(path).unwrap_or_default();
+        let declarations = source.split("Record for ").skip(1).filter_map(|rest| rest.lines().nth(1));
+        let kinds = declarations.filter_map(|line| line.strip_prefix("    const KIND: &'static str = \""));
+        kinds.map(|kind| kind.trim_end_matches("\";").to_owned()).collect()
+    }
+
+    #[test]
+    fn every_kind_of_record_says_whether_a_recovery_brings_it_back() {
+        let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").read_dir().unwrap();
+        let declared = crates.flat_map(|entry| declared_kinds(&entry.unwrap().path().join("src")));
+        let mut declared: Vec<_> = declared.collect();
+        let mut listed: Vec<_> = RECORD_KINDS.iter().map(|(kind, _)| *kind).collect();
+        declared.sort();
+        listed.sort_unstable();
+        assert_eq!(declared, listed, "update RECORD_KINDS");
+    }
 
     /// A policy at one of two sites, as release 0.1.0 saved it.
     fn released(site: u64, base: u64) -> Value {

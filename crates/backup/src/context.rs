@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use control::State;
 use control::job::Jobs;
+use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
 use repo::WriterKeys;
 use runtime::{Clock, Files, Seed};
@@ -26,6 +27,9 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Returns why a node cannot use a site, or `None` if it can.
     fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>>;
+
+    /// Returns a secret from any node that has it, this one included.
+    fn secret(&self, name: SharedSecret) -> BoxFuture<'_, Option<Vec<u8>>>;
 
     /// Returns whether a node has responded within the last few seconds.
     fn is_alive(&self, node: NodeId) -> bool;

@@ -38,7 +38,7 @@ pub mod verify;
 
 pub use alerts::alerts;
 pub use catalog::CatalogService;
-pub use configuration::{Configuration, SavedQuota, SavedRecord};
+pub use configuration::{BILLING_SETTINGS, Configuration, NOTIFICATION, SavedPool, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;

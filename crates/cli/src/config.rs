@@ -174,6 +174,11 @@ impl ClusterOptions {
         Ok(name.and_then(|name| configuration.contexts.remove_entry(&name)))
     }
 
+    /// Returns the cluster ID in the selected context. A recovered cluster reports another, but answers to this one.
+    pub fn selected_cluster(&self) -> Result<String, CliError> {
+        Ok(self.selected()?.map(|(_, context)| context.cluster).unwrap_or_default())
+    }
+
     /// Returns the private key of a context, if the context exists.
     pub fn private_key(&self, name: &str) -> Result<Option<Zeroizing<String>>, CliError> {
         let file = self.file()?;
@@ -207,6 +212,9 @@ impl ClusterOptions {
         let endpoints = issued.addresses.clone();
         let new = Context { cluster, endpoints, user: Some(user.name), export: None };
         let context = configuration.contexts.entry(name.to_owned()).or_insert(new);
+        if issued.former_clusters.contains(&context.cluster) {
+            context.cluster.clone_from(&issued.cluster);
+        }
         if context.cluster != issued.cluster {
             return Err(context_in_use(name));
         }
@@ -281,7 +289,7 @@ impl ClusterOptions {
 
     /// Adds new nodes to the context and drops former ones, keeping its order. A context that lists none of the nodes'
     /// own addresses, such as one with a tunnel's, stays as it is.
-    pub fn follow_nodes(&self, cluster: &str, addresses: &[String]) -> Result<(), CliError> {
+    pub fn follow_nodes(&self, addresses: &[String]) -> Result<(), CliError> {
         let Some((_, context)) = self.selected()? else { return Ok(()) };
         let mut endpoints = context.endpoints.clone();
         endpoints.retain(|endpoint| addresses.contains(endpoint));
@@ -289,7 +297,7 @@ impl ClusterOptions {
             return Ok(());
         }
         endpoints.extend(addresses.iter().filter(|address| !context.endpoints.contains(address)).cloned());
-        self.update_endpoints(cluster, &endpoints)
+        self.update_endpoints(&context.cluster, &endpoints)
     }
 
     fn file(&self) -> Result<PathBuf, CliError> {

@@ -66,7 +66,7 @@ impl Invocation {
             && let Ok(Some(_)) = self.cluster.selected()
             && let Ok(Ok(nodes)) = tokio::time::timeout(DISCOVERY_TIMEOUT, client.node_addresses()).await
         {
-            let _ = self.cluster.follow_nodes(&nodes.cluster, &nodes.addresses);
+            let _ = self.cluster.follow_nodes(&nodes.addresses);
         }
     }
 

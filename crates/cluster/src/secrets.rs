@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Authority, Keystore, SecretText};
+use auth::{Authority, Keystore, KeystoreError, SecretText};
 use consensus::{Status, Vote};
 use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
@@ -77,6 +77,18 @@ impl Keyring {
         }
     }
 
+    /// Returns a secret from this node or else from an online peer, without storing it.
+    pub async fn read(&self, name: SharedSecret) -> Option<Vec<u8>> {
+        let mut found = self.export(self.state.node, vec![name.to_string()]).await;
+        for peer in self.peers.others().iter().filter(|peer| self.peers.is_online(peer.id)) {
+            if found.as_ref().is_ok_and(|secrets| !secrets.is_empty()) {
+                break;
+            }
+            found = self.ask(peer, &[name]).await;
+        }
+        Some(found.ok()?.pop()?.bytes.to_vec())
+    }
+
     /// Verifies and stores secrets.
     ///
     /// # Errors
@@ -103,6 +115,7 @@ impl Keyring {
                         keystore.authority(cluster)?.map(|authority| authority.key_pem().expose().as_bytes().to_vec())
                     }
                     SharedSecret::Authority => None,
+                    SharedSecret::Server(id) if id == cluster => issue_server(&keystore, cluster)?,
                     other => sites.export(other)?,
                 };
                 secrets.extend(bytes.map(|bytes| peer::Secret { name, bytes: bytes.into() }));
@@ -139,9 +152,13 @@ impl Keyring {
     }
 
     async fn fetch(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<(), ClusterError> {
+        self.install(self.ask(peer, secrets).await?).await
+    }
+
+    async fn ask(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<Vec<peer::Secret>, ClusterError> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
         let request = peer::FetchKeysRequest { names: secrets.iter().map(ToString::to_string).collect() };
-        self.install(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets).await
+        Ok(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets)
     }
 
     /// Deletes the CA key of a former voter, once a current voter reports that it has the key.
@@ -240,6 +257,12 @@ impl Task for KeySync {
         }
         Ok(Duration::ZERO)
     }
+}
+
+/// Returns a new [`SharedSecret::Server`] for this cluster, if this node has the CA key. Blocks.
+fn issue_server(keystore: &Keystore, cluster: ClusterId) -> Result<Option<Vec<u8>>, KeystoreError> {
+    let Some(authority) = keystore.authority(cluster)? else { return Ok(None) };
+    Ok(Some(authority.issue_server()?.to_pem().expose().as_bytes().to_vec()))
 }
 
 fn is_voter(status: &Status, node: NodeId) -> bool {

@@ -4,9 +4,9 @@
 use std::str::FromStr;
 
 use futures::future::BoxFuture;
-use namespace::View;
+use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{ErrorKind, Record, RepositoryId};
+use types::{ClusterId, ErrorKind, Record, RepositoryId};
 use wire::Failure;
 
 /// The name of a secret shared between nodes.
@@ -30,6 +30,22 @@ pub enum SharedSecret {
     /// The URL and login of a notification, in the encoding of the `notify` crate.
     #[display("notification/{_0}")]
     Notification(u64),
+    /// A certificate and key with which a node answers to the name of a cluster, in PEM. Nodes keep those of each
+    /// [`FormerCluster`]. Voters issue one for their own cluster on request, for backups.
+    #[display("server/{_0}")]
+    Server(ClusterId),
+}
+
+/// A cluster that this one was recovered from, and whose users it accepts (docs/protocols.md#former-clusters). The record
+/// has the cluster's ID as its name, and makes every node keep a [`SharedSecret::Server`].
+#[derive(Serialize, Deserialize)]
+pub struct FormerCluster {
+    /// Its CA certificate.
+    pub authority_pem: String,
+}
+
+impl Record for FormerCluster {
+    const KIND: &'static str = "former cluster";
 }
 
 /// Makes every node keep a [`SharedSecret::Notification`]. The record has the name of the notification.
@@ -51,6 +67,7 @@ impl FromStr for SharedSecret {
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
             Some(("notification", id)) => id.parse().map(Self::Notification).map_err(|_| unknown()),
+            Some(("server", cluster)) => cluster.parse().map(Self::Server).map_err(|_| unknown()),
             Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
             Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
             Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
@@ -61,6 +78,13 @@ impl FromStr for SharedSecret {
 }
 
 impl SharedSecret {
+    /// Returns the secrets that records of the configuration refer to. Every node keeps them, and backups save them.
+    pub fn configured(view: &View) -> Result<Vec<Self>, StoreError> {
+        let notifications = view.records::<NotificationSecret>()?.into_iter().map(|record| record.value.id);
+        let clusters = view.records::<FormerCluster>()?.into_iter().filter_map(|record| record.name.parse().ok());
+        Ok(notifications.map(Self::Notification).chain(clusters.map(Self::Server)).collect())
+    }
+
     /// Returns the error for a value that is not this secret.
     pub fn mismatch(self) -> Failure {
         Failure::new(ErrorKind::Denied, "wrong_secret", format!("{self} does not match the cluster's secret"))

@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use namespace::View;
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Condition, ErrorKind, Import, ImportLock, ImportStep, NodeId, Operation, OperationError, Outcome,
-    RecordUpdate, ReplicaSet, Stored, Timestamp,
+    ClusterId, Condition, Constraint, ErrorKind, Import, ImportLock, ImportStep, Lin, NodeId, Operation,
+    OperationError, Outcome, RecordUpdate, ReplicaSet, Stored, Timestamp,
 };
 use wire::JobName;
 
@@ -29,6 +29,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Waits until mounts have sent the changes that they have buffered.
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
+
+    /// Sets a directory's placement rule, if the nodes can meet it.
+    fn set_rule(&self, directory: Lin, constraint: Constraint) -> BoxFuture<'_, Result<(), ClusterError>>;
 
     /// Returns whether another node has responded recently.
     fn is_online(&self, node: NodeId) -> bool;

@@ -37,14 +37,15 @@ impl ImportContext {
             None => parse(&request)?,
         };
         // Opened as a rehearsal, which cannot write.
-        let rehearsal = Job::new(Scope::Cluster { adopt: false, instant: false, at: None }, site.clone());
+        let rehearsal =
+            Job::new(Scope::Cluster { adopt: false, instant: false, at: None, new_authority: false }, site.clone());
         let repository = grant.open(&rehearsal, &self.clock).await?;
         let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
-            Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit }) => {
+            Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority }) => {
                 let at = at.map(types::Timestamp::try_from).transpose()?;
                 prepare::choose_sources(&repository, at)?;
                 site.state.kit_exported = has_kit;
-                Job::new(Scope::Cluster { adopt, instant, at }, site)
+                Job::new(Scope::Cluster { adopt, instant, at, new_authority }, site)
             }
             Requested::Path(path) => self.path_job(path, site, &repository).await?,
         };

@@ -62,6 +62,10 @@ impl Host for Node {
         Box::pin(async { Ok(()) })
     }
 
+    fn set_rule(&self, _: Lin, _: types::Constraint) -> BoxFuture<'_, Result<(), ClusterError>> {
+        panic!("the restore of a path sets no rule")
+    }
+
     fn is_online(&self, _: NodeId) -> bool {
         true
     }

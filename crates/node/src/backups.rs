@@ -40,6 +40,7 @@ pub struct BackupHost {
     pub peers: cluster::net::Peers,
     pub reader: BlockReader,
     pub secrets: Arc<Secrets>,
+    pub keyring: cluster::secrets::Keyring,
 }
 
 /// What the RPC services use of the backup runner.
@@ -192,6 +193,10 @@ impl Peers for BackupHost {
             Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
         }
         .boxed()
+    }
+
+    fn secret(&self, name: SharedSecret) -> BoxFuture<'_, Option<Vec<u8>>> {
+        self.keyring.read(name).boxed()
     }
 
     fn is_alive(&self, node: NodeId) -> bool {

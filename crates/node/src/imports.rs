@@ -2,20 +2,21 @@
 
 use cluster::data::{BlockWriter, Put};
 use cluster::maintenance::MetadataSpace;
-use cluster::net::Peers;
+use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::{ClusterError, ReplicatedState};
 use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
-use types::{NodeId, ReplicaSet};
+use types::{Constraint, Lin, NodeId, Principal, ReplicaSet};
 
 /// The parts of the node that restore jobs use.
 pub struct ImportHost {
+    pub state: ReplicatedState,
+    pub survey: Survey,
     pub writer: BlockWriter,
     pub metadata_space: MetadataSpace,
     pub peers: Peers,
     pub keyring: Keyring,
-    pub state: ReplicatedState,
 }
 
 impl import::Host for ImportHost {
@@ -29,6 +30,11 @@ impl import::Host for ImportHost {
 
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(self.state.flush_holders())
+    }
+
+    fn set_rule(&self, directory: Lin, constraint: Constraint) -> BoxFuture<'_, Result<(), ClusterError>> {
+        let principal = Principal::Node(self.state.node);
+        Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint))
     }
 
     fn is_online(&self, node: NodeId) -> bool {

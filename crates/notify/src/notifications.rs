@@ -45,7 +45,13 @@ impl Record for Notification {
 
 impl Notification {
     fn describe(self, name: String) -> v1::Notification {
-        let described = v1::Notification { name, server: self.server, failure: self.failure, ..Default::default() };
+        let described = v1::Notification {
+            name,
+            server: self.server,
+            failure: self.failure,
+            version: self.secret,
+            ..Default::default()
+        };
         match self.transport {
             Transport::Email { sender, recipients } => {
                 v1::Notification { kind: NotificationKind::Email.into(), sender, recipients, ..described }
@@ -92,44 +98,52 @@ pub struct Notifications {
 }
 
 impl Notifications {
-    /// Sends a test message, and creates the notification if that is accepted. The caller has checked the name.
+    /// Sends a test message, and creates or replaces the notification if that is accepted. The caller has checked the name.
     pub async fn create(
         &self,
         principal: Principal,
         request: v1::CreateNotificationRequest,
     ) -> Result<v1::Notification, Failure> {
         let name = request.name.clone();
+        let v1::CreateNotificationRequest { replace, validate_only, .. } = request;
         let (transport, secret) = parse(request)?;
         let server = transport.validate(&secret).map_err(invalid)?;
         let request = RequestId::current().map(|request| request.to_string());
         let existing = self.state.read(|view| view.records::<Notification>()).await?;
-        if let Some(Stored { value, .. }) = existing.iter().find(|stored| stored.name == name) {
-            if request.is_some() && value.request == request {
+        let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
+        let old = existing.iter().find(|stored| stored.name == name);
+        if let Some(Stored { value, .. }) = old {
+            let is_retry = request.is_some() && value.request == request;
+            if !is_retry && !replace {
+                let message = format!("notification {name:?} already exists");
+                return Err(Failure::new(ErrorKind::AlreadyExists, "exists", message));
+            }
+            if is_retry || (value.transport == transport && self.secret(value).await?.as_ref() == Some(&encoded)) {
                 return Ok(value.clone().describe(name));
             }
-            let message = format!("notification {name:?} already exists");
-            return Err(Failure::new(ErrorKind::AlreadyExists, "exists", message));
-        }
-        if existing.len() >= NOTIFICATIONS_MAX {
+        } else if existing.len() >= NOTIFICATIONS_MAX {
             return Err(invalid(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
         }
-        let sent = transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock).await;
-        sent.map_err(|reason| undelivered(&server, &reason))?;
-
-        let id = self.seed.u64();
-        let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
-        self.distributor.distribute(SharedSecret::Notification(id), encoded).await?;
-        let record = Notification {
+        let mut record = Notification {
             transport,
             server,
-            secret: id,
+            secret: 0,
             request,
             delivered: BTreeMap::new(),
             messages: 0,
             failure: None,
         };
+        if validate_only {
+            return Ok(record.describe(name));
+        }
+        let sent = record.transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock).await;
+        sent.map_err(|reason| undelivered(&record.server, &reason))?;
+
+        let id = self.seed.u64();
+        record.secret = id;
+        self.distributor.distribute(SharedSecret::Notification(id), encoded).await?;
         let update = RecordUpdate::default()
-            .put(&name, &record, Condition::Absent)
+            .put(&name, &record, if old.is_some() { Condition::Present } else { Condition::Absent })
             .put(&name, &NotificationSecret { id }, Condition::Any)
             .audited(Action::CreateNotification, &name);
         self.state.submit(Some(principal), update.into()).await?;
@@ -161,10 +175,15 @@ impl Notifications {
         sent.map_err(|reason| undelivered(&notification.server, &reason))
     }
 
-    pub(crate) async fn send(&self, notification: &Notification, message: &Message) -> Result<(), String> {
+    /// Returns the encoded secret, if this node has it.
+    async fn secret(&self, notification: &Notification) -> Result<Option<Vec<u8>>, Failure> {
         let secrets = Arc::clone(&self.secrets);
         let name = SharedSecret::Notification(notification.secret);
-        let encoded = blocking(move || secrets.export(name)).await.map_err(|failure| failure.message)?;
+        blocking(move || secrets.export(name)).await
+    }
+
+    pub(crate) async fn send(&self, notification: &Notification, message: &Message) -> Result<(), String> {
+        let encoded = self.secret(notification).await.map_err(|failure| failure.message)?;
         let secret = encoded.and_then(|encoded| serde_json::from_slice(&encoded).ok());
         let secret = secret.ok_or("this node lacks its secret; if that persists, delete it and create it again")?;
         notification.transport.send(&secret, message, &self.clock).await

@@ -51,8 +51,8 @@ pub use error::RepoError;
 pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
 pub use journal::{Chain, JournalEntry, JournalObject, Journals};
 pub use keys::{
-    KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
-    WrappedKey, WriterKeys,
+    KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit,
+    SealedSecrets, Secret, WrappedKey, WriterKeys,
 };
 pub use metadata::bootstrap::Bootstrap;
 pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};

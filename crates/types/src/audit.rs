@@ -204,6 +204,8 @@ actions! {
     RollBack = "snapshot.rollback",
     /// A restore over existing files was started.
     OverwriteFiles = "restore.overwrite",
+    /// A user's exports, IDs or certificate lifetime were changed.
+    UpdateUser = "user.update",
 }
 
 /// An action and the resource that it targets.

@@ -22,7 +22,7 @@ pub use access::credentials::{Credentials, ParseCredentialsError};
 pub use access::export::{Export, Subject};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
-pub use access::user::{ParseRoleError, User, UserRole};
+pub use access::user::{Issuance, ParseRoleError, User, UserRole};
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
 pub use backup::credentials::{SiteCredentials, SiteIdentity};
 pub use backup::import::{Anchor, Import, ImportLock, ImportStep};

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Action, AuditEvent, Revision};
 
 /// A type that is stored as a replicated record. Give new fields `#[serde(default)]`, so that old records still decode.
+/// `backup/src/configuration.rs` must say whether a recovery brings it back.
 pub trait Record: Serialize + DeserializeOwned {
     /// The stored name of the type. Error messages use it as a noun: `export "home" does not exist`.
     const KIND: &'static str;

@@ -10,6 +10,7 @@ use tonic::transport::{Channel, Endpoint as TonicEndpoint, Uri};
 use tower::service_fn;
 use types::ErrorKind;
 
+use crate::identity::is_untrusted;
 use crate::{ClientTls, Connection, Failure, code};
 
 /// The upper bound on the duration of any RPC. Callers usually set shorter timeouts.
@@ -54,9 +55,19 @@ pub enum ConnectError {
     /// The address is malformed.
     #[error("invalid address {address:?}: expected HOST:PORT")]
     Address { address: String },
-    /// The certificate, key or CA certificate is unusable.
+    /// The CA certificate is unusable.
+    #[error("invalid TLS configuration for {address}: the CA certificate is malformed")]
+    Authority { address: String },
+    /// The certificate or key is unusable.
     #[error("invalid TLS configuration for {address}: {source}")]
     Identity { address: String, source: tonic::transport::Error },
+    /// The peer's certificate is of another authority.
+    #[error(
+        "{address} belongs to a cluster with another certificate authority: check the address; if the cluster was \
+         replaced, run `holdfast cluster recover` there; if it has a new authority, get a certificate from `holdfast \
+         user renew NAME --output DIR`"
+    )]
+    Untrusted { address: String },
     /// The peer is unreachable or failed authentication.
     #[error("cannot reach {address}: {reason}")]
     Unreachable { address: String, reason: String },
@@ -66,8 +77,9 @@ impl ConnectError {
     /// Returns the error's category.
     pub const fn kind(&self) -> ErrorKind {
         match self {
-            Self::Address { .. } | Self::Identity { .. } => ErrorKind::InvalidRequest,
-            Self::Unreachable { .. } => ErrorKind::Unavailable,
+            Self::Address { .. } | Self::Authority { .. } | Self::Identity { .. } => ErrorKind::InvalidRequest,
+            // The address may have been reassigned, and another node may answer.
+            Self::Untrusted { .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
         }
     }
 }
@@ -126,7 +138,10 @@ impl Endpoint {
             Self::Unix(_) | Self::InProcess(_) => TonicEndpoint::from_static("http://node.holdfast"),
             Self::Tcp { address, tls } => TonicEndpoint::from_shared(format!("https://{address}"))
                 .map_err(|_| ConnectError::Address { address: address.clone() })?
-                .tls_config(tls.to_tonic())
+                .tls_config_with_verifier(
+                    tls.to_tonic(),
+                    tls.verifier().ok_or_else(|| ConnectError::Authority { address: address.clone() })?,
+                )
                 .map_err(|source| ConnectError::Identity { address: address.clone(), source })?,
         };
         Ok(endpoint
@@ -142,6 +157,9 @@ impl Endpoint {
     }
 
     fn unreachable(&self, error: &tonic::transport::Error) -> ConnectError {
+        if is_untrusted(error) {
+            return ConnectError::Untrusted { address: self.name() };
+        }
         ConnectError::Unreachable { address: self.name(), reason: root_cause(error) }
     }
 }

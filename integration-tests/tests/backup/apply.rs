@@ -9,7 +9,7 @@ use testkit::cluster::{Cli, Cluster, eventually};
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, make};
 
-use crate::support::snapshots;
+use crate::support::{Webhook, snapshots};
 
 const FILE: &str = r#"[policy.p]
 site = "cloud"
@@ -140,4 +140,80 @@ fn apply_validates_first_shows_a_diff_and_is_idempotent() {
     assert_eq!(diffs[1]["changes"], json!({ "schedule": { "old": "@every 3s", "new": "@daily" } }));
     assert_eq!(actions(diffs), ["unchanged", "update", "create", "undeclared"]);
     assert_eq!(cli.json("policy show p")["schedule"], "@daily");
+}
+
+const ACCESS: &str = r#"[export.home]
+path = "/home"
+
+[user.laptop]
+role = "client"
+exports = ["home"]
+output = "laptop"
+
+[quota."/home"]
+bytes = "1GiB"
+
+[user_quota.1000]
+inodes = 7
+
+[notification.chat]
+webhook_file = "url"
+"#;
+
+#[test]
+fn apply_declares_exports_users_quotas_and_notifications() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let laptop = |line: &str| cluster.cli_without_cluster().run(&format!("--config DIR/laptop/config.toml {line}"));
+    let webhook = Webhook::start();
+    fs::write(cluster.path("url"), format!("{}\n", webhook.url)).unwrap();
+    cli.ok("fs mkdir /home /media");
+    let apply = |text: &str, flags: &[&str]| {
+        let diffs = cli.rows(&[&["apply", "-f", &write_file(&cluster, text)], flags].concat());
+        assert!(!json!(diffs).to_string().contains("secret-token"), "{diffs:?}");
+        let declared = diffs.into_iter().filter(|diff| diff.get("action").is_some_and(|action| action != "undeclared"));
+        declared.map(|diff| diff["action"].clone()).collect::<Vec<_>>()
+    };
+    let rejects = |from: &str, to: &str, expected: &str| {
+        cli.exits(2, &["apply", "-f", &write_file(&cluster, &ACCESS.replace(from, to))]).assert_stderr(expected);
+    };
+
+    let audit = cli.rows("audit");
+    rejects("= \"/home\"", "= \"/nowhere\"", "backup.toml:1:1: export home:");
+    rejects("[\"home\"]", "[\"hone\"]", "backup.toml:4:1: user laptop: unknown export");
+    rejects("\"client\"", "\"viewer\"", "user laptop: only a client");
+    rejects("quota.\"/home\"", "quota.\"/nowhere\"", "quota /nowhere:");
+    rejects("1000", "ada", "user_quota ada: expected a numeric");
+    rejects("\"url\"", "\"missing\"", "notification chat:");
+    rejects("\"url\"", "\"passphrase\"", "invalid URL");
+    rejects("webhook_file", "webhook", "backup.toml:16:1: unknown field");
+    assert_eq!(apply(ACCESS, &["--dry-run"]), ["create"; 5]);
+    assert_eq!(cli.rows("audit"), audit);
+    assert!(webhook.accepted().is_empty() && !cluster.path("laptop").exists());
+
+    apply(ACCESS, &[]);
+    laptop("fs ls /").assert_code(0);
+    assert_eq!(cli.json("quota show /home")["bytes_limit"], 1 << 30);
+    assert_eq!(cli.json("quota show --user 1000")["inodes_limit"], 7);
+    assert_eq!(webhook.accepted().len(), 1);
+    let audit = cli.rows("audit");
+    assert_eq!(apply(ACCESS, &[]), ["unchanged"; 5]);
+    assert_eq!(cli.rows("audit"), audit);
+    rejects("= \"/home\"", "= \"/media\"", "export home: its path is /home");
+    rejects("\"client\"\nexports = [\"home\"]", "\"viewer\"", "user laptop: its certificates have the role client");
+
+    fs::write(cluster.path("url"), format!("{}-rotated", webhook.url)).unwrap();
+    let changed =
+        ACCESS.replace("1GiB", "2GiB").replace("inodes = 7", "inodes = 8").replace("[\"home\"]", "[\"media\"]");
+    let changed =
+        changed.replace("[user.laptop]", "read_only = true\n[export.media]\npath = \"/media\"\n[user.laptop]");
+    assert_eq!(apply(&changed, &[]), ["update", "update", "update", "create", "update", "update"]);
+    assert_eq!(apply(&changed, &[]), ["unchanged"; 6]);
+    assert_eq!(cli.json("export show home")["read_only"], true);
+    laptop("fs --export media ls /").assert_code(0);
+    laptop("fs --export home ls /").assert_code(5);
+
+    cli.ok("user revoke laptop");
+    cli.run(&["apply", "-f", &write_file(&cluster, &changed)]).assert_code(0).assert_stderr("stays revoked");
+    assert_eq!(cli.json("user show laptop")["revoked"], true);
 }

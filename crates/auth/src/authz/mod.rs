@@ -26,7 +26,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic::transport::server::UdsConnectInfo;
 use tower::{Layer, Service};
-use types::{ClusterId, NodeId, UserRole};
+use types::{ClusterId, Issuance, NodeId, UserRole};
 
 use self::delegation::DELEGATING_METHOD;
 pub use self::delegation::Delegation;
@@ -59,7 +59,7 @@ pub enum Caller {
         name: String,
         /// The role in the certificate.
         role: UserRole,
-        /// The generation in the certificate.
+        /// The generation that the certificate counts as.
         generation: u64,
         /// The address that the user connected from.
         address: Option<IpAddr>,
@@ -157,18 +157,27 @@ fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &C
     let (Listener::Network { cluster, membership, revocations }, Some(peer)) = (listener, peer) else {
         return Ok(Caller::Anonymous);
     };
-    let Some(principal) = peer.principal(*cluster) else { return Ok(Caller::Anonymous) };
+    let issuer = peer.former_cluster.unwrap_or(*cluster);
+    let Some(principal) = peer.principal(issuer) else { return Ok(Caller::Anonymous) };
     let principal = principal.map_err(Status::permission_denied)?;
     match &principal.role {
+        Role::Node(node) if issuer != *cluster => Err(Status::permission_denied(format!(
+            "node {node} is a member of cluster {issuer}, which this one replaces: erase it and join it again"
+        ))),
         Role::Node(node) => node_caller(*node, &principal.fingerprint, membership.as_ref()),
-        Role::User { name, generation, .. } if revocations.contains(name, *generation) => {
-            Err(Status::permission_denied(format!("the certificate of user {name:?} has been revoked")))
-        }
-        Role::User { name, .. } if clock.wall().seconds > principal.not_after => {
-            Err(Status::permission_denied(format!("the certificate of user {name:?} has expired")))
-        }
         Role::User { name, role, generation } => {
-            Ok(Caller::User { name: name.clone(), role: *role, generation: *generation, address: peer.address })
+            let denied = |reason| Status::permission_denied(format!("the certificate of user {name:?} {reason}"));
+            match revocations.generation(name, Issuance { cluster: issuer, generation: *generation }, *cluster) {
+                None if issuer == *cluster => Err(denied("has been revoked")),
+                None => Err(denied(
+                    "has been revoked, or is newer than the backup that this cluster was recovered from: ask an \
+                     administrator for a new one",
+                )),
+                Some(_) if clock.wall().seconds > principal.not_after => Err(denied("has expired")),
+                Some(generation) => {
+                    Ok(Caller::User { name: name.clone(), role: *role, generation, address: peer.address })
+                }
+            }
         }
     }
 }

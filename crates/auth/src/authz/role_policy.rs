@@ -114,6 +114,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Shares/CancelBooking", Access::Operator),
     rule("/holdfast.v1.Users/Create", Access::Admin),
     rule("/holdfast.v1.Users/Renew", Access::Authenticated),
+    rule("/holdfast.v1.Users/Update", Access::Admin),
     rule("/holdfast.v1.Users/Get", Access::Admin),
     rule("/holdfast.v1.Users/List", Access::Admin),
     rule("/holdfast.v1.Users/Revoke", Access::Admin),

@@ -18,6 +18,9 @@ const AUTHORITY_LIFETIME: Duration = Duration::days(30 * 365);
 /// The lifetime of a node's first certificate, and of the first admin's.
 pub const CERTIFICATE_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_hours(10 * 365 * 24);
 
+/// The lifetime of a user's certificates, unless an administrator chooses another.
+pub const USER_CERTIFICATE_LIFETIME: std::time::Duration = std::time::Duration::from_hours(365 * 24);
+
 /// The public CA certificate.
 #[derive(Clone, derive_more::Debug, PartialEq, Eq)]
 #[debug("AuthorityCertificate({})", hex::encode(self.pin()))]
@@ -142,6 +145,25 @@ impl Authority {
         let role = Role::User { name: name.to_owned(), role: UserRole::Admin, generation: 1 };
         let certificate = self.sign(key.pair(), &role, serial, (now, now.plus(CERTIFICATE_LIFETIME_MAX)))?;
         Credentials::new(&certificate, &self.certificate, &key)
+    }
+
+    /// Generates a key and certificate that serve clients under the cluster's name for as long as the CA is valid. They
+    /// grant no role, and name no node.
+    pub fn issue_server(&self) -> Result<Credentials, PkiError> {
+        let key = NodeKey::generate()?;
+        let validity = super::principal::parse(&self.certificate.der)?.validity().clone();
+        let mut params = CertificateParams::default();
+        params.distinguished_name = subject(self.cluster, "server", "server");
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        params.not_before = validity.not_before.to_datetime();
+        params.not_after = validity.not_after.to_datetime();
+        params.subject_alt_names = vec![dns_name(cluster_name(self.cluster))?];
+        let certificate = params
+            .signed_by(key.pair(), &self.issuer)
+            .map_err(|source| PkiError::Generate { what: "a certificate", source })?;
+        Credentials::new(&certificate.pem(), &self.certificate, &key)
     }
 
     fn sign(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use types::Timestamp;
 
 use super::authority::BACKDATED;
@@ -35,6 +36,22 @@ impl Credentials {
         }
         let chain_pem = format!("{}{}", super::certificate_pem(&leaf), authority.pem());
         Ok(Self { chain_pem, key_pem: key.to_pem() })
+    }
+
+    /// Returns the chain followed by the key.
+    pub fn to_pem(&self) -> SecretText {
+        SecretText::new([&self.chain_pem, self.key_pem.expose()].concat())
+    }
+
+    /// Parses the output of [`Self::to_pem`], and also returns the CA certificate in it.
+    pub fn from_pem(pem: &str) -> Result<(Self, AuthorityCertificate), PkiError> {
+        let missing = |part: &str| PkiError::Malformed { what: "credentials", reason: format!("no {part}") };
+        let key_start = pem.find("-----BEGIN PRIVATE KEY-----").ok_or_else(|| missing("private key"))?;
+        let (chain, key) = pem.split_at(key_start);
+        let authority = CertificateDer::pem_slice_iter(chain.as_bytes()).nth(1).and_then(Result::ok);
+        let authority = AuthorityCertificate::from_der(&authority.ok_or_else(|| missing("CA certificate"))?)?;
+        let key = NodeKey::from_pem(&SecretText::new(key.to_owned()))?;
+        Ok((Self::new(chain, &authority, &key)?, authority))
     }
 
     /// Returns the leaf certificate in DER.

@@ -13,7 +13,7 @@ mod error;
 mod node_key;
 mod principal;
 
-pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX};
+pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, USER_CERTIFICATE_LIFETIME};
 pub use credentials::{Credentials, is_expiring};
 pub use error::PkiError;
 pub use node_key::{KeyFingerprint, NodeKey};
@@ -26,6 +26,11 @@ use types::{ClusterId, NodeId};
 /// Returns the DNS name in every node's certificate, for clients that accept any node.
 pub fn cluster_name(cluster: ClusterId) -> String {
     format!("{cluster}.holdfast")
+}
+
+/// Inverts [`cluster_name`].
+pub(crate) fn cluster_of_name(name: &str) -> Option<ClusterId> {
+    name.strip_suffix(".holdfast")?.parse().ok()
 }
 
 /// Returns the DNS name specific to one node.

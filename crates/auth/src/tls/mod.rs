@@ -4,9 +4,13 @@
 //! connections (joining nodes, or attackers) are limited in number and duration, so that they cannot exhaust memory,
 //! file descriptors or tasks. A connection over either limit is closed immediately, since queueing it would hold the
 //! same resources.
+//!
+//! The server name that a client asks for selects the one authority that its certificate is verified against: this
+//! cluster's, or that of a former cluster (docs/protocols.md#former-clusters).
 
 mod peer_certificate;
 
+use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,11 +29,13 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
+use types::ClusterId;
 
 pub use self::peer_certificate::PeerCertificate;
+use crate::pki::cluster_of_name;
 use crate::{AuthorityCertificate, Credentials, PkiError};
 
 /// The ALPN identifier of HTTP/2 (RFC 9113, section 3.2).
@@ -59,9 +65,21 @@ pub struct ConnectionQueues {
     pub unauthenticated: mpsc::Sender<TlsConnection>,
 }
 
+/// The clusters that this one was recovered from.
+pub trait FormerClusters: Send + Sync {
+    /// Returns the credentials to present to the clients of a cluster and the authority of their certificates, or `None`
+    /// if it is no former cluster.
+    ///
+    /// # Errors
+    /// That cannot be told yet. The connection is closed, so that the client tries again.
+    fn find(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<Option<(Credentials, AuthorityCertificate)>>>;
+}
+
 /// Accepts TLS connections on one port.
 pub struct Acceptor {
-    tls: RwLock<TlsAcceptor>,
+    tls: RwLock<Arc<ServerConfig>>,
+    former_clusters: Option<Box<dyn FormerClusters>>,
+    former_tls: RwLock<HashMap<ClusterId, Arc<ServerConfig>>>,
     other_protocol: Option<&'static [u8]>,
     limits: AcceptorLimits,
     clock: Clock,
@@ -79,16 +97,23 @@ impl Acceptor {
         limits: AcceptorLimits,
         clock: Clock,
     ) -> Result<Self, PkiError> {
-        let tls = RwLock::new(TlsAcceptor::from(Arc::new(server_config(credentials, authority, other_protocol)?)));
+        let tls = RwLock::new(Arc::new(server_config(credentials, authority, other_protocol)?));
         let semaphore = |count| Arc::new(Semaphore::new(count));
         let handshakes = semaphore(limits.handshakes_max);
         let unauthenticated = semaphore(limits.unauthenticated_max);
-        Ok(Self { tls, other_protocol, limits, clock, handshakes, unauthenticated })
+        let former_tls = RwLock::default();
+        Ok(Self { tls, former_clusters: None, former_tls, other_protocol, limits, clock, handshakes, unauthenticated })
+    }
+
+    /// Also accepts the clients of former clusters.
+    #[must_use]
+    pub fn with_former_clusters(self, clusters: impl FormerClusters + 'static) -> Self {
+        Self { former_clusters: Some(Box::new(clusters)), ..self }
     }
 
     /// Presents `credentials` in all later handshakes.
     pub fn set_credentials(&self, credentials: &Credentials, authority: &AuthorityCertificate) -> Result<(), PkiError> {
-        *self.tls.write() = TlsAcceptor::from(Arc::new(server_config(credentials, authority, self.other_protocol)?));
+        *self.tls.write() = Arc::new(server_config(credentials, authority, self.other_protocol)?);
         Ok(())
     }
 
@@ -117,13 +142,17 @@ impl Acceptor {
     async fn establish(&self, stream: TcpStream, _permit: OwnedSemaphorePermit, queues: &ConnectionQueues) {
         let peer = stream.peer_addr().ok();
         match self.handshake(stream).await {
-            Ok(stream) if is_authenticated(&stream) => {
+            Ok(connection) if has_certificate(&connection.stream) => {
                 // Sending fails only during shutdown.
-                let _stopping = queues.authenticated.send(TlsConnection { stream, lease: None }).await;
+                let _stopping = queues.authenticated.send(connection).await;
             }
-            Ok(stream) => match self.lease() {
+            Ok(TlsConnection { former_cluster: Some(cluster), .. }) => {
+                tracing::debug!(?peer, %cluster, "connection closed: no node can enrol in a former cluster");
+            }
+            Ok(connection) => match self.lease() {
                 Some(lease) => {
-                    let _stopping = queues.unauthenticated.send(TlsConnection { stream, lease: Some(lease) }).await;
+                    let _stopping =
+                        queues.unauthenticated.send(TlsConnection { lease: Some(lease), ..connection }).await;
                 }
                 None => tracing::debug!(?peer, "connection closed: too many unauthenticated peers"),
             },
@@ -131,11 +160,30 @@ impl Acceptor {
         }
     }
 
-    async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<BufferedStream>> {
+    async fn handshake(&self, stream: TcpStream) -> io::Result<TlsConnection> {
         stream.set_nodelay(true)?;
         let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let accepting = self.tls.read().accept(net::buffered(stream));
+        let accepting = Box::pin(async {
+            let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), net::buffered(stream)).await?;
+            let requested = start.client_hello().server_name().and_then(cluster_of_name);
+            let former_tls = self.former_tls(requested).await?;
+            let former_cluster = requested.filter(|_| former_tls.is_some());
+            let tls = former_tls.unwrap_or_else(|| Arc::clone(&self.tls.read()));
+            Ok(TlsConnection { stream: start.into_stream(tls).await?, former_cluster, lease: None })
+        });
         self.clock.timeout(self.limits.handshake_timeout, accepting).await.map_err(timed_out)?
+    }
+
+    /// Returns the configuration for the clients of a cluster, if it is a former one.
+    async fn former_tls(&self, requested: Option<ClusterId>) -> io::Result<Option<Arc<ServerConfig>>> {
+        let (Some(cluster), Some(clusters)) = (requested, &self.former_clusters) else { return Ok(None) };
+        if let Some(tls) = self.former_tls.read().get(&cluster) {
+            return Ok(Some(Arc::clone(tls)));
+        }
+        let Some((credentials, authority)) = clusters.find(cluster).await? else { return Ok(None) };
+        let tls = Arc::new(server_config(&credentials, &authority, self.other_protocol).map_err(io::Error::other)?);
+        self.former_tls.write().insert(cluster, Arc::clone(&tls));
+        Ok(Some(tls))
     }
 
     /// Reserves an unauthenticated connection slot, if one is free.
@@ -147,7 +195,7 @@ impl Acceptor {
     }
 }
 
-fn is_authenticated(stream: &TlsStream<BufferedStream>) -> bool {
+fn has_certificate(stream: &TlsStream<BufferedStream>) -> bool {
     stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty())
 }
 
@@ -181,6 +229,8 @@ fn server_config(
 /// An established TLS connection.
 pub struct TlsConnection {
     stream: TlsStream<BufferedStream>,
+    /// Set if the client has asked for a former cluster.
+    former_cluster: Option<ClusterId>,
     /// Set for unauthenticated connections.
     lease: Option<Lease>,
 }
@@ -263,6 +313,7 @@ impl Connected for TlsConnection {
         let (socket, tls) = self.stream.get_ref();
         let mut peer = PeerCertificate::new(tls.peer_certificates());
         peer.address = socket.get_ref().peer_addr().ok().map(|address| address.ip());
+        peer.former_cluster = self.former_cluster;
         peer
     }
 }

@@ -14,6 +14,8 @@ pub struct PeerCertificate {
     certificate: Option<Arc<Certificate>>,
     /// The address that the connection came from.
     pub(crate) address: Option<IpAddr>,
+    /// The former cluster whose authority the certificate was verified against, instead of this cluster's.
+    pub(crate) former_cluster: Option<ClusterId>,
 }
 
 #[derive(Debug)]
@@ -26,7 +28,10 @@ impl PeerCertificate {
     /// Takes the leaf of the chain that the client presented.
     pub fn new(chain: Option<&[CertificateDer<'_>]>) -> Self {
         let leaf = chain.and_then(<[_]>::first).map(|der| der.clone().into_owned());
-        Self { certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })), address: None }
+        Self {
+            certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })),
+            ..Self::default()
+        }
     }
 
     /// Returns the certificate's principal in `cluster` or the reason it is invalid, or `None` if there is no

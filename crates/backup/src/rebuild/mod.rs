@@ -325,7 +325,9 @@ impl Copying<'_> {
         let (Some(Source { repository: from, .. }), Some(state)) = (from, source.info().state) else { return Ok(None) };
         let plain = from.read_state(state).await?;
         let to = self.lock.session.repository();
-        to.write_state(self.lock.writer(), &self.maintainer.context.seed, &plain).await.map(Some)
+        let seed = &self.maintainer.context.seed;
+        let plain = crate::Configuration::reseal(&plain, from, &to, seed).unwrap_or(plain);
+        to.write_state(self.lock.writer(), seed, &plain).await.map(Some)
     }
 }
 

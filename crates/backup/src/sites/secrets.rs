@@ -1,4 +1,4 @@
-//! The keys and credentials of sites, and the secrets of notifications, in this node's keystore.
+//! The keys and credentials of sites, and the secrets of notifications and former clusters, in this node's keystore.
 //!
 //! Each version of a site's credentials is immutable and has a random ID. It is stored on the nodes first, and takes
 //! effect when Raft commits that ID, so a failed rotation leaves the previous version in force.
@@ -88,7 +88,7 @@ impl SiteSecrets for Secrets {
             let absent = site.credentials.filter(|id| stored(&self.keystore, *id).is_none());
             missing.extend(absent.map(SharedSecret::Credentials));
         }
-        for secret in notification_secrets(view)?.into_iter().map(SharedSecret::Notification) {
+        for secret in SharedSecret::configured(view).map_err(StateError::from)? {
             missing.extend(self.export(secret).ok().flatten().is_none().then_some(secret));
         }
         Ok(missing)
@@ -101,6 +101,9 @@ impl SiteSecrets for Secrets {
             SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
             SharedSecret::Notification(id) => {
                 keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
+            }
+            SharedSecret::Server(cluster) => {
+                keystore.server(cluster).map_err(failure)?.map(|server| server.to_pem().expose().as_bytes().to_vec())
             }
             SharedSecret::Grant(job) => {
                 keystore.grant(job).map_err(failure)?.map(|grant| grant.expose().as_bytes().to_vec())
@@ -131,6 +134,10 @@ impl SiteSecrets for Secrets {
                     return Err(name.mismatch());
                 }
                 keystore.put_site_credentials(id, bytes)
+            }
+            SharedSecret::Server(cluster) => {
+                let parsed = str::from_utf8(bytes).ok().and_then(|pem| auth::Credentials::from_pem(pem).ok());
+                keystore.put_server(cluster, &parsed.ok_or_else(|| name.mismatch())?.0)
             }
             SharedSecret::Grant(job) => keystore.put_grant(job, bytes),
             SharedSecret::ReadKey(repository) => {

@@ -1,7 +1,7 @@
 //! The cluster configuration saved in a repository.
 
 use serde_json::{Value, json};
-use types::{Account, Limits, Lin, Operation, QuotaOperation};
+use types::{Account, Condition, Limits, Lin, Operation, QuotaOperation, RecordUpdate, RecordWrite};
 
 use crate::cluster::Cluster;
 use crate::tree::small;
@@ -15,11 +15,20 @@ async fn backup_saves_sites_policies_and_quotas() {
     let set = |account, limits| cluster.apply(Operation::Quota(QuotaOperation::Set { account, limits }));
     set(Account::Directory(home), Limits { bytes: Some(1 << 30), inodes: None });
     set(Account::User(1000), Limits { bytes: None, inodes: Some(7) });
+    // 10 TB for a month, in byte-seconds, exceeds 64 bits.
+    let invoice = r#"{"byte_seconds":26784000000000000001}"#;
+    let kind = "billing month".to_owned();
+    let write =
+        RecordWrite { kind, name: "2027-01".to_owned(), condition: Condition::Any, value: Some(invoice.into()) };
+    cluster.apply(RecordUpdate { writes: vec![write], audit: None }.into());
     let policy = cluster.policy("nightly", &[(data, "/data")]);
     cluster.start_all(small());
     let job = cluster.back_up(&policy).await;
     cluster.apply(Operation::Quota(QuotaOperation::Remove { account: Account::User(1000) }));
-    let kept: Value = serde_json::from_slice(&cluster.configuration(&job).await).unwrap();
+    let text = String::from_utf8(cluster.configuration(&job).await).unwrap();
+    let kept: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(kept["records"].as_array().unwrap().last().unwrap()["value"], invoice);
+    assert!(kept["secrets"].is_string() && !text.contains("the secret"), "nodes can read the secrets: {text}");
     assert_eq!(
         (&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]),
         (&json!("offsite"), &json!("nightly"))

@@ -77,7 +77,8 @@ async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) 
     }
 }
 
-fn from_file(file: &Path) -> Result<Zeroizing<String>, CliError> {
+/// Reads a secret from the first line of a file.
+pub fn from_file(file: &Path) -> Result<Zeroizing<String>, CliError> {
     let bytes = Zeroizing::new(Files::real().read(file)?);
     if bytes.len() > LENGTH_MAX {
         return Err(CliError::Passphrase { reason: "the file is too long" });

@@ -37,6 +37,8 @@ impl Client {
         delete_export(DeleteExportRequest) -> DeleteExportResponse = exports.delete, "delete the export";
         /// Creates a user and obtains its first certificate.
         create_user(CreateUserRequest) -> UserCertificate = users.create, "create the user";
+        /// Changes a user's exports, IDs or certificate lifetime.
+        update_user(UpdateUserRequest) -> User = users.update, "update the user";
         /// Obtains another certificate for a user.
         renew_user(RenewUserRequest) -> UserCertificate = users.renew, "renew the certificate";
         /// Returns a user.

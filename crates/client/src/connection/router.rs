@@ -168,9 +168,10 @@ impl Router {
     /// and each of the others must be several times faster to win, so a nearby cluster costs one handshake.
     pub async fn connect_nearest(&self) -> Result<(), ClientError> {
         let first_failed = &watch::Sender::new(false);
+        let untrusted = &OnceLock::new();
         let attempt = |(index, endpoint): (usize, &Endpoint)| {
             let endpoint = endpoint.clone();
-            Box::pin(async move {
+            let connecting = async move {
                 if index == 0 {
                     let connected = endpoint.connect().await;
                     first_failed.send_replace(connected.is_err());
@@ -181,13 +182,21 @@ impl Router {
                 let connection = endpoint.connect().await?;
                 self.defer_to_first(first_failed, (self.clock.now() - started) * 2).await;
                 Ok::<_, ConnectError>((index, connection))
-            })
+            };
+            Box::pin(connecting.inspect_err(move |error| {
+                if let ConnectError::Untrusted { address } = error {
+                    untrusted.get_or_init(|| address.clone());
+                }
+            }))
         };
         let attempts: Vec<_> = self.endpoints().iter().enumerate().map(attempt).collect();
         if attempts.is_empty() {
             return Err(no_endpoint());
         }
-        let ((endpoint, connection), _) = select_ok(attempts).await?;
+        let ((endpoint, connection), _) = select_ok(attempts).await.map_err(|last| match untrusted.get().cloned() {
+            Some(address) => ClientError::Untrusted { source: ConnectError::Untrusted { address } },
+            None => last.into(),
+        })?;
         let mut current = self.current.lock();
         (current.endpoint, current.connection) = (endpoint, Some(connection));
         Ok(())

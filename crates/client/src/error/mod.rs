@@ -21,6 +21,9 @@ pub enum ClientError {
         #[from]
         source: ConnectError,
     },
+    /// No node is reachable, and another cluster answers in the place of one.
+    #[error("{source}")]
+    Untrusted { source: ConnectError },
     /// The cluster rejected the request.
     #[error("cannot {action}: {failure}")]
     Rejected { action: &'static str, failure: Failure },
@@ -99,6 +102,7 @@ impl ClientError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Connect { source } => source.kind(),
+            Self::Untrusted { .. } => ErrorKind::Denied,
             Self::Rejected { failure, .. } => failure.kind,
             Self::InvalidResponse { .. } | Self::ResponseCount { .. } | Self::WrongBlock { .. } => ErrorKind::Internal,
             Self::Path(error) => error.kind(),
@@ -115,6 +119,7 @@ impl ClientError {
     pub fn code(&self) -> &str {
         match self {
             Self::Connect { .. } => code::TRANSPORT,
+            Self::Untrusted { .. } => "unknown_authority",
             Self::Rejected { failure, .. } => &failure.code,
             Self::SessionExpired { .. } => code::NO_SESSION,
             Self::Timeout { .. } => "timeout",

@@ -29,7 +29,8 @@ impl RevocationSync {
         Ok(sync)
     }
 
-    async fn refresh(&self) -> Result<(), ClusterError> {
+    /// Brings the list up to the locally applied state.
+    pub async fn refresh(&self) -> Result<(), ClusterError> {
         let users = self.state.read_local(|view| view.records::<User>()).await?;
         self.list.extend(users.into_iter().map(|user| user.value));
         Ok(())

@@ -26,20 +26,20 @@ impl View {
 
     /// Returns the records of a kind whose names start with `prefix`, sorted by name.
     pub fn records_with_prefix<R: Record>(&self, prefix: &str) -> Result<Vec<Stored<R>>, StoreError> {
-        self.raw_records(R::KIND, prefix)?.into_iter().map(decode).collect()
+        let rows = self.rows.rows::<Records>(RecordKey::range(R::KIND, prefix));
+        rows.map(|row| row.and_then(|(key, row)| decode(stored(key, row)))).collect()
     }
 
     /// Returns up to `limit` records of a kind whose names follow `after`, sorted by name.
     pub fn records_after<R: Record>(&self, after: &str, limit: usize) -> Result<Vec<Stored<R>>, StoreError> {
-        let after = RecordKey { kind: R::KIND.to_owned(), name: after.to_owned() };
-        let rows = self.rows.rows::<Records>(RecordKey::range(R::KIND, "").after(&after)).take(limit);
-        rows.map(|row| row.and_then(|(key, row)| decode(stored(key, row)))).collect()
+        self.raw_records(R::KIND, after).take(limit).map(|record| decode(record?)).collect()
     }
 
-    /// Like [`Self::records_with_prefix`], but returns the JSON documents.
-    pub fn raw_records(&self, kind: &str, prefix: &str) -> Result<Vec<Stored<Bytes>>, StoreError> {
-        let rows = self.rows.rows::<Records>(RecordKey::range(kind, prefix));
-        rows.map(|row| row.map(|(key, row)| stored(key, row))).collect()
+    /// Returns the JSON documents of the records of a kind whose names follow `after`, sorted by name.
+    pub fn raw_records(&self, kind: &str, after: &str) -> impl Iterator<Item = Result<Stored<Bytes>, StoreError>> {
+        let after = RecordKey { kind: kind.to_owned(), name: after.to_owned() };
+        let rows = self.rows.rows::<Records>(RecordKey::range(kind, "").after(&after));
+        rows.map(|row| row.map(|(key, row)| stored(key, row)))
     }
 }
 

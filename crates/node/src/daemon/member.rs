@@ -172,11 +172,12 @@ impl Member {
             state: self.shared_state(),
             node: self.node(),
             host: Arc::new(ImportHost {
+                state: self.state.clone(),
+                survey: self.survey.clone(),
                 writer: self.writer.clone(),
                 metadata_space: self.metadata_space.clone(),
                 peers: self.peers.clone(),
                 keyring: self.keyring.clone(),
-                state: self.state.clone(),
             }),
             tiering: self.tiering(),
             keystore: self.keystore.clone(),

@@ -153,6 +153,7 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
         peers: member.peers.clone(),
         reader: member.reader.clone(),
         secrets: Arc::clone(&member.secrets),
+        keyring: member.keyring.clone(),
     };
     let launcher = BackupLauncher {
         host: Arc::new(host),

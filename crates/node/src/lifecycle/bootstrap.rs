@@ -83,6 +83,7 @@ async fn issue_credentials(
         lifetime_seconds: CERTIFICATE_LIFETIME_MAX.as_secs(),
         expires: platform.wall().plus(CERTIFICATE_LIFETIME_MAX),
         revoked: false,
+        inherited: Vec::new(),
     };
     let record = RecordUpdate::default().put(admin, &user, Condition::Absent).audited(Action::CertifyAdmin, admin);
     member.state.propose_for(principal.clone(), record.into()).await?;

@@ -79,6 +79,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         peers: peers.clone(),
         reader: replicas.clone(),
         secrets: Arc::clone(&secrets),
+        keyring: keyring.clone(),
     };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {

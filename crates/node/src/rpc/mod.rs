@@ -5,6 +5,7 @@
 
 mod admin;
 mod data;
+mod former_clusters;
 mod fs;
 mod limits;
 mod middleware;

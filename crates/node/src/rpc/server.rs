@@ -90,7 +90,8 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let mut renewals = member.credentials.subscribe();
     let credentials = renewals.borrow_and_update().clone();
     let clock = member.platform.clock.clone();
-    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), ACCEPT_LIMITS, clock)?);
+    let acceptor = Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), ACCEPT_LIMITS, clock)?;
+    let acceptor = Arc::new(acceptor.with_former_clusters(super::former_clusters::Recorded(Arc::clone(&member))));
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
     let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
     daemon.network.spawn("tls acceptor", OnError::Exit, accepting);

@@ -9,10 +9,11 @@ use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable, single_shot_open, single_shot_seal_with_rng};
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
+use types::RepositoryId;
 use zeroize::Zeroizing;
 
 use super::aead::Rejected;
-use super::{PrivateKey, Secret};
+use super::{PrivateKey, Secret, WriterKeys};
 
 /// A wrapped object key: the encapsulated X25519 key (32 bytes), then the encrypted key (48 bytes).
 #[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +79,7 @@ pub(super) fn public_key(private: &PrivateKey) -> [u8; 32] {
 }
 
 const OBJECT_KEY: &[u8] = b"holdfast repository object key v1";
+const SECRETS: &[u8] = b"holdfast repository secrets v1";
 
 /// Wraps an object key. `context` binds it to the object's repository, name and salt.
 ///
@@ -88,32 +90,74 @@ pub(crate) fn wrap_object_key(
     key: &Secret,
     seed: &Seed,
 ) -> Result<WrappedKey, Rejected> {
+    WrappedKey::from_bytes(&seal(public, OBJECT_KEY, context, key.expose(), seed)?).ok_or(Rejected)
+}
+
+pub(crate) fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
+    open(private, OBJECT_KEY, context, &key.0)?.as_slice().try_into().map(Secret::new).map_err(|_| Rejected)
+}
+
+/// Secrets that only the private key opens, in hexadecimal: the encapsulated X25519 key, then the ciphertext.
+#[derive(Clone, derive_more::Debug, Serialize, Deserialize)]
+#[debug("SealedSecrets(…)")]
+pub struct SealedSecrets(String);
+
+impl SealedSecrets {
+    /// Encrypts to a repository's public data key. Returns `None` if that key is invalid.
+    pub fn seal(repository: RepositoryId, keys: &WriterKeys, plain: &[u8], seed: &Seed) -> Option<Self> {
+        seal(&keys.data_public, SECRETS, repository.0.as_bytes(), plain, seed).ok().map(hex::encode).map(Self)
+    }
+
+    /// Decrypts. Returns `None` if the secrets are damaged, or of another repository.
+    pub fn open(&self, repository: RepositoryId, private: &PrivateKey) -> Option<Zeroizing<Vec<u8>>> {
+        open(private, SECRETS, repository.0.as_bytes(), &hex::decode(&self.0).ok()?).ok()
+    }
+}
+
+fn seal(public: &[u8; 32], purpose: &[u8], context: &[u8], plain: &[u8], seed: &Seed) -> Result<Vec<u8>, Rejected> {
     let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(public).map_err(|_| Rejected)?;
     let mut generator = SeedGenerator(seed);
     let sealed = single_shot_seal_with_rng::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
         &OpModeS::Base,
         &public,
-        OBJECT_KEY,
-        key.expose(),
+        purpose,
+        plain,
         context,
         &mut generator,
     );
     let (encapsulated, sealed) = sealed.map_err(|_| Rejected)?;
-    WrappedKey::from_bytes(&[&encapsulated.to_bytes()[..], &sealed].concat()).ok_or(Rejected)
+    Ok([&encapsulated.to_bytes()[..], &sealed].concat())
 }
 
-pub(crate) fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
-    let (encapsulated, sealed) = key.0.split_at(32);
+fn open(private: &PrivateKey, purpose: &[u8], context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, Rejected> {
+    let (encapsulated, sealed) = sealed.split_at_checked(32).ok_or(Rejected)?;
     let private = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(private.expose()).map_err(|_| Rejected)?;
     let encapsulated = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(encapsulated).map_err(|_| Rejected)?;
     let plain = single_shot_open::<AesGcm256, HkdfSha256, X25519HkdfSha256>(
         &OpModeR::Base,
         &private,
         &encapsulated,
-        OBJECT_KEY,
+        purpose,
         sealed,
         context,
     );
-    let plain = plain.map(Zeroizing::new).map_err(|_| Rejected)?;
-    plain.as_slice().try_into().map(Secret::new).map_err(|_| Rejected)
+    plain.map(Zeroizing::new).map_err(|_| Rejected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ReaderKeys;
+
+    #[test]
+    fn secrets_open_only_with_the_private_key_of_their_repository() {
+        let seed = Seed::from_os();
+        let keys = ReaderKeys::derive(PrivateKey::new(Secret::new([1; 32])));
+        let repository = RepositoryId(seed.uuid());
+        let sealed = SealedSecrets::seal(repository, &keys.writer, b"password", &seed).unwrap();
+        assert_eq!(*sealed.open(repository, &keys.private).unwrap(), b"password");
+        assert!(sealed.open(RepositoryId(seed.uuid()), &keys.private).is_none());
+        assert!(sealed.open(repository, &PrivateKey::new(keys.writer.metadata)).is_none());
+        assert!(SealedSecrets("00".to_owned()).open(repository, &keys.private).is_none());
+    }
 }

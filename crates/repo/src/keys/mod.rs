@@ -24,7 +24,7 @@ mod sets;
 
 pub(crate) use aead::{NONCE_LENGTH, Sealer, TAG_LENGTH};
 pub(crate) use derive::{derive, slot_nonce};
-pub use hpke::WrappedKey;
+pub use hpke::{SealedSecrets, WrappedKey};
 pub(crate) use hpke::{unwrap_object_key, wrap_object_key};
 pub(crate) use key_object::VERSION as KEY_VERSION;
 pub use key_object::{KeyObject, NewKeys, PASSPHRASE_LENGTH_MIN};

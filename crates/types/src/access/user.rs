@@ -5,7 +5,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{Credentials, Principal, Record, Timestamp};
+use crate::{ClusterId, Credentials, Principal, Record, Timestamp};
 
 /// What a user may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -79,6 +79,18 @@ pub struct User {
     pub expires: Timestamp,
     /// Whether the certificates of the current generation are revoked.
     pub revoked: bool,
+    /// The certificates from before a recovery that count as the current generation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<Issuance>,
+}
+
+/// The certificates that one cluster has issued to one generation of a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issuance {
+    /// The cluster whose authority has signed them.
+    pub cluster: ClusterId,
+    /// The generation that they carry.
+    pub generation: u64,
 }
 
 impl Record for User {

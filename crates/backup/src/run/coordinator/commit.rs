@@ -200,9 +200,8 @@ impl Coordinator {
     }
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
-        let view = self.context.state.latest().await?;
-        let committing = job.clone();
-        let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
+        let configuration =
+            Configuration::collect(&self.context, job.clone(), self.record.repository, &self.keys).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
         let repository = repo::Repository::with_keys(&self.site, self.record.repository, &self.keys);
         Ok(repository.write_state(self.writer(job), &self.context.seed, &plain).await?)

@@ -196,6 +196,10 @@ impl Work for Link {
 }
 
 impl Peers for Node {
+    fn secret(&self, name: control::secrets::SharedSecret) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(async move { Some(format!("the secret {name}").into_bytes()) })
+    }
+
     fn work(&self, coordinator: NodeId) -> Result<Box<dyn Work>, PeerError> {
         Ok(Box::new(Link { from: self.clone(), coordinator }))
     }

@@ -120,6 +120,7 @@ async fn request(arguments: Create) -> Result<v1::CreateNotificationRequest, Cli
         sender: from.unwrap_or_default(),
         smtp_user: smtp_user.unwrap_or_default(),
         smtp_password,
+        ..Default::default()
     })
 }
 

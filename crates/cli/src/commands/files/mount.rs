@@ -89,11 +89,12 @@ async fn connect(
     strongest_lease: LeaseMode,
 ) -> Result<(Arc<Vfs>, bool), CliError> {
     let endpoints = invocation.cluster.endpoints()?;
+    let cluster = invocation.cluster.selected_cluster()?;
     let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
     let client = invocation.connect_with(options).await?;
     if is_remote {
-        discover_nodes(&client, &invocation.cluster).await?;
+        discover_nodes(&client, &invocation.cluster, &cluster).await?;
         let client = client.clone();
         let context = invocation.cluster.clone();
         let shutdown = invocation.tasks.shutdown();
@@ -102,7 +103,7 @@ async fn connect(
                 loop {
                     Clock::real().sleep(DISCOVERY_INTERVAL).await;
                     // The mount's own requests report an unavailable cluster.
-                    let _ = discover_nodes(&client, &context).await;
+                    let _ = discover_nodes(&client, &context, &cluster).await;
                 }
             };
             let _: Option<()> = shutdown.unless_cancelled(Box::pin(poll)).await;
@@ -115,16 +116,14 @@ async fn connect(
 }
 
 /// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.
-async fn discover_nodes(client: &Client, context: &ClusterOptions) -> Result<(), CliError> {
-    let (cluster, addresses) = if let Some(export) = client.current_attachment().await? {
-        (export.cluster, export.addresses)
-    } else {
-        let nodes = client.node_addresses().await?;
-        (nodes.cluster, nodes.addresses)
+async fn discover_nodes(client: &Client, context: &ClusterOptions, cluster: &str) -> Result<(), CliError> {
+    let addresses = match client.current_attachment().await? {
+        Some(export) => export.addresses,
+        None => client.node_addresses().await?.addresses,
     };
     client.add_addresses(&addresses);
     // Lets the next mount start while a node is down. The configuration may be read-only.
-    let _ = context.update_endpoints(&cluster, &addresses);
+    let _ = context.update_endpoints(cluster, &addresses);
     Ok(())
 }
 

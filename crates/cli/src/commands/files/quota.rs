@@ -101,17 +101,21 @@ const fn state(state: QuotaState) -> &'static str {
     }
 }
 
-fn cells(NamedQuota { quota, path }: &NamedQuota) -> Vec<String> {
-    let Quota { account, limits, used_bytes, used_inodes, .. } = quota;
-    let target = if path.is_empty() { account.to_string() } else { printable(path) };
+/// Returns the directory or user of a quota, for people.
+pub fn target(NamedQuota { quota, path }: &NamedQuota) -> String {
+    if path.is_empty() { quota.account.to_string() } else { printable(path) }
+}
+
+fn cells(named: &NamedQuota) -> Vec<String> {
+    let Quota { limits, used_bytes, used_inodes, .. } = &named.quota;
     let or_dash = |limit: Option<String>| limit.unwrap_or_else(|| "-".to_owned());
     vec![
-        target,
+        target(named),
         text::bytes(*used_bytes),
         or_dash(limits.bytes.map(text::bytes)),
         used_inodes.to_string(),
         or_dash(limits.inodes.map(|limit| limit.to_string())),
-        state(quota.state).to_owned(),
+        state(named.quota.state).to_owned(),
     ]
 }
 

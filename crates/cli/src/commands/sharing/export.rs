@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink, printable};
 use serde_json::{Value, json};
-use types::{FileKind, Network};
+use types::{FileKind, Lin, Network};
 use wire::v1;
 
 use crate::commands::examples;
@@ -102,15 +102,20 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
     let Create { name, path, clients, read_only, no_root_squash } = arguments;
     let path = FilePath::new(path)?.absolute();
-    let directory = client.resolve(&path, LastLink::Follow, None).await?;
-    if directory.kind != FileKind::Directory {
-        return Err(CliError::usage(format!("{path} is not a directory: only directories can be exported")));
-    }
-    let root = directory.lin.get();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
+    let root = directory(client, &text).await?.get();
     let clients = texts(clients);
     let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash };
     client.create_export(request).await.map_err(CliError::at(&path))
+}
+
+/// Resolves a path that must lead to a directory.
+pub async fn directory(client: &Client, path: &str) -> Result<Lin, CliError> {
+    let found = client.resolve(&FilePath::new(path.to_owned())?, LastLink::Follow, None).await?;
+    if found.kind != FileKind::Directory {
+        return Err(CliError::usage(format!("{path} is not a directory")));
+    }
+    Ok(found.lin)
 }
 
 impl From<Update> for v1::UpdateExportRequest {

@@ -57,22 +57,22 @@ pub enum Command {
 #[derive(Debug, Args)]
 pub struct Create {
     /// User name
-    name: String,
+    pub name: String,
     /// admin, operator, viewer or client
     #[arg(long)]
-    role: UserRole,
+    pub role: UserRole,
     /// Let a client access this export; may be repeated, and the first is its default
     #[arg(long = "export", value_name = "NAME", required_if_eq("role", "client"))]
-    exports: Vec<String>,
+    pub exports: Vec<String>,
     /// Run all requests of a client with these IDs, whichever its host asserts
     #[arg(long, value_name = "UID:GID")]
-    run_as: Option<Credentials>,
+    pub run_as: Option<Credentials>,
     /// Lifetime of each certificate, at most 3650d
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = seconds)]
-    valid_for: u64,
+    pub valid_for: u64,
     /// Save a configuration of its own in this directory, to be handed to the user
     #[arg(long, value_name = "DIR")]
-    output: Option<PathBuf>,
+    pub output: Option<PathBuf>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -88,7 +88,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     invocation.output.table(&["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES"], &rows)
 }
 
-async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let Create { name, role, exports, run_as, valid_for, output } = arguments;
     let mut target = Target::named(&name, output, invocation)?;
     target.export = exports.first().cloned();

@@ -1,4 +1,4 @@
-//! The `Users` service: creates users, and signs and revokes their certificates.
+//! The `Users` service: creates and updates users, and signs and revokes their certificates.
 //!
 //! The record is committed before a certificate is signed, so every certificate can be revoked.
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use auth::{Authority, Caller};
 use cluster::ClusterError;
+use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
@@ -18,8 +19,6 @@ use crate::NodeError;
 use crate::daemon::Member;
 use crate::rpc::fs::admission::current_user;
 use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
-
-const DEFAULT_LIFETIME: Duration = Duration::from_hours(365 * 24);
 
 #[tonic::async_trait]
 impl Users for AdminService {
@@ -33,8 +32,33 @@ impl Users for AdminService {
         let update = member.state.read(move |view| creation(&view, user)).await?;
         member.state.propose_for(principal, update.into()).await?;
         // After a retry, the record is the one that the first attempt wrote.
-        let user = member.state.read(move |view| existing::<User>(&view, &name)).await?.value;
-        signer.sign(member, user)
+        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
+        signer.sign(member, stored.value)
+    }
+
+    async fn update(&self, request: Request<v1::UpdateUserRequest>) -> RpcResult<v1::User> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::UpdateUserRequest { user, update_mask } = request.into_inner();
+        let update = user.unwrap_or_default();
+        let name = update.name.clone();
+        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
+        let modified = wire::etag_revision(&update.etag, stored.modified)?;
+        let v1::User { exports, run_as, lifetime, .. } =
+            wire::apply_mask(&with_etag(stored.clone()), update, update_mask)?;
+        let User { name, role, .. } = stored.value.clone();
+        let settings =
+            v1::CreateUserRequest { name, role: role.number(), exports, run_as, lifetime, ..Default::default() };
+        let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, member.platform.wall())?;
+        let user = User { exports, run_as, lifetime_seconds, ..stored.value };
+        let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
+        let update = update.audited(Action::UpdateUser, summary(&user));
+        member.state.read(move |view| check_exports(&view, &user)).await?;
+        // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
+        member.state.flush_holders().await?;
+        member.state.propose_for(principal, update.into()).await?;
+        member.state.flush_holders().await?;
+        Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 
     async fn renew(&self, request: Request<v1::RenewUserRequest>) -> RpcResult<v1::UserCertificate> {
@@ -54,14 +78,14 @@ impl Users for AdminService {
     async fn get(&self, request: Request<v1::GetUserRequest>) -> RpcResult<v1::User> {
         let name = request.into_inner().name;
         let stored = self.daemon.member()?.state.read(move |view| existing::<User>(&view, &name)).await?;
-        Ok(Response::new(message(stored.value)))
+        Ok(Response::new(with_etag(stored)))
     }
 
     async fn list(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let mut users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
         let next_page_token = page.select(&mut users, |user| user.name.clone());
-        let users = users.into_iter().map(|user| message(user.value)).collect();
+        let users = users.into_iter().map(with_etag).collect();
         Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
     }
 
@@ -85,6 +109,7 @@ impl Users for AdminService {
 struct Signer {
     authority: Authority,
     request: String,
+    former_clusters: Vec<String>,
 }
 
 impl Signer {
@@ -96,7 +121,9 @@ impl Signer {
         let authority = blocking(move || keystore.authority(cluster)).await.map_err(NodeError::from)?;
         // Reported as transient, so that the client tries the next node.
         let missing = || Failure { kind: ErrorKind::Unavailable, ..NodeError::NotAuthority { node }.into() };
-        Ok(Self { authority: authority.ok_or_else(missing)?, request })
+        let authority = authority.ok_or_else(missing)?;
+        let former = member.state.read_local(|view| view.records::<FormerCluster>()).await?;
+        Ok(Self { authority, request, former_clusters: former.into_iter().map(|record| record.name).collect() })
     }
 
     fn sign(self, member: &Member, user: User) -> RpcResult<v1::UserCertificate> {
@@ -109,6 +136,7 @@ impl Signer {
             authority_pem: member.authority_pem.clone(),
             cluster: member.identity.cluster.to_string(),
             addresses: node_addresses(member),
+            former_clusters: self.former_clusters,
         }))
     }
 }
@@ -124,7 +152,7 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
         return Err(invalid_setting("only a client can be limited to exports or to a user ID: use --role client"));
     }
     let lifetime = wire::duration("lifetime", request.lifetime)?.filter(|lifetime| lifetime.as_secs() > 0);
-    let lifetime = lifetime.unwrap_or(DEFAULT_LIFETIME);
+    let lifetime = lifetime.unwrap_or(auth::USER_CERTIFICATE_LIFETIME);
     if lifetime > auth::CERTIFICATE_LIFETIME_MAX {
         return Err(invalid_setting("a certificate can be valid for at most 3650 days"));
     }
@@ -134,17 +162,35 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     let name = request.name.clone();
     let lifetime_seconds = lifetime.as_secs();
     let expires = now.plus(lifetime);
-    Ok(User { name, role, generation: 1, exports, run_as, lifetime_seconds, expires, revoked: false })
+    Ok(User {
+        name,
+        role,
+        generation: 1,
+        exports,
+        run_as,
+        lifetime_seconds,
+        expires,
+        revoked: false,
+        inherited: Vec::new(),
+    })
 }
 
 /// Returns the update that creates a user, in place of a revoked one if there is one.
 fn creation(view: &View, mut user: User) -> Result<RecordUpdate, ClusterError> {
-    user.exports.iter().try_for_each(|name| existing::<Export>(view, name).map(drop))?;
+    check_exports(view, &user)?;
     let revoked = view.record::<User>(&user.name)?.filter(|old| old.value.revoked);
     user.generation = revoked.as_ref().map_or(user.generation, |old| old.value.first_valid_generation());
-    let resource = format!("{}: {} {}", user.name, user.role, user.exports.join(","));
     let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(revoked.as_ref()));
-    Ok(update.audited(Action::CreateUser, resource.trim_end()))
+    Ok(update.audited(Action::CreateUser, summary(&user)))
+}
+
+fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
+    user.exports.iter().try_for_each(|name| existing::<Export>(view, name).map(drop))
+}
+
+/// Describes a user for the audit log.
+fn summary(user: &User) -> String {
+    format!("{}: {} {}", user.name, user.role, user.exports.join(",")).trim_end().to_owned()
 }
 
 /// Returns the user whose certificate `caller` asks to renew, if it may.
@@ -171,7 +217,13 @@ fn renewable(view: &View, caller: &Caller, name: &str) -> Result<Stored<User>, C
     Ok(stored)
 }
 
-fn message(User { name, role, exports, run_as, expires, revoked, .. }: User) -> v1::User {
+fn with_etag(stored: Stored<User>) -> v1::User {
+    v1::User { etag: stored.modified.to_string(), ..message(stored.value) }
+}
+
+fn message(User { name, role, exports, run_as, lifetime_seconds, expires, revoked, .. }: User) -> v1::User {
     let run_as = run_as.map(|credentials| credentials.to_string());
-    v1::User { name, role: role.number(), exports, run_as, expires: Some(expires.into()), revoked }
+    let lifetime = Some(wire::seconds_message(lifetime_seconds));
+    let expires = Some(expires.into());
+    v1::User { name, role: role.number(), exports, run_as, expires, revoked, lifetime, etag: String::new() }
 }

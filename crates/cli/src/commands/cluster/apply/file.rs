@@ -5,11 +5,12 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use policy::{Name, PolicyPatch, SchedulePatch};
+use policy::{Name, Period, PolicyPatch, RootPath, SchedulePatch, Size};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
+use types::{Network, UserRole};
 
 use crate::commands::protection::site::SiteOptions;
 use crate::error::CliError;
@@ -27,6 +28,60 @@ pub struct Declarations {
     pub site: BTreeMap<Name, SiteEntry>,
     pub policy: BTreeMap<Name, PolicyEntry>,
     pub snapshot_schedule: BTreeMap<Name, Spanned<SchedulePatch>>,
+    pub export: BTreeMap<String, Spanned<ExportEntry>>,
+    pub user: BTreeMap<String, Spanned<UserEntry>>,
+    /// By the path of the directory.
+    pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
+    /// By UID.
+    pub user_quota: BTreeMap<String, Spanned<QuotaEntry>>,
+    pub notification: BTreeMap<String, Spanned<NotificationEntry>>,
+}
+
+/// `[export.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportEntry {
+    pub path: RootPath,
+    #[serde(default)]
+    pub clients: Vec<Network>,
+    #[serde(default)]
+    pub read_only: bool,
+    #[serde(default)]
+    pub no_root_squash: bool,
+}
+
+/// `[user.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UserEntry {
+    pub role: UserRole,
+    #[serde(default)]
+    pub exports: Vec<String>,
+    pub run_as: Option<String>,
+    pub valid_for: Option<Period>,
+    pub output: Option<PathBuf>,
+}
+
+/// `[quota."PATH"]` or `[user_quota.UID]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuotaEntry {
+    pub bytes: Option<Size>,
+    pub inodes: Option<u64>,
+}
+
+/// `[notification.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NotificationEntry {
+    #[serde(default)]
+    pub email: Vec<String>,
+    pub smtp: Option<String>,
+    pub from: Option<String>,
+    pub smtp_user: Option<String>,
+    pub smtp_password_file: Option<PathBuf>,
+    pub webhook_file: Option<PathBuf>,
+    pub heartbeat_file: Option<PathBuf>,
 }
 
 /// `[site.NAME]`
@@ -84,16 +139,23 @@ impl Source {
     pub fn parse(&self) -> Result<Declarations, CliError> {
         let mut file =
             parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
+        let mut paths = Vec::new();
         for SiteEntry { passphrase_file, kit, options, .. } in file.site.values_mut() {
-            for path in
-                [passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file].into_iter().flatten()
-            {
-                if !path.as_os_str().is_empty() {
-                    *path = self.path.parent().unwrap_or(&self.path).join(&path);
-                }
-            }
+            paths.extend([passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file]);
+        }
+        paths.extend(file.user.values_mut().map(|user| &mut user.get_mut().output));
+        for entry in file.notification.values_mut().map(Spanned::get_mut) {
+            paths.extend([&mut entry.smtp_password_file, &mut entry.webhook_file, &mut entry.heartbeat_file]);
+        }
+        for path in paths.into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
+            *path = self.path.parent().unwrap_or(&self.path).join(&path);
         }
         Ok(file)
+    }
+
+    /// Returns an error that names the entry `[kind.name]`.
+    pub fn entry_error<T>(&self, kind: &str, name: &str, entry: &Spanned<T>, reason: impl Display) -> CliError {
+        self.error(entry.span(), format!("{kind} {name}: {reason}"))
     }
 
     /// Formats an error as `FILE:LINE:COLUMN: reason`. The line is not quoted, because it may contain a secret.
@@ -141,8 +203,8 @@ mod tests {
     #[test]
     fn example_file_parses_with_and_without_optional_settings() {
         let example = include_str!("../../../../../../cluster-config/backup.toml");
-        let uncommented =
-            example.lines().map(|line| line.strip_prefix("# ").filter(|rest| rest.contains(" = ")).unwrap_or(line));
+        let is_toml = |rest: &&str| rest.contains(" = ") || rest.starts_with('[');
+        let uncommented = example.lines().map(|line| line.strip_prefix("# ").filter(is_toml).unwrap_or(line));
         for text in [example.to_owned(), uncommented.collect::<Vec<_>>().join("\n")] {
             let file = Source { path: "/etc/holdfast/backup.toml".into(), text }.parse().unwrap();
             assert_eq!(file.site.into_values().next().unwrap().kit.unwrap(), Path::new("/etc/holdfast/cloud.kit"));

@@ -1,17 +1,22 @@
-//! `holdfast apply`: makes the cluster's sites, policies and snapshot schedules match a file.
+//! `holdfast apply`: makes the cluster's configuration match a file.
 //!
 //! The whole file is validated and planned before the first change. The changes are not one transaction, since adding a
 //! site writes to its bucket; but each is idempotent, so an interrupted run is completed by running it again.
 
+mod access;
 mod diff;
 mod file;
+mod notifications;
+mod quotas;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
 use client::Client;
 use serde_json::{Value, json};
-use types::{PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
+use types::{Account, Limits, PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
+use wire::v1;
 
 use self::diff::{Action, Diff};
 use self::file::{Declarations, SiteEntry, Source};
@@ -19,6 +24,7 @@ use crate::commands::protection::policy;
 use crate::commands::protection::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
 use crate::commands::protection::site::{self, SiteSpec};
 use crate::commands::recovery::repo;
+use crate::commands::sharing::user;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, notify, warn};
@@ -26,8 +32,9 @@ use crate::ui::passphrase::PassphraseSource;
 
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
 
-pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `policy create`
-and `snapshot schedule create`:
+pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `quota set` and
+the `create` commands of `policy`, `snapshot schedule`, `export`, `user`
+and `notify`:
   [site.cloud]
   url = "s3://bucket/prefix"
   kit = "cloud.kit"
@@ -39,7 +46,21 @@ and `snapshot schedule create`:
 
   [snapshot_schedule.hourly]
   schedule = "@every 1h"
-  keep_last = 24"#;
+  keep_last = 24
+
+  [export.home]
+  path = "/home"
+
+  [user.laptop]
+  role = "client"
+  exports = ["home"]
+  output = "laptop"
+
+  [quota."/home"]
+  bytes = "2TiB"
+
+  [notification.chat]
+  webhook_file = "chat-url""#;
 
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
@@ -57,9 +78,31 @@ pub struct Arguments {
 /// The declared state of one resource.
 enum Desired {
     Site(Box<SiteEntry>, SiteSpec),
-    Policy { spec: PolicySpec, sites: Vec<String>, modified: Revision },
+    Policy {
+        spec: PolicySpec,
+        sites: Vec<String>,
+        modified: Revision,
+    },
     SnapshotSchedule(SnapshotSchedule),
+    CreateExport(v1::CreateExportRequest),
+    UpdateExport(v1::UpdateExportRequest),
+    CreateUser(user::Create),
+    UpdateUser(v1::UpdateUserRequest),
+    Quota(Account, Limits),
+    Notification(v1::CreateNotificationRequest),
+    /// The resource is left as it is.
     Undeclared,
+}
+
+/// The steps of a run, in order.
+type Steps = Vec<(Diff, Desired)>;
+
+/// Reports the resources of a kind that the file does not mention, if it mentions any.
+fn with_undeclared(mut steps: Steps, kind: &'static str, existing: impl Iterator<Item = String>) -> Steps {
+    let declared: BTreeSet<_> = steps.iter().map(|(diff, _)| diff.name.clone()).collect();
+    let others = existing.filter(|name| !declared.is_empty() && !declared.contains(name));
+    steps.extend(others.map(|name| (Diff::undeclared(kind, &name), Desired::Undeclared)));
+    steps
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -73,7 +116,13 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
         }
     }
-    let steps = plan(&source, declared, &client).await?;
+    let exports = Box::pin(access::plan_exports(&source, &declared, &client)).await?;
+    let users = Box::pin(access::plan_users(&source, &declared, &client, format)).await?;
+    let quotas = Box::pin(quotas::plan(&source, &declared, &client)).await?;
+    let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
+    let backups = plan(&source, declared, &client).await?;
+    // A quota precedes the export that it limits, and an export its users.
+    let steps: Steps = [backups, quotas, exports, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -86,7 +135,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     };
     if !arguments.dry_run {
         for (diff, desired) in steps {
-            let result = execute(&diff, desired, &arguments.passphrase, &client, invocation).await;
+            let result = Box::pin(execute(&diff, desired, &arguments.passphrase, &client, invocation)).await;
             result
                 .map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
         }
@@ -95,8 +144,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if format == Format::Text { invocation.output.summary(summary, &Value::Null) } else { Ok(()) }
 }
 
-/// Compares the file with the cluster. Sites come first, because policies refer to them.
-async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Vec<(Diff, Desired)>, CliError> {
+/// Compares the file's sites, policies and schedules with the cluster's. Sites come first, because policies refer to them.
+async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Steps, CliError> {
     let sites = client.sites().await?;
     let policies = client.policies().await?;
     let schedules = client.snapshot_schedules().await?;
@@ -260,6 +309,12 @@ async fn execute(
         }
         (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
         (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
+        (Desired::CreateExport(request), _) => drop(client.create_export(request).await?),
+        (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
+        (Desired::CreateUser(arguments), _) => user::create(arguments, client, invocation).await?,
+        (Desired::UpdateUser(request), _) => drop(client.update_user(request).await?),
+        (Desired::Quota(account, limits), _) => drop(client.set_quota(account, limits).await?),
+        (Desired::Notification(request), _) => drop(client.create_notification(request).await?),
     }
     Ok(())
 }

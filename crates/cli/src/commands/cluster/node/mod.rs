@@ -126,7 +126,7 @@ async fn set_mode(
         // The context may know no other node than the one that is leaving.
         let others = status.nodes.iter().filter_map(|status| status.node.as_ref()).filter(|other| other.id != id);
         let addresses: Vec<_> = others.map(|other| other.address.clone()).collect();
-        invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
+        invocation.cluster.update_endpoints(&invocation.cluster.selected_cluster()?, &addresses)?;
         client = invocation.connect().await?;
     }
     if wait && mode != NodeMode::Maintenance {

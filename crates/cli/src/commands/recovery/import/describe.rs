@@ -85,10 +85,15 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
     let saved = text::time_of(job.configuration_time).map(text::exact_time);
     notes.extend(saved.map(|time| {
         format!(
-            "the configuration is as of {time}, and later changes are lost: review `holdfast export list`, `policy list` \
-             (retention), `snapshot schedule list` and `quota list`"
+            "the configuration is as of {time}, and later changes are lost: review `holdfast user list` (revocations), \
+             `share list`, `export list`, `policy list` (retention), `snapshot schedule list` and `quota list`"
         )
     }));
+    if matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.new_authority) {
+        notes.push(
+            "no earlier certificate is valid: issue new ones with `holdfast user renew NAME --output DIR`".to_owned(),
+        );
+    }
     let left = text::bytes(job.tiered_bytes);
     if job.phase() == RestorePhase::Recalling {
         notes.push(format!("the cluster is serving; {left} are still being downloaded: see `holdfast status`"));

@@ -37,6 +37,9 @@ pub struct Recover {
     /// Rehearse: never write to the repository, and leave it with its owner
     #[arg(long)]
     no_adopt: bool,
+    /// After a compromise: reject all certificates of the lost cluster, so that its users need new ones
+    #[arg(long)]
+    new_authority: bool,
     /// Start the job and return
     #[arg(long)]
     detach: bool,
@@ -56,7 +59,13 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     let options = others.remove(newest);
     let adopt = !arguments.no_adopt;
     let at = arguments.at.map(Into::into);
-    let cluster = v1::RecoverCluster { adopt, instant: arguments.instant, at, has_kit: options.kit()?.is_some() };
+    let cluster = v1::RecoverCluster {
+        adopt,
+        instant: arguments.instant,
+        at,
+        has_kit: options.kit()?.is_some(),
+        new_authority: arguments.new_authority,
+    };
     let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
     request.fallbacks = fallbacks;
     if let Some(kit) = options.kit()?.filter(|_| adopt)

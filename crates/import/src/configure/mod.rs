@@ -2,8 +2,12 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
+mod placement;
+mod records;
+mod users;
+
 use backup::sites::ReadKey;
-use backup::{Configuration, SavedQuota, SavedRecord};
+use backup::{Configuration, SavedQuota};
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{StateError, optional};
@@ -11,9 +15,8 @@ use repo::{Listed, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
 use types::{
-    Action, Change, Condition, ErrorKind, Export, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
-    QuotaOperation, Record as _, RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId,
-    SiteSettings, SiteState, Target,
+    Action, Change, Condition, ErrorKind, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
+    QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target,
 };
 
 use crate::context::import;
@@ -74,6 +77,10 @@ pub async fn run(
         send_read_key(context, job, grant).await?;
     }
     let mut configurer = Configurer { context, job, repository };
+    let secrets = saved.secrets(repository.id(), &grant.private);
+    Box::pin(configurer.add_placement(&saved)).await?;
+    Box::pin(configurer.add_users(&saved, &secrets)).await?;
+    Box::pin(configurer.add_records(&saved, &secrets)).await?;
     configurer.add_settings(&saved).await?;
     let site = configurer.attach_site(old_site, grant).await?;
     let old_id = old_site.map(|old| old.id);
@@ -189,16 +196,6 @@ impl Configurer<'_> {
         let now = self.context.view().await?.state_time();
         let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
         self.context.state.propose(reset).await?;
-        for SavedRecord { kind, name, value } in &saved.records {
-            if kind == Export::KIND
-                && let Ok(export) = serde_json::from_value(value.clone())
-            {
-                self.check_export(export).await?;
-            }
-            let value = Some(value.to_string().into());
-            let write = RecordWrite { kind: kind.clone(), name: name.clone(), condition: Condition::Absent, value };
-            self.add(format!("{kind} {name:?}"), RecordUpdate { writes: vec![write], audit: None }.into()).await?;
-        }
         for quotas in saved.quotas.chunks(QUOTAS_PER_BATCH) {
             let state = &self.context.state;
             let set = |&SavedQuota { account, limits, .. }: &SavedQuota| {
@@ -213,16 +210,6 @@ impl Configurer<'_> {
         if saved.quotas_left_out > 0 {
             self.job
                 .warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
-        }
-        Ok(())
-    }
-
-    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), ImportError> {
-        if self.context.state.read(move |view| optional(view.attributes(root))).await?.is_none() {
-            self.job.warn(format!(
-                "export {name:?} cannot be mounted, because no backup has its directory {path}: delete the export, or \
-                 create both again"
-            ));
         }
         Ok(())
     }

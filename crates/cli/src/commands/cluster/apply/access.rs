@@ -1,0 +1,158 @@
+//! Plans the exports and the users of a file.
+
+use std::time::Duration;
+
+use client::Client;
+use serde_json::json;
+use types::{Credentials, UserRole};
+use wire::{Numbered as _, v1};
+
+use super::diff::Diff;
+use super::file::{Declarations, ExportEntry, Source, UserEntry};
+use super::{Desired, Steps, with_undeclared};
+use crate::commands::protection::settings::Fields;
+use crate::commands::sharing::{export, user};
+use crate::error::CliError;
+use crate::ui::output::{Format, warn};
+
+pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps, CliError> {
+    if declared.export.is_empty() {
+        return Ok(Steps::new());
+    }
+    let existing = client.exports().await?;
+    let mut paths: Vec<_> = existing.iter().map(|export| (&export.path, &export.name)).collect();
+    let mut steps = Steps::new();
+    for (name, entry) in &declared.export {
+        let invalid = |reason: String| source.entry_error("export", name, entry, reason);
+        let ExportEntry { path, clients, read_only, no_root_squash } = entry.get_ref();
+        let path = &path.0;
+        if let Some((_, other)) = paths.iter().find(|(taken, other)| *taken == path && *other != name) {
+            return Err(invalid(format!("{path} is already exported as {other:?}")));
+        }
+        paths.push((path, name));
+        let current = existing.iter().find(|export| export.name == *name);
+        let wanted = v1::Export {
+            name: name.clone(),
+            path: path.clone(),
+            clients: clients.iter().map(ToString::to_string).collect(),
+            read_only: *read_only,
+            root_squash: !no_root_squash,
+            ..current.cloned().unwrap_or_default()
+        };
+        let diff = Diff::new("export", name, current.map(export_fields), export_fields(&wanted));
+        let desired = match current {
+            Some(current) if current.path != *path => {
+                let reason =
+                    format!("its path is {}, and cannot change: run `holdfast export delete` first", current.path);
+                return Err(invalid(reason));
+            }
+            Some(_) => {
+                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash"]));
+                Desired::UpdateExport(v1::UpdateExportRequest { export: Some(wanted), update_mask })
+            }
+            None => {
+                let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
+                let v1::Export { name, path, clients, read_only, .. } = wanted;
+                let no_root_squash = *no_root_squash;
+                Desired::CreateExport(v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash })
+            }
+        };
+        steps.push((diff, desired));
+    }
+    Ok(with_undeclared(steps, "export", existing.iter().map(|export| export.name.clone())))
+}
+
+fn export_fields(export: &v1::Export) -> Fields {
+    vec![
+        ("path", json!(export.path)),
+        ("clients", json!(export.clients)),
+        ("read_only", json!(export.read_only)),
+        ("no_root_squash", json!(!export.root_squash)),
+    ]
+}
+
+pub async fn plan_users(
+    source: &Source,
+    declared: &Declarations,
+    client: &Client,
+    format: Format,
+) -> Result<Steps, CliError> {
+    if declared.user.is_empty() {
+        return Ok(Steps::new());
+    }
+    let existing = client.users().await?;
+    let exports = client.exports().await?;
+    let is_known =
+        |name: &String| declared.export.contains_key(name) || exports.iter().any(|known| known.name == *name);
+    let mut steps = Steps::new();
+    for (name, entry) in &declared.user {
+        let invalid = |reason: String| source.entry_error("user", name, entry, reason);
+        let arguments = user_arguments(name, entry.get_ref()).map_err(invalid)?;
+        if let Some(export) = arguments.exports.iter().find(|export| !is_known(export)) {
+            return Err(invalid(format!("unknown export {export:?}: declare [export.{export}]")));
+        }
+        let current = existing.iter().find(|user| user.name == *name);
+        let mut exports = arguments.exports.clone();
+        exports.sort();
+        exports.dedup();
+        let wanted = v1::User {
+            name: name.clone(),
+            role: arguments.role.number(),
+            exports,
+            run_as: arguments.run_as.as_ref().map(ToString::to_string),
+            lifetime: Some(wire::seconds_message(arguments.valid_for)),
+            ..current.cloned().unwrap_or_default()
+        };
+        let diff = Diff::new("user", name, current.map(user_fields), user_fields(&wanted));
+        steps.push(match current {
+            None => (diff, Desired::CreateUser(arguments)),
+            // A file that nobody has edited yet must not undo a revocation.
+            Some(current) if current.revoked => {
+                warn(
+                    format,
+                    &format!("user {name} stays revoked: remove it from the file, or run `holdfast user create`"),
+                );
+                (Diff::new("user", name, Some(Fields::new()), Fields::new()), Desired::Undeclared)
+            }
+            Some(current) if current.role != wanted.role => {
+                return Err(invalid(format!(
+                    "its certificates have the role {}: run `holdfast user revoke` and `holdfast user create`",
+                    current.role().name()
+                )));
+            }
+            Some(_) => {
+                let update_mask = Some(wire::mask(&["exports", "run_as", "lifetime"]));
+                (diff, Desired::UpdateUser(v1::UpdateUserRequest { user: Some(wanted), update_mask }))
+            }
+        });
+    }
+    Ok(with_undeclared(steps, "user", existing.into_iter().filter(|user| !user.revoked).map(|user| user.name)))
+}
+
+/// Makes the checks that the cluster would make only after earlier entries have been applied.
+fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String> {
+    let UserEntry { role, exports, run_as, valid_for, output } = entry;
+    let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(|error| error.to_string())?;
+    if *role == UserRole::Client && exports.is_empty() {
+        return Err("a client needs `exports`".to_owned());
+    }
+    if *role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
+        return Err("only a client can have `exports` or `run_as`".to_owned());
+    }
+    let valid_for = valid_for.as_ref().map_or(auth::USER_CERTIFICATE_LIFETIME, |period| period.0).as_secs();
+    if !(1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(&valid_for) {
+        return Err("`valid_for` must be between 1s and 3650d".to_owned());
+    }
+    let name = name.to_owned();
+    Ok(user::Create { name, role: *role, exports: exports.clone(), run_as, valid_for, output: output.clone() })
+}
+
+fn user_fields(user: &v1::User) -> Fields {
+    let lifetime = user.lifetime.map(wire::whole_seconds).map(Duration::from_secs);
+    vec![
+        ("role", json!(user.role().name())),
+        ("exports", json!(user.exports)),
+        ("run_as", json!(user.run_as)),
+        ("valid_for", json!(lifetime.map(policy::exact_duration))),
+    ]
+}

@@ -1,0 +1,47 @@
+//! Plans the quotas of a file.
+
+use client::Client;
+use serde_json::json;
+use types::{Account, Limits};
+
+use super::diff::Diff;
+use super::file::{Declarations, QuotaEntry, Source};
+use super::{Desired, Steps, with_undeclared};
+use crate::commands::protection::settings::Fields;
+use crate::commands::sharing::export;
+use crate::error::CliError;
+
+pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps, CliError> {
+    let mut accounts = Vec::new();
+    for (path, entry) in &declared.quota {
+        let invalid = |error: CliError| source.entry_error("quota", &path.0, entry, error);
+        let directory = export::directory(client, &path.0).await.map_err(invalid)?;
+        accounts.push((Account::Directory(directory), path.0.clone(), entry));
+    }
+    for (uid, entry) in &declared.user_quota {
+        let invalid = |_| source.entry_error("user_quota", uid, entry, "expected a numeric user ID");
+        let account = Account::User(uid.parse().map_err(invalid)?);
+        accounts.push((account, account.to_string(), entry));
+    }
+    if accounts.is_empty() {
+        return Ok(Steps::new());
+    }
+    let existing = client.quotas().await?;
+    let mut steps = Steps::new();
+    for (index, (account, name, entry)) in accounts.iter().enumerate() {
+        if let Some((_, other, _)) = accounts.iter().take(index).find(|(other, ..)| other == account) {
+            return Err(source.entry_error("quota", name, entry, format!("it is the same as that of {other}")));
+        }
+        let QuotaEntry { bytes, inodes } = entry.get_ref();
+        let limits = Limits { bytes: bytes.as_ref().map(|size| size.0), inodes: *inodes };
+        let current = existing.iter().find(|current| current.quota.account == *account);
+        let diff = Diff::new("quota", name, current.map(|current| fields(current.quota.limits)), fields(limits));
+        steps.push((diff, Desired::Quota(*account, limits)));
+    }
+    let others = existing.iter().filter(|other| accounts.iter().all(|(account, ..)| *account != other.quota.account));
+    Ok(with_undeclared(steps, "quota", others.map(crate::commands::files::quota::target)))
+}
+
+fn fields(Limits { bytes, inodes }: Limits) -> Fields {
+    vec![("bytes", json!(bytes)), ("inodes", json!(inodes))]
+}

@@ -1,0 +1,75 @@
+//! Restores the labels of nodes, the replica counts and the placement rules.
+//!
+//! A setting that the new nodes cannot meet would block writes, so it becomes a warning instead.
+
+use backup::{Configuration, SavedPool};
+use control::{By, optional};
+use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
+
+use super::Configurer;
+use crate::ImportError;
+
+impl Configurer<'_> {
+    pub(super) async fn add_placement(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+        let state = &self.context.state;
+        let nodes = state.read(|view| view.nodes()).await?;
+        for (name, labels) in &saved.labels {
+            match nodes.iter().find(|node| node.name == *name) {
+                _ if *labels == Labels::default() => {}
+                Some(node) => {
+                    // Labels that the new node was given describe it better.
+                    let label = |current: &mut Labels| {
+                        if *current == Labels::default() {
+                            current.clone_from(labels);
+                        }
+                    };
+                    state.update(&node.id.to_string(), By::NODE, label).await?;
+                }
+                None => self.job.warn(format!(
+                    "the labels of node {name:?} ({labels}) were not restored, because no node has that name: see \
+                     `holdfast node update`"
+                )),
+            }
+        }
+        for SavedPool { pool, directories } in &saved.pools {
+            if pool.replicas_fixed && (pool.id == PoolId::DEFAULT || !directories.is_empty()) {
+                self.set_replicas(pool, nodes.len()).await?;
+            }
+            for &directory in directories {
+                self.add_rule(directory, pool).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_replicas(&mut self, saved: &Pool, nodes: usize) -> Result<(), ImportError> {
+        let replicas = saved.replicas_chosen.unwrap_or(saved.replicas);
+        let what = format!("the replica count {replicas} of pool {:?}", saved.name());
+        if usize::from(replicas) > nodes {
+            self.job.warn(format!("{what} was not restored: add nodes, then run `holdfast pool set`"));
+            return Ok(());
+        }
+        let constraint = saved.constraint.clone();
+        self.add(what.clone(), Operation::Pool(PoolOperation::Ensure { constraint })).await?;
+        let pools = self.context.state.read(|view| view.pools()).await?;
+        let Some(pool) = pools.iter().find(|pool| pool.constraint == saved.constraint) else { return Ok(()) };
+        let set = PoolOperation::SetReplicas { pool: pool.id, replicas, fixed: true };
+        if pool.replicas_fixed { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
+    }
+
+    async fn add_rule(&mut self, directory: Lin, Pool { constraint, .. }: &Pool) -> Result<(), ImportError> {
+        let path = self.context.state.read(move |view| optional(view.directory_path(directory))).await?;
+        let Some(path) = path else {
+            self.job.warn(format!("a placement rule ({constraint}) was not restored: no backup has its directory"));
+            return Ok(());
+        };
+        match self.context.host.set_rule(directory, constraint.clone()).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::InvalidRequest) => {
+                let path = String::from_utf8_lossy(path.as_deref().unwrap_or_default());
+                self.job.warn(format!("the placement rule of {path} was not restored: {error}"));
+                Ok(())
+            }
+            result => Ok(result?),
+        }
+    }
+}

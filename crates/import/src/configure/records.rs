@@ -1,0 +1,95 @@
+//! Restores the records that need no conversion, and the secrets of notifications.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SavedRecord};
+use control::optional;
+use control::secrets::{NotificationSecret, SharedSecret};
+use types::{Condition, Export, Record, RecordUpdate, RecordWrite, User};
+
+use super::Configurer;
+use crate::ImportError;
+
+/// Records written concurrently.
+const RECORDS_PER_BATCH: usize = 64;
+
+/// Returns the saved records of a type, with their names.
+pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (&str, R)> {
+    let records = saved.records.iter().filter(|record| record.kind == R::KIND);
+    records.filter_map(|record| Some((record.name.as_str(), serde_json::from_str(&record.json()).ok()?)))
+}
+
+impl Configurer<'_> {
+    /// Adds the records that the new cluster does not have yet.
+    pub(super) async fn add_records(
+        &mut self,
+        saved: &Configuration,
+        secrets: &BTreeMap<SharedSecret, String>,
+    ) -> Result<(), ImportError> {
+        for export in Vec::from_iter(saved_records(saved).map(|(_, export)| export)) {
+            self.check_export(export).await?;
+        }
+        let notifications = self.distribute_notification_secrets(saved, secrets).await?;
+        let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
+            User::KIND => false,
+            NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
+            _ => true,
+        };
+        // The settings start the meter, which must find the invoices that it continues.
+        let (settings, others): (Vec<_>, Vec<_>) =
+            saved.records.iter().filter(is_wanted).partition(|record| record.kind == BILLING_SETTINGS);
+        for batch in Vec::from_iter(others.chunks(RECORDS_PER_BATCH).chain([settings.as_slice()])) {
+            let state = &self.context.state;
+            let proposals: Vec<_> = batch.iter().map(|record| state.propose(creation(record))).collect();
+            for (SavedRecord { kind, name, .. }, result) in batch.iter().zip(futures::future::join_all(proposals).await)
+            {
+                self.check(format!("{kind} {name:?}"), result)?;
+            }
+        }
+        for (kind, count) in &saved.records_left_out {
+            self.job
+                .warn(format!("{count} records of kind {kind:?} were not restored: the backup had no space for them"));
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the notifications whose secrets the nodes now have.
+    async fn distribute_notification_secrets<'a>(
+        &mut self,
+        saved: &'a Configuration,
+        secrets: &BTreeMap<SharedSecret, String>,
+    ) -> Result<BTreeSet<&'a str>, ImportError> {
+        let mut names = BTreeSet::new();
+        for (name, NotificationSecret { id }) in Vec::from_iter(saved_records(saved)) {
+            let secret = SharedSecret::Notification(id);
+            let reason = match secrets.get(&secret) {
+                // Its heartbeat would hide a failure of the live cluster.
+                _ if !self.job.scope.adopts() => "a rehearsal sends no alerts",
+                None => "the backup lacks its secret, so create it again",
+                Some(text) => {
+                    self.context.host.distribute(secret, text.clone().into_bytes()).await?;
+                    names.insert(name);
+                    continue;
+                }
+            };
+            self.job.warn(format!("notification {name:?} was not restored: {reason}"));
+        }
+        Ok(names)
+    }
+
+    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), ImportError> {
+        if self.context.state.read(move |view| optional(view.attributes(root))).await?.is_none() {
+            self.job.warn(format!(
+                "export {name:?} cannot be mounted, because no backup has its directory {path}: delete the export, or \
+                 create both again"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn creation(record @ SavedRecord { kind, name, .. }: &SavedRecord) -> RecordUpdate {
+    let value = Some(record.json().into());
+    let write = RecordWrite { kind: kind.clone(), name: name.clone(), condition: Condition::Absent, value };
+    RecordUpdate { writes: vec![write], audit: None }
+}

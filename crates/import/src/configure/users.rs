@@ -1,0 +1,120 @@
+//! Restores the users, and the trust in the certificates that they hold (docs/protocols.md#former-clusters).
+//!
+//! The users are written before the former clusters, whose records make the nodes accept connections.
+
+use std::collections::BTreeMap;
+
+use backup::Configuration;
+use control::secrets::{FormerCluster, SharedSecret};
+use control::{By, StateError};
+use namespace::View;
+use types::{ClusterId, Condition, Issuance, RecordUpdate, Stored, User};
+
+use super::Configurer;
+use super::records::saved_records;
+use crate::ImportError;
+use crate::prepare::{choose_sources, read_configuration};
+
+impl Configurer<'_> {
+    pub(super) async fn add_users(
+        &mut self,
+        saved: &Configuration,
+        secrets: &BTreeMap<SharedSecret, String>,
+    ) -> Result<(), ImportError> {
+        let Some(lost) = saved.cluster else {
+            self.job.warn("users were not restored: the backup is of a release that did not save them".to_owned());
+            return Ok(());
+        };
+        let keeps_authority = !self.job.scope.has_new_authority();
+        let later = self.later_users().await?;
+        for (name, mut user) in users(saved) {
+            // A revocation or a new authority is final, even if the recovery returns to a time before it.
+            if let Some(later) = later.get(&name) {
+                user.inherited.retain(|issuance| later.inherited.contains(issuance));
+                user.revoked |= later.revoked || user.inherited.is_empty();
+            }
+            if !keeps_authority {
+                user.inherited.clear();
+            }
+            self.add_user(user).await?;
+        }
+        if !keeps_authority {
+            return Ok(());
+        }
+        if !secrets.contains_key(&SharedSecret::Server(lost)) {
+            self.job.warn(
+                "the backup lacks the certificate authority: give the users new certificates with `holdfast user renew`"
+                    .to_owned(),
+            );
+        }
+        for (&name, pem) in secrets {
+            let SharedSecret::Server(cluster) = name else { continue };
+            let Ok((_, authority)) = auth::Credentials::from_pem(pem) else {
+                self.job
+                    .warn(format!("the certificate authority of cluster {cluster} was not restored: it is damaged"));
+                continue;
+            };
+            self.context.host.distribute(name, pem.clone().into_bytes()).await?;
+            let record = FormerCluster { authority_pem: authority.pem().to_owned() };
+            self.context
+                .state
+                .propose(RecordUpdate::default().put(&cluster.to_string(), &record, Condition::Any))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the users of the newest backup, if the job recovers an earlier one.
+    async fn later_users(&self) -> Result<BTreeMap<String, User>, ImportError> {
+        if self.job.scope.until().is_none() {
+            return Ok(BTreeMap::new());
+        }
+        let newest = read_configuration(self.repository, &choose_sources(self.repository, None)?).await?;
+        Ok(users(&newest))
+    }
+
+    async fn add_user(&mut self, saved: User) -> Result<(), ImportError> {
+        let cluster = self.context.cluster;
+        let name = saved.name.clone();
+        let read = move |view: &View| view.record::<User>(&name);
+        let plan = |stored: Option<Stored<User>>| {
+            let condition = Condition::as_read(stored.as_ref());
+            let user = match stored.map(|stored| stored.value) {
+                None => saved.clone(),
+                // An earlier attempt has written it.
+                Some(existing) if existing == saved || !existing.inherited.is_empty() => existing,
+                Some(existing) => merge(existing, &saved, cluster),
+            };
+            let is_restored = saved.revoked || is_alike(&user, &saved);
+            Ok::<_, StateError>((RecordUpdate::default().put(&user.name, &user, condition), is_restored))
+        };
+        if !self.context.state.transact(By::NODE, read, plan).await? {
+            self.job.warn(format!("user {:?} was not restored: this cluster has another of that name", saved.name));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the saved users by name, each with all its certificates as inherited.
+fn users(saved: &Configuration) -> BTreeMap<String, User> {
+    let inherit = |(name, mut user): (&str, User)| {
+        user.inherited.extend(saved.cluster.map(|cluster| Issuance { cluster, generation: user.generation }));
+        (name.to_owned(), user)
+    };
+    saved_records(saved).map(inherit).collect()
+}
+
+fn is_alike(one: &User, other: &User) -> bool {
+    (one.role, &one.exports, &one.run_as, one.revoked) == (other.role, &other.exports, &other.run_as, other.revoked)
+}
+
+/// Combines a user of the new cluster, typically its first admin, with a saved one of the same name. The former keeps its
+/// certificates, and the latter only if it has the same rights. Generations continue those of the saved user, because its
+/// share links name them.
+fn merge(existing: User, saved: &User, cluster: ClusterId) -> User {
+    let continues = !saved.revoked && is_alike(&existing, saved);
+    let mut inherited = if continues { saved.inherited.clone() } else { Vec::new() };
+    inherited.push(Issuance { cluster, generation: existing.generation });
+    let generation = existing.generation.max(saved.generation.saturating_add(u64::from(!continues)));
+    User { generation, inherited, ..existing }
+}
