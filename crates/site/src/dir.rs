@@ -24,10 +24,11 @@ use futures::FutureExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
-use runtime::{DirHandle, FileError, Files, blocking};
+use runtime::{DirHandle, FileError, Files, blocking, error_chain};
+use types::ErrorKind;
 use walkdir::WalkDir;
 
-use crate::error::is_symlink_loop;
+use crate::error::{is_symlink_loop, kind_of_cause};
 use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
 
 /// Stores objects as files in a directory. Slashes in names create subdirectories.
@@ -76,6 +77,9 @@ impl Dir {
         let name = name.to_owned();
         match cause {
             StoreError::NotFound { .. } => self.check_mount().await.err().unwrap_or(SiteError::NotFound { site, name }),
+            cause if operation == Operation::Put && kind_of_cause(&cause) == ErrorKind::NoSpace => {
+                SiteError::Full { site, name, reason: error_chain(&cause) }
+            }
             cause => SiteError::Store { site, name, operation, cause: Box::new(cause) },
         }
     }

@@ -126,6 +126,12 @@ pub enum SiteError {
         /// The store's status, code and message, and what to fix.
         reason: String,
     },
+    /// The file system has no space left, or the bucket is over its quota.
+    #[error(
+        "site {site} is full: cannot put {name} ({reason}); enlarge it, or free space with `holdfast repo prune --grace \
+         0s` as in docs/runbooks.md"
+    )]
+    Full { site: String, name: String, reason: String },
     /// The object is intact, but in an offline storage class.
     #[error("object {name} at site {site} is archived: thaw it (S3 restore-object, Azure rehydration) and try again")]
     Archived { site: String, name: String },
@@ -153,11 +159,17 @@ impl SiteError {
         Self::Config(message.into())
     }
 
+    /// Returns whether the site refused a write for lack of space.
+    pub const fn is_full(&self) -> bool {
+        matches!(self, Self::Full { .. })
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Request { kind, .. } => *kind,
             Self::NoCredentials { .. } => ErrorKind::Denied,
+            Self::Full { .. } => ErrorKind::NoSpace,
             Self::Config(_) | Self::InvalidUrl { .. } | Self::BadName { .. } => ErrorKind::InvalidRequest,
             Self::Unsupported { .. } | Self::Probe { .. } => ErrorKind::Unsupported,
             Self::NotFound { .. } => ErrorKind::NotFound,
@@ -177,7 +189,7 @@ fn access_advice(cause: &(dyn Error + 'static)) -> Option<&'static str> {
 }
 
 /// Classifies an error by the OS error among its causes. Anything unrecognized is treated as transient.
-fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
+pub(crate) fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
     let mut next = Some(cause);
     while let Some(error) = next {
         match error.downcast_ref::<io::Error>().map(io::Error::kind) {

@@ -56,8 +56,8 @@ pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), Site
         "an az:// site needs a storage account: pass --account or set AZURE_STORAGE_ACCOUNT",
     )?;
     require(
-        matches!(settings.checksum.as_deref(), None | Some("crc64nvme" | "sha256" | "none")),
-        "--checksum must be crc64nvme, sha256 or none",
+        matches!(settings.checksum.as_deref(), None | Some("crc64nvme" | "sha256" | "md5" | "none")),
+        "--checksum must be crc64nvme, sha256, md5 or none",
     )?;
     let class = settings.storage_class.as_deref().unwrap_or_default().to_uppercase();
     require(

@@ -326,6 +326,34 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
 }
 
 #[test]
+fn locked_bucket_that_accepts_only_content_md5() {
+    let Some(store) = ObjectStore::minio() else { return };
+    store.mc("mb --with-lock store/locked");
+    let fixture = Fixture::new(1, &store);
+    let proxy = FaultProxy::start(&store.endpoint);
+    // MinIO verifies the digest and the signature.
+    proxy.set(|request| {
+        let has_other = request.headers.keys().any(|name| name.contains("checksum"));
+        let lacks_md5 = request.length() > 0 && !request.header("authorization").contains("content-md5");
+        let error = "<Error><Code>InvalidRequest</Code><Message>Content-MD5 is required</Message></Error>";
+        if has_other || lacks_md5 { Action::Reply(Response::new(400, error)) } else { Action::Forward }
+    });
+    let site = site_at(&store, &proxy.endpoint()).replace("backups", "locked");
+    for checksum in ["crc64nvme", "sha256", "none"] {
+        fixture.cli.fails(&format!("{ADD} {site} --checksum {checksum}"), "try --checksum md5");
+    }
+    fixture.protect(&format!("{site} --checksum md5 --storage-class REDUCED_REDUNDANCY"));
+    assert_eq!(fixture.probed(), [true, true, true]);
+    store.mc("retention set --default compliance 1d store/locked");
+    proxy.take_requests();
+    fixture.cli.ok("backup run daily");
+    let uploads: Vec<_> = proxy.take_requests().into_iter().filter(is_data_upload).collect();
+    assert!(!uploads.is_empty() && uploads.iter().all(|put| put.header("x-amz-storage-class") == "REDUCED_REDUNDANCY"));
+    fixture.cli.ok("repo prune cloud --grace 0s");
+    fixture.restores("--kit DIR/kit");
+}
+
+#[test]
 fn locks_are_extended_and_outlast_delete_markers() {
     const DAY: f64 = 86_400.0;
     let Some(store) = ObjectStore::minio() else { return };

@@ -79,7 +79,9 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
             _,
             "SignatureDoesNotMatch" | "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "AuthenticationFailed",
         ) => (Class::Denied, "check the credentials: the access key, secret or token is wrong"),
-        (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => (Class::OverQuota, "the store is full"),
+        (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => (Class::OverQuota, ""),
+        // Garage and Backblaze B2 have no code of their own for it.
+        (403, _) if mentions("quota is reached") || mentions("storage cap exceeded") => (Class::OverQuota, ""),
         (403, _) => (Class::Denied, "access is denied: check the credentials and their permissions"),
         (407, _) => (Class::Denied, "check the user name and password in --proxy"),
         (400 | 409, _) if mentions("immutable") || mentions("worm") => (Class::Denied, "the object is locked"),
@@ -94,6 +96,7 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
             | "ConditionalRequestConflict"
             | "OperationAborted",
         ) => (Class::Transient, ""),
+        (400 | 501, _) if mentions("content-md5") => (Class::Misconfigured, "try --checksum md5"),
         (400 | 501, _) if ["checksum", "crc64", "sha256"].into_iter().any(mentions) => {
             (Class::Misconfigured, "choose another --checksum")
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{Attribute, GetOptions, ObjectStoreExt as _, PutMode, PutOptions};
+use object_store::{GetOptions, ObjectStoreExt as _, PutMode};
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use types::{ErrorKind, SiteSettings};
@@ -128,6 +128,9 @@ impl Cloud {
         // A very short value would match ordinary words.
         let secrets = client.identity.values().into_iter().filter(|value| value.len() >= 8);
         let reason = secrets.fold(fault.message, |text, secret| text.replace(secret, "[redacted]"));
+        if fault.class == Class::OverQuota && operation == Operation::Put {
+            return SiteError::Full { site, name, reason };
+        }
         SiteError::Request { site, name, operation, kind, reason }
     }
 
@@ -174,23 +177,18 @@ impl Cloud {
     }
 
     async fn create(&self, client: Arc<Client>, path: Path, name: &str, bytes: Bytes) -> Result<Put, Fault> {
-        let mut options = PutOptions::default();
         // The probe stands in for data, so that a wrong class fails when it is set and not in the next backup.
-        if let Some(class) = &client.config.settings.storage_class
-            && (name.starts_with(DATA_PREFIX) || name.starts_with(PROBE_PREFIX))
-        {
-            options.attributes.insert(Attribute::StorageClass, class.clone().into());
-        }
+        let is_data = name.starts_with(DATA_PREFIX) || name.starts_with(PROBE_PREFIX);
+        let class = client.config.settings.storage_class.as_deref().filter(|_| is_data);
         if !self.rejects_conditions.load(Ordering::Relaxed) {
-            let conditional = PutOptions { mode: PutMode::Create, ..options.clone() };
-            match client.store.put_opts(&path, bytes.clone().into(), conditional).await.map_err(Fault::from) {
+            match client.put(&path, bytes.clone(), PutMode::Create, class).await {
                 Err(Fault { class: Class::NotImplemented, .. }) => {}
                 Err(Fault { class: Class::Exists, .. }) => return Ok(Put::AlreadyExists),
-                result => return result.map(|_| Put::Created),
+                result => return result.map(|()| Put::Created),
             }
         }
         // No worse than a store that ignores the condition, and the probe reports both alike.
-        client.store.put_opts(&path, bytes.into(), options).await?;
+        client.put(&path, bytes, PutMode::Overwrite, class).await?;
         self.rejects_conditions.store(true, Ordering::Relaxed);
         Ok(Put::Created)
     }
@@ -205,7 +203,7 @@ impl Backend for Cloud {
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
         Box::pin(self.on_object(Operation::Put, name, move |client, path| async move {
-            Ok(client.store.put(&path, bytes.into()).await.map(drop)?)
+            client.put(&path, bytes.into(), PutMode::Overwrite, None).await
         }))
     }
 

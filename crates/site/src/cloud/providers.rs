@@ -1,10 +1,12 @@
 //! Builds the `object_store` client of each provider.
 
+use bytes::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::path::Path;
+use object_store::{Attribute, ObjectStore, PutMode, PutOptions, RetryConfig};
 use types::SiteSettings;
 
 use super::azure::BlobDeleter;
@@ -94,6 +96,18 @@ impl Client {
         Ok(Self { store: store?, deleter, s3: s3_client, config, identity })
     }
 
+    /// Uploads an object with the site's checksum, in the storage class `class` or else the bucket's default.
+    pub async fn put(&self, path: &Path, bytes: Bytes, mode: PutMode, class: Option<&str>) -> Result<(), Fault> {
+        if self.config.settings.checksum.as_deref() == Some("md5") {
+            return self.s3()?.put(path.as_ref(), bytes, &mode, class).await;
+        }
+        let mut options = PutOptions::from(mode);
+        if let Some(class) = class {
+            options.attributes.insert(Attribute::StorageClass, class.to_owned().into());
+        }
+        Ok(self.store.put_opts(path, bytes.into(), options).await.map(drop)?)
+    }
+
     pub fn s3(&self) -> Result<&S3, Fault> {
         self.s3.as_ref().ok_or_else(|| Fault::new(Class::NotImplemented, "only S3 supports this"))
     }
@@ -111,7 +125,7 @@ fn s3(
 ) -> Result<AmazonS3Builder, SiteError> {
     let builder = AmazonS3Builder::new().with_config(S3Key::DisableBulkDelete, "true");
     let mut builder = match settings.checksum.as_deref() {
-        Some("none") => builder,
+        Some("none" | "md5") => builder,
         Some("sha256") => builder.with_checksum_algorithm(Checksum::SHA256),
         // The signature covers the CRC, which spares both sides a SHA-256 pass over the payload.
         _ => builder.with_checksum_algorithm(Checksum::CRC64NVME).with_unsigned_payload(true),

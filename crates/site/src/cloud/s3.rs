@@ -1,13 +1,16 @@
-//! The S3 requests that `object_store` lacks: Object Lock and listings of versions.
+//! The S3 requests that `object_store` lacks: Object Lock, listings of versions, and uploads with `Content-MD5`.
 
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
 use http::Method;
+use http::request::Builder;
 use md5::{Digest as _, Md5};
-use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector as _, HttpResponse};
+use object_store::{ClientOptions, PutMode};
+use runtime::blocking;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -65,7 +68,7 @@ impl S3 {
 
     /// `HeadObject`, whose response includes the retention if the caller has `s3:GetObjectRetention`.
     pub async fn lock_of(&self, key: &str) -> Result<Option<Lock>, Fault> {
-        let response = self.send(Method::HEAD, &path(key), String::new()).await;
+        let response = self.send(self.request(Method::HEAD, &path(key)), Bytes::new()).await;
         let Some(response) = unless_refused(response)? else { return Ok(None) };
         let header = |name| response.headers().get(name)?.to_str().ok();
         let mode = header("x-amz-object-lock-mode").and_then(parse_mode);
@@ -81,7 +84,19 @@ impl S3 {
              <RetainUntilDate>{}</RetainUntilDate></Retention>",
             format_time(until)
         );
-        self.send(Method::PUT, &format!("{}?retention=", path(key)), body).await.map(drop)
+        self.upload(self.request(Method::PUT, &format!("{}?retention=", path(key))), body.into()).await
+    }
+
+    /// `PutObject`, with `Content-MD5` as its only checksum.
+    pub async fn put(&self, key: &str, bytes: Bytes, mode: &PutMode, class: Option<&str>) -> Result<(), Fault> {
+        let mut request = self.request(Method::PUT, &path(key));
+        if *mode == PutMode::Create {
+            request = request.header("if-none-match", "*");
+        }
+        if let Some(class) = class {
+            request = request.header("x-amz-storage-class", class);
+        }
+        self.upload(request, bytes).await
     }
 
     /// Returns one page of `ListObjectVersions`: up to `limit` entries after the given key and version.
@@ -93,15 +108,22 @@ impl S3 {
     }
 
     async fn get(&self, target: &str) -> Result<String, Fault> {
-        let body = self.send(Method::GET, target, String::new()).await?.into_body().bytes().await.map_err(fault)?;
-        Ok(String::from_utf8_lossy(&body).into_owned())
+        let response = self.send(self.request(Method::GET, target), Bytes::new()).await?;
+        Ok(String::from_utf8_lossy(&response.into_body().bytes().await.map_err(fault)?).into_owned())
     }
 
-    async fn send(&self, method: Method, target: &str, body: String) -> Result<HttpResponse, Fault> {
-        let mut request = http::Request::builder().method(method).uri(format!("{}{target}", self.url));
-        if !body.is_empty() {
-            request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(&body)));
-        }
+    /// Sends a body with its `Content-MD5`, which the signature must cover.
+    async fn upload(&self, request: Builder, body: Bytes) -> Result<(), Fault> {
+        let hashed = body.clone();
+        let md5 = blocking(move || BASE64_STANDARD.encode(Md5::digest(&hashed))).await;
+        self.send(request.header("content-md5", md5).header("content-length", body.len()), body).await.map(drop)
+    }
+
+    fn request(&self, method: Method, target: &str) -> Builder {
+        http::Request::builder().method(method).uri(format!("{}{target}", self.url))
+    }
+
+    async fn send(&self, request: Builder, body: Bytes) -> Result<HttpResponse, Fault> {
         let mut request = request.body(body.into()).map_err(fault)?;
         let credential = self.credentials.get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::ErrorKind;
 
 use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Retry, SiteError};
 
@@ -40,7 +41,9 @@ impl Retrying {
             result.unwrap_or_else(|_| Err(self.timeout_error(operation, name)))
         };
         let retry = self.retry.given_contact(self.contacted.load(Ordering::Relaxed));
-        let result = retry.run(&format!("{operation} {name}"), SiteError::kind, attempt).await;
+        // A site stays full until someone acts.
+        let kind = |error: &SiteError| if error.is_full() { ErrorKind::OverQuota } else { error.kind() };
+        let result = retry.run(&format!("{operation} {name}"), kind, attempt).await;
         result.inspect(|_| self.contacted.store(true, Ordering::Relaxed))
     }
 

@@ -45,7 +45,7 @@ pub struct SiteOptions {
     /// Store data objects in this class, such as STANDARD_IA, Cool or NEARLINE
     #[arg(long, value_name = "CLASS")]
     pub storage_class: Option<String>,
-    /// Send this S3 upload checksum: crc64nvme, sha256 or none [default: crc64nvme]
+    /// Send this S3 upload checksum: crc64nvme, sha256, md5 or none [default: crc64nvme]
     #[arg(long, value_name = "KIND")]
     pub checksum: Option<String>,
     /// Run this many uploads per node and job, each holding one object in memory [default: 2]
