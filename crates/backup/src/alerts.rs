@@ -9,7 +9,7 @@ use wire::{AlertCode, v1};
 
 use crate::exposures;
 use crate::scheduler::ScheduleStatus;
-use crate::sites::Verification;
+use crate::sites::{SiteSpace, Verification};
 
 /// Directory entries that the search for files in no policy reads. Beyond them, the counts are lower bounds.
 const ENTRIES_MAX: usize = 2000;
@@ -27,6 +27,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
         }
     }
     for site in view.sites()? {
+        alerts.extend(SiteSpace::of(view, site.id)?.alerts(&site.name));
         let problems = Verification::of(view, &site)?.problems();
         if !problems.is_empty() {
             let summary = format!("Site {}: {}.", site.name, problems.join("; "));

@@ -17,7 +17,7 @@ use types::{
 };
 
 use crate::BackupContext;
-use crate::sites::Verification;
+use crate::sites::{SiteSpace, Verification};
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -67,6 +67,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("reset of last accesses", Recovery::Dropped),
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
+    (SiteSpace::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
 ];

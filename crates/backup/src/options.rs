@@ -78,6 +78,11 @@ impl Options {
         Retry::new(clock, self.retries_max, self.retry_first)
     }
 
+    /// Returns the time in which a coordinator makes all its attempts to upload a prepared commit.
+    pub(crate) fn commit_patience(&self) -> Duration {
+        self.retry_first * 2_u32.saturating_pow(self.commit_tries) + self.restart_pause
+    }
+
     /// Returns the retry policy for a prepared commit. It retries any error, because the commit must never be abandoned
     /// (docs/protocols.md#commit-protocol), but only briefly, because another node may succeed.
     pub(crate) fn commit_retry(&self, clock: &Clock) -> Retry {

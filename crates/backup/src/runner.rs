@@ -23,8 +23,9 @@ use crate::run::coordinator::{
 };
 use crate::run::dedup::IndexCache;
 use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
-use crate::sites::OpenError;
 use crate::sites::maintenance::{Maintainer, runnable_jobs};
+use crate::sites::space::SpaceMonitor;
+use crate::sites::{OpenError, SiteSpace};
 use crate::{BackupContext, Options, continuous, exposure};
 
 /// Runs one node's share of all backup jobs.
@@ -94,6 +95,7 @@ impl Runner {
         let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone() });
+        tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
         let backups = BackupTask {
             runner: self,
             seen: 0,
@@ -119,6 +121,7 @@ impl Runner {
         let Self { context, options, dispatchers, index, maintainer } = self;
         let worker = WorkerId { node: context.node, incarnation: context.incarnation, start };
         let client = CoordinatorClient { context, options, dispatchers, job: job.id, worker };
+        let site = job.site;
         let result = match Worker::open(client.clone(), job, maintainer.sequence, index).await {
             Ok(worker) => worker.run().await,
             Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
@@ -129,6 +132,7 @@ impl Runner {
             Err(error) => Err(error),
         };
         if let Err(error) = &result {
+            SiteSpace::note_refusal(&client.context, site, error.refusal()).await;
             client.report_failure(error.to_string(), error.is_rejection()).await;
         }
         result

@@ -228,6 +228,14 @@ impl RepoError {
         self.kind() == ErrorKind::Corrupt && self.finding().is_some_and(|(name, _)| name.starts_with(TABLES_PREFIX))
     }
 
+    /// Returns the site's error, if it refused a write for lack of space.
+    pub const fn refusal(&self) -> Option<&SiteError> {
+        match self {
+            Self::Site(error) if error.is_full() => Some(error),
+            _ => None,
+        }
+    }
+
     /// Returns the error category.
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -39,6 +39,7 @@ mod prune;
 mod read;
 mod repository;
 mod requests;
+mod resume;
 mod rows;
 mod run;
 pub mod sort;
@@ -72,6 +73,7 @@ pub use repository::{
     Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt,
     Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
 };
+pub use resume::Resumable;
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,

@@ -105,6 +105,10 @@ alert_codes! {
     SiteDamaged = "site_damaged", Error,
         "Restores from the site may fail.",
         "Remove the cause, then run `holdfast repo verify SUBJECT`.";
+    SiteFull = "site_full", Error,
+        "Backups to the site fail.",
+        "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT --grace 0s`. Then back up again: \
+         see docs/runbooks.md.";
     JobFailed = "job_failed", Error,
         "The job's work is not done.",
         "See `holdfast job show SUBJECT`.";
@@ -117,6 +121,9 @@ alert_codes! {
     DataDirNearlyFull = "data_dir_nearly_full", Warning,
         "Changes will be refused when it is full.",
         "Free space on the disk of the node's data directory, or enlarge it.";
+    SiteNearlyFull = "site_nearly_full", Warning,
+        "Backups to the site will fail when it is full.",
+        "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT`.";
     BackupWarning = "backup_warning", Warning,
         "The newest backup may protect less than intended.",
         "See `holdfast job list --subject SUBJECT`.";

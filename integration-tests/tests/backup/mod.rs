@@ -3,6 +3,7 @@
 mod apply;
 mod continuous;
 mod copies;
+mod outages;
 mod restores;
 mod schedules;
 mod sets;

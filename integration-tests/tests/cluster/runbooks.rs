@@ -222,6 +222,60 @@ fn forcing_survives_crashes_and_ends_sessions_and_fences_sites_before_it_serves(
 }
 
 #[test]
+fn full_site_is_reported_and_pruned_without_any_free_space() {
+    const MIB: u64 = 1 << 20;
+    let [look, expire, delete, prune, resume] = blocks("A full site");
+    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+    let Some(disk) = SmallDisk::mount(&cluster.path("bucket"), 48) else {
+        return testkit::skip("cannot mount a small disk on this machine");
+    };
+    let enter = format!("nsenter --mount=/proc/{}/ns/mnt", disk.pid());
+    cluster.node(1).run_through(&enter);
+    cluster.node(1).configure(PROMPT_ALERTS).unwrap();
+    start(&mut cluster, &[1]);
+    cluster.form().unwrap();
+    let context = cluster.cli_without_cluster().clone();
+    let cli = cluster.cli(1).through(&enter);
+    let webhook = Webhook::subscribe(&cli, "ops");
+    cli.add_site("file://DIR/bucket");
+    cli.ok("policy create daily --site cloud /");
+    let store = |name: &str| {
+        write_random(&cluster.path(name), 6 << 20);
+        cli.ok(&format!("fs put DIR/{name} /{name}"));
+    };
+    for name in ["a", "b", "c", "d"] {
+        store(name);
+        cli.all_ok(&["backup run daily", &format!("fs rm /{name}")]);
+    }
+    disk.fill_until_free(4 * MIB);
+    assert!(webhook.wait_for("firing", "site_nearly_full cloud")["summary"].as_str().unwrap().contains("91% full"));
+
+    store("e");
+    cli.fails("backup run daily", "is full");
+    webhook.wait_for("firing", "site_full cloud");
+    disk.fill_until_free(0);
+    shell(&context, &look);
+    shell(&context, &delete);
+    assert!(disk.free() > 5 * MIB, "{}", disk.free());
+
+    disk.fill_until_free(0);
+    shell(&context, &[&expire.join("\n").replace("--keep-last 7", "--keep-last 1")]);
+    shell(&context, &prune);
+    assert!(disk.free() > 11 * MIB, "{}", disk.free());
+    assert_eq!(cli.rows("backup list").len(), 1);
+    let log = cluster.nodes()[0].log();
+    assert!(!log.lines().any(|line| line.contains("retrying") && line.contains("is full")), "{log}");
+
+    shell(&context, &resume);
+    webhook.wait_for("resolved", "site_full cloud");
+    disk.remove_filler();
+    eventually("the warning to clear", || !cli.run("--json status").text().contains("site_nearly_full"));
+    cli.all_ok(&["status", "repo check --kit DIR/kit"]);
+    let restored = cli.download("restore --kit DIR/kit");
+    assert!(fs::read(restored.join("e")).unwrap() == fs::read(cluster.path("e")).unwrap());
+}
+
+#[test]
 fn forcing_is_refused_without_a_cluster_and_on_the_only_voter() {
     let mut cluster = Cluster::start(2).unwrap();
     cluster.cli(1).ok("cluster init --bootstrap-expect 1");

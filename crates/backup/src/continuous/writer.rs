@@ -17,7 +17,7 @@ use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
-use crate::sites::{OpenError, OpenRepository, Repositories};
+use crate::sites::{OpenError, OpenRepository, Repositories, SiteSpace};
 use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
@@ -45,6 +45,14 @@ pub(super) enum JournalError {
 }
 
 impl JournalError {
+    const fn refusal(&self) -> Option<&site::SiteError> {
+        match self {
+            Self::Repository(error) => error.refusal(),
+            Self::Pack(error) => error.refusal(),
+            _ => None,
+        }
+    }
+
     fn is_transient(&self) -> bool {
         let kind = match self {
             Self::State(error) => error.kind(),
@@ -126,6 +134,7 @@ impl Writer {
     async fn fail(&mut self, error: &JournalError) {
         tracing::warn!(target = %self.target, %error, "cannot write the journal");
         (self.connection, self.packer) = (None, None);
+        SiteSpace::note_refusal(&self.context, self.target.site, error.refusal()).await;
         if !matches!(error, JournalError::Superseded | JournalError::State(StateError::Unavailable { .. })) {
             let failure = Some(error.to_string());
             let record = |journal: &mut Journal| journal.failure.clone_from(&failure);

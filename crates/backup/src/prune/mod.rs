@@ -3,6 +3,7 @@
 //! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the supervisor
 //! completes a commit that was already prepared, and releases the lock. A prune's job then runs it again from the start.
 
+mod full_site;
 mod job;
 mod local;
 mod task;
@@ -12,12 +13,15 @@ use std::time::Duration;
 
 use control::job::Progress;
 use namespace::View;
-use repo::{CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SweepOptions, SweepReport};
+use repo::{
+    Amount, CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SweepOptions, SweepReport,
+};
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, SiteId};
 
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
 use crate::retention::{self, Decision, Reason};
+use crate::sites::SiteSpace;
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
 
@@ -41,6 +45,28 @@ pub(crate) enum Purpose {
     ManualPrune,
     AutomaticPrune,
     Healing,
+    /// A full site has no space for the commit that deletes this backup.
+    Deletion(Epoch),
+}
+
+impl Purpose {
+    /// Removes backups from a manifest, and returns the decisions of retention if that applies.
+    fn expire(
+        self,
+        manifest: &mut Manifest,
+        policies: &[PolicyTarget],
+        site: &str,
+    ) -> Result<Vec<Decision>, MaintenanceError> {
+        match self {
+            Self::ManualPrune | Self::AutomaticPrune => return Ok(retention::apply(manifest, policies)),
+            // An earlier attempt may have committed the deletion.
+            Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {
+                Edit::Delete.apply(manifest, policies, site, epoch)?;
+            }
+            Self::Deletion(_) | Self::Healing => {}
+        }
+        Ok(Vec::new())
+    }
 }
 
 /// The result of [`Maintainer::prune`].
@@ -71,12 +97,21 @@ impl Maintainer {
     ) -> Result<Pruned, MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
+        let mut deleted = Amount::default();
+        let mut result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
+        if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
+            result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
+        }
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
         Box::pin(tiered::update_addresses(&session)).await;
         progress.begin("deleting");
-        Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
+        let mut sweep = Box::pin(sweep(&session, grace, false)).await?;
+        sweep.deleted += deleted;
+        if sweep.deleted.objects > 0 {
+            SiteSpace::clear_refusal(&self.context, site).await;
+        }
+        Ok(Pruned { decisions, objects, sweep })
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
@@ -120,7 +155,7 @@ impl Maintainer {
         result.map(drop)
     }
 
-    /// Holds, releases or deletes a backup. Does not wait for running backups.
+    /// Holds, releases or deletes a backup. Does not wait for running backups, except to delete from a full site.
     ///
     /// # Errors
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
@@ -131,7 +166,10 @@ impl Maintainer {
         let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
             edit.apply(&mut commit.manifest, policies, name, backup)
         };
-        let result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
+        let mut result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
+        if edit == Edit::Delete && result.as_ref().is_err_and(MaintenanceError::is_site_full) {
+            result = Box::pin(self.delete_from_full_site(&lock, backup)).await;
+        }
         lock.release(false).await?;
         result
     }
@@ -150,15 +188,14 @@ impl Maintainer {
         let (head, policies) = lock.session.head().await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
-        let decisions =
-            if purpose == Purpose::Healing { Vec::new() } else { retention::apply(&mut manifest, &policies) };
+        let decisions = purpose.expire(&mut manifest, &policies, &lock.session.record.name)?;
         let roots = Box::pin(tiered::roots(lock.session)).await?;
         let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
         let planned = prune.report();
         let rewrites = match purpose {
             Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),
             Purpose::AutomaticPrune => planned.bytes_freed() > planned.bytes_live / 100 * AUTOMATIC_GAIN_PERCENT_MIN,
-            Purpose::Healing => true,
+            Purpose::Healing | Purpose::Deletion(_) => true,
         };
         let (pruned, report) = if rewrites {
             let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
@@ -176,6 +213,7 @@ impl Maintainer {
             Ok(())
         };
         progress.begin("committing");
+        lock.forget_failed_jobs().await?;
         Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
         Ok((decisions, report))
     }

@@ -11,11 +11,14 @@ use tracing::{debug, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
 
 use super::Prune;
+use crate::sites::SiteSpace;
 use crate::sites::maintenance::session::Claim;
 use crate::sites::maintenance::{Maintainer, MaintenanceError};
 
 /// Time before an automatic prune follows one that has failed or been cancelled.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
+/// The longest time for which an automatic prune waits for a failed backup to be resumed.
+const RESUMPTION_WAIT: Duration = Duration::from_hours(14 * 24);
 
 /// Since when each lock's holder has been offline.
 type Offline = BTreeMap<(SiteId, Fence), Instant>;
@@ -113,7 +116,21 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), St
                 && jobs.iter().all(|job| job.site != *site)
         });
     }
-    Ok((sites, due))
+    let mut ready = Vec::new();
+    for site in due {
+        if !awaits_resumption(view, site)? {
+            ready.push(site);
+        }
+    }
+    Ok((sites, ready))
+}
+
+/// Returns whether a prune would discard uploads that the next backup is likely to need, from a site that is not full
+/// (docs/protocols.md#resumed-backups).
+fn awaits_resumption(view: &View, site: SiteId) -> Result<bool, StoreError> {
+    let first_failure = view.resumable_jobs(site)?.first().and_then(|job| job.finished);
+    let is_recent = first_failure.is_some_and(|time| view.state_time() < time.plus(RESUMPTION_WAIT));
+    Ok(is_recent && !SiteSpace::of(view, site)?.has_refused())
 }
 
 fn spawn(tasks: &Tasks, name: &str, task: impl Future<Output = Result<(), MaintenanceError>> + Send + 'static) {

@@ -16,13 +16,59 @@ pub(crate) mod dedup;
 pub(crate) mod worker;
 
 use control::StateError;
-use types::{Job, PolicyTarget, Site};
+use namespace::{StoreError, View};
+use repo::{Head, RepoError, Resumable, WriterKeys};
+use types::{Job, JobId, ObjectReport, PolicyTarget, Site};
 
 use crate::BackupContext;
+
+/// Object reports read per page.
+const PAGE: usize = 1000;
 
 /// Reads the records that a job refers to.
 pub(crate) async fn policy_and_site(context: &BackupContext, job: &Job) -> Result<(PolicyTarget, Site), StateError> {
     let target = job.target();
     let site = job.site;
     context.state.read_local(move |view| Ok::<_, StateError>((view.policy_target(target)?, view.site(site)?))).await
+}
+
+/// Reads all object reports recorded for a job. Blocks.
+fn reported(view: &View, job: JobId) -> Result<Vec<ObjectReport>, StoreError> {
+    let mut objects: Vec<ObjectReport> = Vec::new();
+    loop {
+        let page = view.job_objects(job, objects.last().map(|object| object.name.as_str()), PAGE)?;
+        let is_last = page.len() < PAGE;
+        objects.extend(page);
+        if is_last {
+            return Ok(objects);
+        }
+    }
+}
+
+/// Returns what the target's failed and cancelled jobs have uploaded since its last backup, if anything
+/// (docs/protocols.md#resumed-backups).
+async fn resumable<E: From<StateError> + From<RepoError>>(
+    context: &BackupContext,
+    job: &Job,
+    site: &site::Site,
+    keys: &WriterKeys,
+) -> Result<Option<Resumable>, E> {
+    let target = job.target();
+    let read = context.state.read(move |view| {
+        let mut reports = Vec::new();
+        for earlier in view.resumable_jobs(target.site)?.iter().filter(|earlier| earlier.target() == target) {
+            let objects = reported(&view, earlier.id)?.into_iter();
+            reports.extend(objects.map(|object| ObjectReport { units: Vec::new(), unreadable: Vec::new(), ..object }));
+        }
+        Ok::<_, StateError>((view.site(target.site)?, reports))
+    });
+    let (record, reports) = read.await?;
+    if reports.is_empty() {
+        return Ok(None);
+    }
+    let head = match &record.state.head {
+        Some(head) => Some(Box::pin(Head::read(site, &head.name, record.repository, keys)).await?),
+        None => None,
+    };
+    Ok(Some(Resumable::new(reports, record.generation, head.as_ref())))
 }

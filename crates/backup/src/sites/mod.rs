@@ -6,6 +6,7 @@ pub(crate) mod maintenance;
 mod open;
 mod read_keys;
 mod secrets;
+pub(crate) mod space;
 mod storage_system;
 pub(crate) mod verification;
 
@@ -15,5 +16,6 @@ pub(crate) use open::Repositories;
 pub use open::{OpenError, OpenRepository};
 pub use read_keys::ReadKey;
 pub use secrets::{Secrets, site_credentials};
+pub(crate) use space::SiteSpace;
 pub(crate) use storage_system::is_in_cluster;
 pub use verification::Verification;

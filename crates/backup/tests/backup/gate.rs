@@ -16,6 +16,8 @@ pub struct Gate {
     rejected: AtomicU64,
     /// Number of uploads still to hang forever.
     to_hang: AtomicU64,
+    /// Whether it reports a full site, and opens when an upload object is deleted.
+    is_quota: bool,
 }
 
 #[derive(Debug)]
@@ -26,12 +28,17 @@ struct Gated {
 
 impl Gate {
     pub fn closed(prefix: &'static str) -> Self {
-        Self { prefix, is_open: AtomicBool::new(false), rejected: AtomicU64::new(0), to_hang: AtomicU64::new(0) }
+        Self { prefix, is_open: false.into(), rejected: 0.into(), to_hang: 0.into(), is_quota: false }
     }
 
     /// Returns an open gate whose first `puts` uploads hang forever.
     pub fn with_hanging_puts(prefix: &'static str, puts: u64) -> Self {
-        Self { prefix, is_open: AtomicBool::new(true), rejected: AtomicU64::new(0), to_hang: AtomicU64::new(puts) }
+        Self { is_open: true.into(), to_hang: puts.into(), ..Self::closed(prefix) }
+    }
+
+    /// Returns a gate that reports a full site until an upload object is deleted.
+    pub fn full(prefix: &'static str) -> Self {
+        Self { is_quota: true, ..Self::closed(prefix) }
     }
 
     pub fn rejected(&self) -> u64 {
@@ -68,6 +75,10 @@ impl Backend for Gated {
             return self.inner.put_new(name, bytes);
         }
         self.gate.rejected.fetch_add(1, Ordering::Relaxed);
+        if self.gate.is_quota {
+            let full = SiteError::Full { site: "gated".into(), name: name.into(), reason: "over quota".into() };
+            return Box::pin(async { Err(full) });
+        }
         let cause = Box::new(io::Error::new(io::ErrorKind::ConnectionReset, "the gate is closed"));
         let rejected = SiteError::Store { site: "gated".into(), name: name.into(), operation: Operation::Put, cause };
         Box::pin(async { Err(rejected) })
@@ -90,6 +101,9 @@ impl Backend for Gated {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        if self.gate.is_quota && name.starts_with(repo::names::OBJECTS_PREFIX) {
+            self.gate.open();
+        }
         self.inner.delete(name)
     }
 }

@@ -1,11 +1,13 @@
 //! Repacking, healing and the automatic prune.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use types::{Change, Content, Job, Lin, Policy};
+use types::{Change, Content, Job, JobPhase, Lin, Policy};
 
 use crate::cluster::Cluster;
+use crate::gate::Gate;
 use crate::tree::{Tree, assert_same, of_cluster, of_dir, restore_into, small};
 use crate::{bytes, with_policy};
 
@@ -140,5 +142,73 @@ async fn failed_automatic_prune_raises_an_alert() {
         }
     };
     assert!(failed.problems[0].contains("is not the one that this cluster wrote last"), "{failed:?}");
+    cluster.stop().await;
+}
+
+/// Backs up a file that is rewritten each time, so that no backup needs the object of another.
+async fn rewrite(cluster: &mut Cluster, file: Lin, policy: &Policy, data: Lin) -> (Job, Tree) {
+    let content = cluster.content(0, &bytes(cluster, 200_000)).await;
+    cluster.change(Change::Write { lin: file, content, mtime: None });
+    (cluster.start_job(policy, cluster.nodes[0]), of_cluster(cluster, &cluster.view(), data).await)
+}
+
+/// A prepared commit cannot be abandoned, and a prune waits for it, so the prune must make room for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn prune_makes_room_for_a_prepared_commit() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let file = cluster.file(data, "file", b"").await;
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    cluster.start_all(backup::Options { retry_first: Duration::from_millis(40), ..small() });
+    let maintainer = cluster.maintainer(cluster.nodes[1]);
+    for is_of_backup in [true, false] {
+        for _ in 0..2 {
+            let (job, _) = rewrite(&mut cluster, file, &policy, data).await;
+            cluster.succeed(&job).await;
+        }
+        let fill = |cluster: &Cluster| cluster.decorate_site(|inner| Arc::new(Gate::full("commits/")).wrap(inner));
+        if is_of_backup {
+            fill(&cluster);
+        }
+        let (job, tree) = rewrite(&mut cluster, file, &policy, data).await;
+        if is_of_backup {
+            cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
+        } else {
+            cluster.succeed(&job).await;
+            fill(&cluster);
+        }
+        maintainer.prune(job.site, Duration::ZERO).await.unwrap();
+        assert_restores(&cluster, &cluster.succeed(&job).await, &tree).await;
+        assert!(stored_bytes(&cluster).await < 300_000);
+        cluster.check_rows().await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn automatic_prune_waits_for_a_failed_backup_to_be_resumed() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let file = cluster.file(data, "file", b"").await;
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    let interval = Duration::from_millis(200);
+    cluster.start_all(backup::Options { prune_interval: interval, retries_max: 1, ..small() });
+    cluster.back_up(&policy).await;
+    let gate = Arc::new(Gate::closed("tables/"));
+    cluster.decorate_site(|inner| gate.wrap(inner));
+    let (failed, tree) = rewrite(&mut cluster, file, &policy, data).await;
+    cluster.fail(&failed).await;
+    gate.open();
+    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    runtime::Clock::real().sleep(interval * 10).await;
+
+    let resumed = cluster.succeed(&cluster.start_job(&policy, cluster.nodes[0])).await;
+    assert_eq!(resumed.totals.bytes_plain, 0, "no block is uploaded again");
+    let prunes = || control::job::list(&cluster.view(), cluster.view().state_time()).unwrap();
+    while !prunes().iter().any(|job| job.end_time.is_some()) {
+        runtime::Clock::real().sleep(Duration::from_millis(20)).await;
+    }
+    assert_restores(&cluster, &resumed, &tree).await;
     cluster.stop().await;
 }

@@ -11,8 +11,6 @@ use crate::snapshots::drop_all;
 use crate::{Fixture, Prepare, run};
 
 const POLICY: &str = "measured";
-/// Object rows deleted when a job ends; the rest need separate steps.
-const DELETED_WITH_JOB: usize = 1000;
 
 pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("create a policy", |fixture| {
@@ -63,7 +61,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("cancel a job", |fixture| Operation::Job(JobOperation::Cancel { job: begin(fixture).id })),
     ("delete 100 object rows of a job", |fixture| {
         let job = begin(fixture);
-        let reports = (0..DELETED_WITH_JOB + 100).map(|number| report(&job, number)).collect();
+        let reports = (0..100).map(|number| report(&job, number)).collect();
         let entry = fixture.entry_of(reports);
         run(&fixture.store, &entry);
         fixture.apply(Operation::Job(JobOperation::Cancel { job: job.id }));

@@ -17,7 +17,7 @@ use crate::snapshot;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// Object rows deleted when a job ends; the leader deletes the rest in steps.
+/// Object rows deleted when a job succeeds; the leader deletes the rest in steps.
 const DELETED_AT_END_MAX: usize = 1000;
 /// Maximum object rows deleted per cleanup step.
 const DELETED_PER_STEP_MAX: u32 = 10_000;
@@ -182,8 +182,11 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
             SnapshotStep::Release(id) => snapshot::release(tx, id)?,
         }
     }
-    if over {
+    // Those of any other job remain for the target's next ones (docs/protocols.md#resumed-backups).
+    if matches!(job.phase, JobPhase::Succeeded(_)) {
         delete_objects(tx, job.id, DELETED_AT_END_MAX)?;
+    }
+    if over {
         schedule::job_ended(tx, &job)?;
     }
     Ok(job)

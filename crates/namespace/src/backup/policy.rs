@@ -7,8 +7,8 @@ use types::{
 
 use super::{schedule, site};
 use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists, record_modified};
-use crate::schema::keys::{KeyRange, NameKey, Named, PolicyJobKey};
-use crate::schema::tables::{Jobs, Names, Policies, PolicyJobs, ScheduleStates};
+use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::tables::{JobObjects, Jobs, Names, Policies, PolicyJobs, ScheduleStates};
 use crate::schema::validate::check_name_prefix;
 use crate::snapshot;
 use crate::storage::read::Read;
@@ -166,7 +166,7 @@ fn release_base(tx: &mut Transaction<'_>, target: &Target) -> Result<(), Failure
     target.base_snapshot.map_or(Ok(()), |base| snapshot::release(tx, base))
 }
 
-/// Deletes a target's oldest jobs beyond the retention limit.
+/// Deletes a target's oldest jobs beyond the retention limit, except those whose objects later jobs may reuse.
 pub fn prune_old_jobs(tx: &mut Transaction<'_>, target: TargetId) -> Result<(), Failure> {
     prune_jobs(tx, target, ENDED_JOBS_MAX)
 }
@@ -176,6 +176,9 @@ fn prune_jobs(tx: &mut Transaction<'_>, target: TargetId, kept: usize) -> Result
     let jobs: Vec<PolicyJobKey> = jobs.collect::<Result<_, _>>()?;
     let surplus = jobs.len().saturating_sub(kept);
     for key in jobs.iter().take(surplus) {
+        if kept > 0 && tx.rows::<JobObjects>(KeyRange::prefix(key.job.encode())).next().transpose()?.is_some() {
+            continue;
+        }
         tx.delete::<Jobs>(&key.job);
         tx.delete::<PolicyJobs>(key);
     }

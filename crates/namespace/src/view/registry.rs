@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use types::{
-    Job, JobId, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId, PolicyTarget, Pool,
-    PoolId, RecordKind, SessionId, Site, SiteId, Snapshot, SnapshotId, TargetId, Timestamp,
+    Job, JobId, JobPhase, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId,
+    PolicyTarget, Pool, PoolId, RecordKind, SessionId, Site, SiteId, Snapshot, SnapshotId, TargetId, Timestamp,
 };
 
 use super::View;
@@ -153,7 +153,7 @@ impl View {
         self.required::<Jobs>(RecordKind::Job, &id)
     }
 
-    /// Returns up to `limit` of a running job's upload objects in name order, starting after `after`.
+    /// Returns up to `limit` of a running or resumable job's upload objects in name order, starting after `after`.
     pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>, StoreError> {
         let after = after.map(|name| JobObjectKey { job, name: name.to_owned() });
         self.list::<JobObjects>(KeyRange::prefix(job.encode()), after.as_ref(), limit).map(values)
@@ -161,15 +161,46 @@ impl View {
 
     /// Returns the first ended job that still has object rows to delete.
     pub fn job_pending_cleanup(&self) -> Result<Option<JobId>, StoreError> {
-        let mut range = KeyRange::all();
-        while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
-            if self.rows.row::<Jobs>(&job)?.is_none_or(|job| job.is_finished()) {
-                return Ok(Some(job));
+        for id in self.jobs_with_objects()? {
+            match self.rows.row::<Jobs>(&id)? {
+                Some(job) if !job.is_finished() || self.is_resumable(&job)? => {}
+                _ => return Ok(Some(id)),
             }
-            // Only running jobs are skipped, and each policy has at most one.
-            range = KeyRange::all().from(&JobId(job.0.saturating_add(1)));
         }
         Ok(None)
+    }
+
+    /// Returns a site's failed and cancelled jobs whose objects the next jobs of their targets may reuse, oldest first
+    /// (docs/protocols.md#resumed-backups).
+    pub fn resumable_jobs(&self, site: SiteId) -> Result<Vec<Job>, StoreError> {
+        let mut jobs = Vec::new();
+        for id in self.jobs_with_objects()? {
+            if let Some(job) = self.rows.row::<Jobs>(&id)?.filter(|job| job.site == site)
+                && self.is_resumable(&job)?
+            {
+                jobs.push(job);
+            }
+        }
+        Ok(jobs)
+    }
+
+    fn is_resumable(&self, job: &Job) -> Result<bool, StoreError> {
+        if !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled) {
+            return Ok(false);
+        }
+        let policy = self.rows.row::<Policies>(&job.policy)?;
+        Ok(policy.is_some_and(|policy| policy.target(job.site).is_some_and(|target| target.base < Some(job.epoch))))
+    }
+
+    fn jobs_with_objects(&self) -> Result<Vec<JobId>, StoreError> {
+        let mut jobs = Vec::new();
+        let mut range = KeyRange::all();
+        while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
+            jobs.push(job);
+            let Some(next) = job.0.checked_add(1) else { break };
+            range = KeyRange::all().from(&JobId(next));
+        }
+        Ok(jobs)
     }
 
     /// Returns whether a cluster recovery is running (docs/protocols.md#repository-owner).

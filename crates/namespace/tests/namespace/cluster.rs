@@ -328,22 +328,37 @@ fn object_reports_are_idempotent_until_sealed() {
 }
 
 #[test]
-fn object_rows_are_deleted_in_steps() {
+fn object_rows_of_a_cancelled_job_last_until_a_success_and_are_deleted_in_steps() {
     let (mut fixture, _, policy) = prepared();
     let Job { id: job, fence, .. } = start(&mut fixture, policy).unwrap();
     let report = |number: u32| {
         let object = object(&format!("objects/{number:05}"));
         Request { key: None, author: None, operation: Operation::Job(JobOperation::Report { job, fence, object }) }
     };
-    fixture.apply((0..3500).map(report).collect());
+    fixture.apply((0..2500).map(report).collect());
     let left = |fixture: &Fixture| fixture.view().job_objects(job, None, 10_000).unwrap().len();
     let forget =
         |fixture: &mut Fixture| fixture.run(Operation::Job(JobOperation::ForgetObjects { job, rows_max: 1000 }));
     assert!(matches!(forget(&mut fixture), Err(OperationError::WrongPhase { .. })), "the job is open");
-    assert_eq!((left(&fixture), fixture.view().job_pending_cleanup().unwrap()), (3500, None));
+    assert_eq!((left(&fixture), fixture.view().job_pending_cleanup().unwrap()), (2500, None));
 
     step(&mut fixture, JobOperation::Cancel { job }).unwrap();
-    assert_eq!(left(&fixture), 2500, "ending the job deletes one batch");
+    for _ in 0..101 {
+        let later = start(&mut fixture, policy).unwrap();
+        step(&mut fixture, JobOperation::Cancel { job: later.id }).unwrap();
+        while fixture.change(types::Change::DropStep { snapshot: later.snapshot, rows_max: 100 })
+            != Ok(Outcome::Remaining(0))
+        {}
+    }
+    let cancelled = fixture.view().job(job).expect("the job outlasts the limit of the history");
+    assert_eq!(fixture.view().resumable_jobs(cancelled.site).unwrap(), std::slice::from_ref(&cancelled));
+    assert_eq!((left(&fixture), fixture.view().job_pending_cleanup().unwrap()), (2500, None));
+
+    let Job { id: next, fence, .. } = start(&mut fixture, policy).unwrap();
+    step(&mut fixture, JobOperation::Seal { job: next, fence }).unwrap();
+    step(&mut fixture, JobOperation::PrepareCommit { job: next, fence, parent: None, ticket: ticket(1) }).unwrap();
+    step(&mut fixture, JobOperation::Confirm { job: next, fence }).unwrap();
+    assert_eq!(fixture.view().resumable_jobs(cancelled.site).unwrap(), []);
     let other = start(&mut fixture, policy).unwrap();
     let open = JobOperation::Report { job: other.id, fence: other.fence, object: object("objects/1") };
     fixture.run(Operation::Job(open)).unwrap();

@@ -7,8 +7,10 @@ use site::LIST_LIMIT_MAX;
 use types::Epoch;
 
 use super::Check;
+use super::runs::Runs;
+use crate::error::unless_damaged;
 use crate::names::Name;
-use crate::{Head, RepoError, requests};
+use crate::{Head, ObjectRow, RepoError, requests};
 
 /// The objects of a backup that has no commit. Its job may be running or abandoned, or the commit may have been
 /// deleted; the repository alone cannot distinguish these.
@@ -45,7 +47,22 @@ impl Check<'_> {
                 counts.pop_first();
             }
         }
+        if !counts.is_empty() {
+            unless_damaged(Box::pin(self.subtract_resumed(&mut counts)).await)?;
+            counts.retain(|_, objects| *objects > 0);
+        }
         self.report.uncommitted = counts.into_iter().map(|(epoch, objects)| Uncommitted { epoch, objects }).collect();
+        Ok(())
+    }
+
+    /// Leaves out the objects that a later backup has resumed.
+    async fn subtract_resumed(&self, counts: &mut BTreeMap<Epoch, u64>) -> Result<(), RepoError> {
+        let mut rows = Runs::new(self.repository).merge::<ObjectRow>().await?;
+        while let Some(ObjectRow { writer, number, .. }) = rows.next().await? {
+            if writer.epoch < number.epoch() && !writer.is_journal() {
+                counts.entry(writer.epoch).and_modify(|objects| *objects = objects.saturating_sub(1));
+            }
+        }
         Ok(())
     }
 }

@@ -3,6 +3,9 @@
 //! Each footer must be sorted and the object list final (Raft fixes it when the job is sealed). Object numbers depend
 //! only on that list, so a successor coordinator produces the same rows.
 //!
+//! An object of an earlier epoch is *resumed* from a failed job, and contributes only its blocks
+//! (docs/protocols.md#resumed-backups).
+//!
 //! Memory use does not grow with the number of objects. If all objects can be open together they are merged directly,
 //! one table at a time, holding one page and a read-ahead buffer per footer, one row group and one encoded run.
 //! Otherwise they are merged in batches into temporary files ([`spool`]), in as many passes as needed. A crash leaves
@@ -112,6 +115,8 @@ struct EpochMerge<'a> {
 pub(crate) struct ObjectList<'a> {
     objects: Vec<(Writer, &'a ObjectReport)>,
     numbers: BTreeMap<Writer, ObjectNumber>,
+    /// Objects of earlier epochs are resumed. `None` for a journal, whose objects have the epoch of its anchor.
+    resumed_before: Option<Epoch>,
 }
 
 struct OpenObject {
@@ -194,7 +199,7 @@ impl<'a> ObjectList<'a> {
             };
             by_writer.insert(writer, report);
         }
-        Self::in_order(epoch, by_writer.into_iter().collect())
+        Ok(Self { resumed_before: Some(epoch), ..Self::in_order(epoch, by_writer.into_iter().collect())? })
     }
 
     pub(crate) fn in_order(epoch: Epoch, objects: Vec<(Writer, &'a ObjectReport)>) -> Result<Self, RepoError> {
@@ -203,7 +208,7 @@ impl<'a> ObjectList<'a> {
             let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^23 objects per backup" };
             numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
-        Ok(Self { objects, numbers })
+        Ok(Self { objects, numbers, resumed_before: None })
     }
 
     fn number_of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
@@ -223,7 +228,10 @@ async fn open(
     let opened = part.iter().map(|(writer, report)| async move {
         let reader =
             ObjectReader::open_sized(context.site, *writer, context.repository, report.size, read_ahead).await?;
-        let directory = reader.directory(context.keys).await?;
+        let mut directory = reader.directory(context.keys).await?;
+        if Some(writer.epoch) < listed.resumed_before {
+            directory.keep_only_blocks();
+        }
         let references = directory.references.iter().map(|object| listed.number_of(object, report));
         let references = references.collect::<Result<_, _>>()?;
         let row = reader.row(listed.number_of(writer, report)?, report.hash);

@@ -49,6 +49,18 @@ impl Head {
         Self::of_commit(&shared, commit, reference).await
     }
 
+    /// Reads the manifest of a commit that is prepared, and may not be at the site yet.
+    pub async fn prepared(
+        site: &Site,
+        ticket: &CommitTicket,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+    ) -> Result<Self, RepoError> {
+        let shared = Repository::with_keys(site, repository, keys).shared;
+        let (commit, reference) = Commit::open_as_parent(&shared, &ticket.commit.name, &ticket.bytes)?;
+        Self::of_commit(&shared, commit, reference).await
+    }
+
     pub(crate) async fn of_commit(
         shared: &Shared,
         commit: Commit,

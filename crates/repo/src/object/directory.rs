@@ -15,6 +15,17 @@ pub(crate) struct Directory {
     pub(crate) references: Vec<Writer>,
 }
 
+impl Directory {
+    /// Hides the rows that describe files, and the references that only they use.
+    pub(crate) fn keep_only_blocks(&mut self) {
+        // A page's position is its nonce, so the others must stay in place. No cursor reads `objects` from a footer.
+        for page in self.pages.iter_mut().filter(|page| page.table != Table::Blocks) {
+            page.table = Table::Objects;
+        }
+        self.references.clear();
+    }
+}
+
 /// Byte range of a sealed slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlotPlace {

@@ -221,9 +221,10 @@ impl ObjectWriter {
         self.keys.keyed(digest)
     }
 
-    /// Returns the local number by which this object's rows can reference another object of the same epoch.
+    /// Returns the local number by which this object's rows can reference another object of the same epoch, or a
+    /// resumed one.
     pub fn reference(&mut self, object: Writer) -> ObjectNumber {
-        let known = self.references.iter().position(|reference| *reference == object);
+        let known = self.references.iter().rposition(|reference| *reference == object);
         let index = known.unwrap_or_else(|| {
             self.references.push(object);
             self.references.len() - 1

@@ -13,7 +13,7 @@ use crate::merge::RowMerge;
 use crate::repository::backup::Access;
 use crate::rows::{ExtentRow, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow, Table};
 use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
-use crate::{RepoError, RunReference};
+use crate::{RepoError, RunReference, Writer};
 
 /// Bytes of footer that count as live for each live block and object. Without them, an object of tiny files would be
 /// repacked by every prune.
@@ -44,6 +44,8 @@ pub(super) struct Marked {
     pub(super) references: Sorted<Reference>,
     /// The objects to repack.
     pub(super) selected: BTreeSet<ObjectNumber>,
+    /// The objects that nothing uses.
+    pub(super) unused: BTreeMap<Writer, ObjectNumber>,
     /// The runs of `objects`, without damaged ones that nothing needs.
     object_runs: Vec<RunReference>,
     pub(super) report: PruneReport,
@@ -61,6 +63,7 @@ pub(super) struct LiveBlock {
 /// An object's size and its live part, in bytes.
 struct Usage {
     number: ObjectNumber,
+    writer: Writer,
     size: u64,
     live: u64,
 }
@@ -75,15 +78,28 @@ pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, Repo
         *live.entry(location.object).or_insert(OBJECT_OVERHEAD) += live_bytes(&location, &blocks);
     }
     let object_runs = object_runs(input, &live).await?;
-    let mut marked = Marked { references, selected: BTreeSet::new(), object_runs, report: PruneReport::default() };
+    let mut marked = Marked {
+        references,
+        selected: BTreeSet::new(),
+        unused: BTreeMap::new(),
+        object_runs,
+        report: PruneReport::default(),
+    };
 
     let mut used = Vec::new();
     let mut objects = marked.objects(input).await?;
-    while let Some(ObjectRow { number, size, .. }) = objects.next().await? {
+    while let Some(ObjectRow { number, writer, size, .. }) = objects.next().await? {
         match live.remove(&number) {
-            Some(live) => used.push(Usage { number, size, live: live.min(size) }),
-            None => marked.report.unused.add(size),
+            Some(live) => used.push(Usage { number, writer, size, live: live.min(size) }),
+            None => {
+                marked.report.unused.add(size);
+                marked.unused.insert(writer, number);
+            }
         }
+    }
+    // The format allows two rows to name the same object.
+    for object in &used {
+        marked.unused.remove(&object.writer);
     }
     // The sweep would delete an object that is in use but has no row.
     if let Some((number, _)) = live.pop_first() {
@@ -179,8 +195,9 @@ impl Marked {
         let allowed =
             input.options.unused_percent_max.map_or(u64::MAX, |percent| self.report.bytes_live / 100 * percent);
         used.sort_by_key(|object| Reverse((object.size - object.live).saturating_mul(1000) / object.size.max(1)));
-        for Usage { number, size, live } in used {
-            if unused > allowed || input.options.damaged.contains(&number) {
+        for Usage { number, size, live, .. } in used {
+            let fits = self.report.bytes_uploaded + live <= input.options.repack_bytes_max;
+            if (unused > allowed && live < size && fits) || input.options.damaged.contains(&number) {
                 unused -= size - live;
                 self.selected.insert(number);
                 self.report.repacked.add(size);

@@ -7,7 +7,7 @@
 //! 5. After a grace period, [`sweep`] deletes what that commit does not reference.
 //!
 //! No backup may run during steps 1 to 4. A crash before step 4 leaves only unreferenced objects, which the next prune
-//! deletes. Sorts spill to disk; memory grows only by about 100 bytes per object.
+//! deletes. Sorts spill to disk; memory grows only by about 150 bytes per object.
 
 mod mark;
 mod repack;
@@ -19,7 +19,7 @@ pub use repack::{LocalBlock, LocalBlocks};
 pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::mark::Marked;
@@ -34,6 +34,8 @@ use crate::{CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, R
 pub struct PruneOptions {
     /// Objects are repacked until unused space is at most this percentage of the live data; `None` repacks nothing.
     pub unused_percent_max: Option<u64>,
+    /// The most bytes that are uploaded to repack intact objects.
+    pub repack_bytes_max: u64,
     /// Lost or corrupt objects, whose blocks are uploaded again in any case.
     pub damaged: BTreeSet<ObjectNumber>,
     /// Sizes of the new objects.
@@ -48,6 +50,7 @@ impl Default for PruneOptions {
     fn default() -> Self {
         Self {
             unused_percent_max: Some(10),
+            repack_bytes_max: u64::MAX,
             damaged: BTreeSet::new(),
             objects: ObjectOptions::default(),
             runs: RunOptions::default(),
@@ -63,6 +66,13 @@ pub struct Amount {
     pub objects: u64,
     /// Bytes.
     pub bytes: u64,
+}
+
+impl std::ops::AddAssign for Amount {
+    fn add_assign(&mut self, other: Self) {
+        self.objects += other.objects;
+        self.bytes += other.bytes;
+    }
 }
 
 impl Amount {
@@ -137,6 +147,11 @@ impl<'a> Prune<'a> {
     /// Returns what [`Prune::apply`] would do.
     pub const fn report(&self) -> &PruneReport {
         &self.marked.report
+    }
+
+    /// Returns the objects that nothing uses.
+    pub const fn unused(&self) -> &BTreeMap<Writer, ObjectNumber> {
+        &self.marked.unused
     }
 
     /// Repacks and writes the new tables. Returns the manifest to commit.

@@ -4,6 +4,8 @@
 //! writer left and the commit does not reference, no later commit can reference either: expired data, superseded runs,
 //! manifests and commits, and the leftovers of failed jobs. The sweep therefore needs no lock and no cluster, and can be
 //! interrupted or repeated at any time. The grace period protects readers that opened an older commit.
+//!
+//! Only [`Repository::sweep_without_commit`], for a full site, needs the lock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -104,7 +106,11 @@ impl Repository<Listed> {
                 return Ok::<_, SiteError>(None);
             };
             let is_due = due.as_ref().is_some_and(|due| due.contains(&name));
-            let outcome = if is_due { delete(site, &object.name, options).await? } else { Outcome::Waiting };
+            let outcome = match (is_due, options.dry_run) {
+                (false, _) => Outcome::Waiting,
+                (true, true) => Outcome::Deleted,
+                (true, false) => delete(site, &object.name).await?,
+            };
             Ok(Some((outcome, object.size)))
         };
         // Mirrors go first: readers would report a missing primary copy as damage.
@@ -118,6 +124,46 @@ impl Repository<Listed> {
             }
         }
         Ok(report)
+    }
+}
+
+impl Repository {
+    /// Deletes without a prune commit, for which a full site has no space (docs/protocols.md#full-sites): the `unused`
+    /// objects, upload objects that no commit has ever referenced, and what failed attempts of this prune have left.
+    ///
+    /// `heads` are the newest commit and then the prepared one, if they exist. `writer` is the prune's next name. No job
+    /// that sorts before it may be running, except that of the prepared commit, and no later one may use those objects.
+    pub async fn sweep_without_commit(
+        &self,
+        heads: &[Head],
+        writer: Writer,
+        unused: &BTreeSet<Writer>,
+    ) -> Result<Amount, RepoError> {
+        let mut kept = BTreeSet::new();
+        for head in heads {
+            kept.append(&mut referenced(&self.shared, head).await?);
+        }
+        // Readers of older commits may need what that prune released.
+        let pruned = heads.first().and_then(Head::last_prune).map(|prune| prune.writer);
+        let is_own = |other: Writer| (other.generation, other.fence) == (writer.generation, writer.fence);
+        let is_deletable = |name: Name| match name {
+            Name::Object(other) if unused.contains(&other) => true,
+            _ if kept.contains(&name) => false,
+            Name::Object(other) => Some(other) > pruned && other < writer && !other.is_journal(),
+            Name::Run { writer: other, .. } | Name::Manifest(other) => is_own(other),
+            _ => false,
+        };
+        let site = &self.shared.site;
+        let visit =
+            |object: site::Listed| async move { Ok::<_, SiteError>((delete(site, &object.name).await?, object.size)) };
+        let objects = list_all(site, String::new(), site.page_max())
+            .try_filter(|object| std::future::ready(Name::of_copy(&object.name).is_some_and(is_deletable)));
+        let mut outcomes = objects.map_ok(visit).try_buffer_unordered(REQUESTS_MAX).boxed();
+        let mut report = SweepReport::default();
+        while let Some((outcome, size)) = outcomes.try_next().await? {
+            report.add(outcome, size);
+        }
+        Ok(report.deleted)
     }
 }
 
@@ -177,10 +223,7 @@ async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>, Repo
     Ok(names)
 }
 
-async fn delete(site: &Site, name: &str, options: SweepOptions) -> Result<Outcome, SiteError> {
-    if options.dry_run {
-        return Ok(Outcome::Deleted);
-    }
+async fn delete(site: &Site, name: &str) -> Result<Outcome, SiteError> {
     match site.delete(name).await {
         Err(error) if error.kind() == ErrorKind::Denied => Ok(Outcome::Deferred(error.to_string())),
         deleted => deleted.map(|()| Outcome::Deleted),

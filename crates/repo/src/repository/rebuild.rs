@@ -25,7 +25,7 @@ use crate::names::{Name, OBJECTS_PREFIX, Writer};
 use crate::object::ObjectReader;
 use crate::rows::{ObjectRow, Table};
 use crate::run::RunReference;
-use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests};
+use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests, resume};
 
 /// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
 #[derive(Clone, Debug)]
@@ -138,14 +138,14 @@ impl Repository<Listed> {
         let runs: Vec<_> = all.iter().filter(|run| run.writer.epoch == epoch && run.level == 0).copied().collect();
         let Some(writer) = runs.iter().map(|run| run.writer).max() else { return Ok(Vec::new()) };
         let is_lost = damaged.iter().any(|run| lists_objects(run, epoch));
+        let dir = options.dir.join("merge");
+        let context = options.context(self, &dir);
         let objects = if is_lost {
-            self.objects_from_listing(writer).await?
+            self.objects_from_listing(context, writer).await?
         } else {
             self.objects_from_table(all, epoch).await?
         };
         self.verify_object_list(epoch, &objects, is_lost)?;
-        let dir = options.dir.join("merge");
-        let context = options.context(self, &dir);
         let writer = writer.with_sequence(writer.sequence + 1);
         let objects = ObjectList::new(writer.epoch, &objects)?;
         let mut rebuilt = coalesce_list(context, to, writer, 0, objects, CoalesceOptions::default()).await?.runs;
@@ -174,8 +174,13 @@ impl Repository<Listed> {
         Ok(objects)
     }
 
-    /// Returns a backup's objects according to a site listing. Each is read in full to compute its hash.
-    async fn objects_from_listing(&self, writer: Writer) -> Result<Vec<ObjectReport>, RepoError> {
+    /// Returns a backup's objects according to a site listing, and those that it resumed. Each is read in full to
+    /// compute its hash.
+    async fn objects_from_listing(
+        &self,
+        context: CoalesceContext<'_>,
+        writer: Writer,
+    ) -> Result<Vec<ObjectReport>, RepoError> {
         let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", writer.generation.0, writer.epoch.0);
         let mut objects = Vec::new();
         let mut listed = requests::list_all(&self.shared.site, prefix, LIST_LIMIT_MAX);
@@ -186,6 +191,10 @@ impl Repository<Listed> {
             }
             let reader = ObjectReader::open_sized(&self.shared.site, writer, self.shared.id, object.size, 0).await?;
             objects.push(report(writer, object.size, reader.check().await?));
+        }
+        for writer in Box::pin(resume::references(context, &objects)).await? {
+            let reader = ObjectReader::open(&self.shared.site, writer, self.shared.id).await?;
+            objects.push(report(writer, reader.trailer().length, reader.check().await?));
         }
         Ok(objects)
     }

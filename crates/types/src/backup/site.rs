@@ -118,7 +118,7 @@ pub struct SiteSettings {
     pub proxy: Option<String>,
     /// The storage class of data objects, as the provider spells it.
     pub storage_class: Option<String>,
-    /// The S3 upload checksum: `crc64nvme`, `sha256` or `none`.
+    /// The S3 upload checksum: `crc64nvme`, `sha256`, `md5` or `none`.
     pub checksum: Option<String>,
     /// Uploads in flight per node and job.
     pub upload_concurrency: Option<u32>,

@@ -22,7 +22,8 @@ use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
 use crate::plan::resolve_roots;
 use crate::retention;
-use crate::sites::OpenError;
+use crate::run::resumable;
+use crate::sites::{OpenError, SiteSpace};
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
@@ -66,6 +67,14 @@ impl Coordinator {
     pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
         let dir = self.scratch_dir(job);
         Ok(repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?)
+    }
+
+    /// Returns the objects of failed jobs that the job's `own` objects reference. The merge fails if one of those is no
+    /// longer resumable, or is missing at the site (docs/protocols.md#resumed-backups).
+    pub(super) async fn resumed(&self, job: &Job, own: &[ObjectReport]) -> Result<Vec<ObjectReport>, CoordinatorError> {
+        let resumable = resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys).await?;
+        let Some(resumable) = resumable else { return Ok(Vec::new()) };
+        Ok(resumable.used_by(self.resources(&self.scratch_dir(job)), own).await?)
     }
 
     fn scratch_dir(&self, job: &Job) -> PathBuf {
@@ -120,6 +129,7 @@ impl Coordinator {
         let put = || self.put_commit(job, ticket);
         self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
         info!(job = %job.id, commit = %ticket.commit.name, "committed");
+        SiteSpace::clear_refusal(&self.context, job.site).await;
         self.propose(job, JobOperation::Confirm { job: job.id, fence: job.fence }).await
     }
 

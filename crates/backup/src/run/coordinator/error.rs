@@ -135,6 +135,15 @@ impl CoordinatorError {
         }
     }
 
+    /// Returns the site's error, if it refused a write for lack of space.
+    pub(crate) const fn refusal(&self) -> Option<&SiteError> {
+        match self {
+            Self::Site(error) if error.is_full() => Some(error),
+            Self::Repository(error) => error.refusal(),
+            _ => None,
+        }
+    }
+
     /// Describes the error for a per-node list of site problems.
     pub(crate) fn problem(&self) -> String {
         if let Self::Open(error) = self { error.problem() } else { self.to_string() }

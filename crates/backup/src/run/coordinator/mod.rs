@@ -23,7 +23,7 @@ use tracing::{error, info};
 use types::{Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, PolicyTarget, Shrinkage};
 
 use crate::plan::{PlanError, Planner, UnitSpool};
-use crate::sites::{OpenRepository, Repositories};
+use crate::sites::{OpenRepository, Repositories, SiteSpace};
 use crate::{BackupContext, Options};
 use failover::check_rejections;
 
@@ -38,8 +38,6 @@ pub use dispatcher::{Dispatcher, Dispatchers};
 pub use error::CoordinatorError;
 pub use failover::{Successor, fail_over_commit, fail_over_site, find_successor, transfer};
 
-/// Object reports read per page.
-const PAGE: usize = 1000;
 /// Interval between checks for lost workers.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -123,6 +121,7 @@ impl Coordinator {
         if now.phase != job.phase {
             return Ok(Some(now));
         }
+        SiteSpace::note_refusal(&self.context, job.site, cause.refusal()).await;
         if matches!(cause, CoordinatorError::Repository(repo::RepoError::Fenced { .. })) {
             error!(job = %job.id, error = %cause, "backup failed");
             let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
@@ -235,7 +234,8 @@ impl Coordinator {
     }
 
     async fn coalesce(&self, job: &Job) -> Result<Job, CoordinatorError> {
-        let reported = self.reported(job).await?;
+        let mut reported = self.reported(job).await?;
+        reported.extend(Box::pin(self.resumed(job, &reported)).await?);
         let coalesced = self.merge(job, &reported).await?;
         info!(job = %job.id, objects = reported.len(), runs = coalesced.runs.len(), "merged");
         self.prepare_commit(job, coalesced).await
@@ -245,18 +245,7 @@ impl Coordinator {
     async fn reported(&self, job: &Job) -> Result<Vec<ObjectReport>, CoordinatorError> {
         let view = self.context.state.latest().await?;
         let id = job.id;
-        let read = runtime::blocking(move || {
-            let mut objects: Vec<ObjectReport> = Vec::new();
-            loop {
-                let page = view.job_objects(id, objects.last().map(|object| object.name.as_str()), PAGE)?;
-                let last = page.len() < PAGE;
-                objects.extend(page);
-                if last {
-                    return Ok::<_, CoordinatorError>(objects);
-                }
-            }
-        });
-        read.await
+        Ok(runtime::blocking(move || super::reported(&view, id)).await?)
     }
 
     /// Proposes a job operation with retries, which is safe because all of them are idempotent.

@@ -12,10 +12,7 @@ use repo::{BlockRow, Inventory, RepoError, RunReference, Table};
 use runtime::{FileError, Files, blocking};
 use types::RepositoryId;
 
-use super::file::{IndexFile, encode};
-
-/// Bytes per write.
-const BUFFER_LENGTH: usize = 1 << 20;
+use super::file::{IndexFile, IndexWriter};
 
 /// The index files of one node. Clones share them.
 #[derive(Clone)]
@@ -46,8 +43,7 @@ impl IndexCache {
         for (run, path) in runs.into_iter().zip(paths) {
             let mut file = self.open(&path).await?;
             if file.is_none() {
-                Box::pin(self.download(inventory, &run, &path)).await?;
-                file = self.open(&path).await?;
+                file = Box::pin(self.download(inventory, &run, &path)).await?;
             }
             opened.extend(file);
         }
@@ -60,31 +56,18 @@ impl IndexCache {
         blocking(move || IndexFile::open(&files, &path)).await
     }
 
-    async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), RepoError> {
-        let files = self.files.clone();
-        let temporary = path.with_extension("new");
-        let file = Arc::new(blocking(move || files.create(&temporary)).await?);
+    async fn download(
+        &self,
+        inventory: &Inventory,
+        run: &RunReference,
+        path: &Path,
+    ) -> Result<Option<IndexFile>, RepoError> {
+        let mut file = IndexWriter::create(&self.files, path).await?;
         let mut rows = inventory.scan_runs::<BlockRow>(vec![*run]).await?;
-        let mut buffer = Vec::new();
-        let mut offset = 0;
-        let mut next = rows.next().await?;
-        while let Some(row) = next {
-            next = rows.next().await?;
-            // Of several copies of a block, the last is the newest.
-            if next.is_none_or(|next| next.digest != row.digest) {
-                buffer.extend(encode(&row));
-            }
-            if buffer.len() >= BUFFER_LENGTH || next.is_none() {
-                let file = Arc::clone(&file);
-                let bytes = std::mem::take(&mut buffer);
-                let start = offset;
-                offset += bytes.len() as u64;
-                blocking(move || file.write_all_at(start, &bytes)).await?;
-            }
+        while let Some(row) = rows.next().await? {
+            file.push(row).await?;
         }
-        let files = self.files.clone();
-        let path = path.to_owned();
-        Ok(blocking(move || files.rename(file.path(), &path)).await?)
+        Ok(file.finish().await?)
     }
 }
 

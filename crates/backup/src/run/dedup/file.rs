@@ -4,10 +4,11 @@
 //! in memory. The file is only a cache and is never synced. Each record has a CRC-32: damage can cost an upload, but
 //! cannot put a wrong location into a backup.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use repo::{BlockRow, KeyedDigest};
-use runtime::{File, FileError, Files};
+use runtime::{File, FileError, Files, blocking};
 
 /// A row in postcard, at most 78 bytes, padded with zeros.
 const ROW_LENGTH: usize = 80;
@@ -16,10 +17,13 @@ const RECORD_LENGTH: usize = ROW_LENGTH + 4;
 /// Records per read: about one page.
 const WINDOW: u64 = 48;
 
+/// Bytes per write.
+const BUFFER_LENGTH: usize = 1 << 20;
+
 type Record = [u8; RECORD_LENGTH];
 
 /// Encodes a row. A file is a concatenation of records with ascending digests.
-pub fn encode(row: &BlockRow) -> Record {
+fn encode(row: &BlockRow) -> Record {
     let mut record = [0; RECORD_LENGTH];
     let (body, crc) = record.split_at_mut(ROW_LENGTH);
     postcard::to_slice(row, body).expect("a row of `blocks` fits into a record");
@@ -35,6 +39,49 @@ fn decode(record: &Record) -> Option<BlockRow> {
 /// Returns the first eight bytes of a digest, or of the record that begins with it.
 fn prefix(digest: &[u8]) -> u64 {
     digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Writes an index file under a temporary name.
+pub struct IndexWriter {
+    files: Files,
+    path: PathBuf,
+    file: Arc<File>,
+    buffer: Vec<u8>,
+    offset: u64,
+    last: Option<BlockRow>,
+}
+
+impl IndexWriter {
+    pub async fn create(files: &Files, path: &Path) -> Result<Self, FileError> {
+        let creator = files.clone();
+        let temporary = path.with_extension("new");
+        let file = Arc::new(blocking(move || creator.create(&temporary)).await?);
+        Ok(Self { files: files.clone(), path: path.to_owned(), file, buffer: Vec::new(), offset: 0, last: None })
+    }
+
+    /// Adds a row, in digest order. Of several copies of a block the last one is kept, which is the newest.
+    pub async fn push(&mut self, row: BlockRow) -> Result<(), FileError> {
+        if let Some(last) = self.last.replace(row).filter(|last| last.digest != row.digest) {
+            self.buffer.extend(encode(&last));
+        }
+        if self.buffer.len() >= BUFFER_LENGTH { self.flush().await } else { Ok(()) }
+    }
+
+    /// Gives the file its name, and opens it unless it is empty.
+    pub async fn finish(mut self) -> Result<Option<IndexFile>, FileError> {
+        self.buffer.extend(self.last.iter().flat_map(encode));
+        self.flush().await?;
+        let Self { files, path, file, .. } = self;
+        blocking(move || files.rename(file.path(), &path).and_then(|()| IndexFile::open(&files, &path))).await
+    }
+
+    async fn flush(&mut self) -> Result<(), FileError> {
+        let file = Arc::clone(&self.file);
+        let bytes = std::mem::take(&mut self.buffer);
+        let start = self.offset;
+        self.offset += bytes.len() as u64;
+        blocking(move || file.write_all_at(start, &bytes)).await
+    }
 }
 
 /// An open index file. All calls block.

@@ -11,6 +11,7 @@
 
 mod cache;
 mod file;
+mod resumed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use types::{Job, SiteId};
 
 pub use self::cache::IndexCache;
 pub use self::file::IndexFile;
+pub use self::resumed::ResumedBlocks;
 use super::worker::WorkerError;
 use crate::BackupContext;
 use crate::plan::Piece;

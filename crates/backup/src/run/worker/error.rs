@@ -40,8 +40,17 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
-    /// Returns whether an object store permanently rejected an upload.
+    /// Returns whether the site permanently rejected an upload.
     pub(crate) fn is_rejection(&self) -> bool {
-        matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
+        self.refusal().is_some()
+            || matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
+    }
+
+    /// Returns the site's error, if it refused a write for lack of space.
+    pub(crate) const fn refusal(&self) -> Option<&SiteError> {
+        match self {
+            Self::Site(error) if error.is_full() => Some(error),
+            _ => None,
+        }
     }
 }

@@ -23,13 +23,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use repo::{RepoError, Writer};
-use site::Site;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use types::{Fence, Job, PolicyTarget};
 
 use crate::plan::{Membership, UnitName};
 use crate::rpc::{PullResponse, WorkerId};
-use crate::run::dedup::{Deduplicator, IndexCache};
+use crate::run::dedup::{Deduplicator, IndexCache, ResumedBlocks};
 use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
 use diff::Differ;
@@ -43,7 +42,6 @@ pub struct Worker {
     context: BackupContext,
     options: Options,
     job: Job,
-    generation: types::Generation,
     uploads: Option<u32>,
     client: CoordinatorClient,
     differ: Arc<Mutex<Differ>>,
@@ -53,7 +51,9 @@ pub struct Worker {
     deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
     /// Whether only the blocks that are tiered to the site are deduplicated.
     is_full: bool,
-    site: Site,
+    /// Loaded when the worker first has something to pack.
+    resumed: OnceCell<Option<Arc<ResumedBlocks>>>,
+    repository: OpenRepository,
     packed: HashSet<UnitName>,
     /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
     replicas_offline: AtomicBool,
@@ -82,19 +82,18 @@ impl Worker {
     ) -> Result<Self, WorkerError> {
         let CoordinatorClient { context, options, worker: id, .. } = client.clone();
         let packer = Packer::new(&repository, job.set, job.epoch, options.objects, context.seed.clone(), sequence);
-        let OpenRepository { record: site_record, site, keys, .. } = repository;
+        let OpenRepository { record: site_record, site, keys, .. } = repository.clone();
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, policy)?;
         // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
         let is_full = job.set != policy.target.next_set();
         let deduplicator = (site_record.state.head.is_some()
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
-        .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys).into());
+        .then(|| Deduplicator::new(context.clone(), index, &job, site, keys).into());
         Ok(Self {
             id,
             context,
             options,
-            generation: site_record.generation,
             uploads: site_record.settings.upload_concurrency,
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.target.base_unreadable))),
@@ -102,7 +101,8 @@ impl Worker {
             shared_blocks: SharedBlocks::new(),
             deduplicator,
             is_full,
-            site,
+            resumed: OnceCell::new(),
+            repository,
             packed: HashSet::new(),
             replicas_offline: AtomicBool::new(false),
             job,
@@ -115,7 +115,7 @@ impl Worker {
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
     pub async fn run(mut self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let uploader = Uploader { site: self.site.clone(), client: self.client.clone() };
+        let uploader = Uploader { site: self.repository.site.clone(), client: self.client.clone() };
         let client = self.client.clone();
         let uploads = self.uploads;
         let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
@@ -179,7 +179,7 @@ impl Worker {
 
     fn writer(&self, fence: Fence) -> Writer {
         Writer {
-            generation: self.generation,
+            generation: self.repository.record.generation,
             epoch: self.job.epoch,
             fence,
             node: self.id.node,

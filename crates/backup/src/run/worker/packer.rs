@@ -32,6 +32,8 @@ pub enum Content {
     Verified(Bytes),
     /// The repository already has the data.
     Duplicate(BlockRow),
+    /// This object of a failed job has the data.
+    Resumed(Writer, BlockRow),
 }
 
 /// A difference with its data.
@@ -123,6 +125,10 @@ impl Packer {
                 let offset = piece.offset();
                 let record = match (piece, loaded.content) {
                     (piece, Some(Content::Duplicate(block))) => Some(reference(&piece, block)),
+                    (piece, Some(Content::Resumed(source, mut block))) => {
+                        block.location.object = self.open(writer)?.reference(source);
+                        Some(reference(&piece, block))
+                    }
                     (Piece::Inline { bytes, .. }, _) => Some(self.inline(&bytes, writer)?),
                     (Piece::Block(extent), Some(Content::Verified(stored))) => {
                         Some(self.block(size, &extent, &stored, writer)?)
@@ -218,7 +224,7 @@ impl Packer {
     }
 }
 
-/// Returns the extent that maps a piece to a block of an earlier backup.
+/// Returns the extent that maps a piece to a block of an earlier job.
 const fn reference(piece: &Piece, BlockRow { digest, location }: BlockRow) -> ExtentRecord {
     let (length, block_offset) = match piece {
         Piece::Inline { .. } => (location.plain_length, 0),

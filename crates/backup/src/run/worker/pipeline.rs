@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use repo::{BlockRow, RepoError, Writer};
+use repo::{RepoError, Writer};
 use site::Retry;
 use tokio::sync::mpsc;
 use types::{ErrorKind, Extent, Lin};
@@ -17,6 +17,7 @@ use super::{Worker, WorkerError};
 use crate::context::BlockReadError;
 use crate::plan::{Piece, Unit};
 use crate::run::bandwidth::object_length;
+use crate::run::dedup::ResumedBlocks;
 
 /// Maximum differences per batch.
 const BATCH_DIFFERENCES: usize = 512;
@@ -62,7 +63,10 @@ impl Worker {
     ) -> Result<(), WorkerError> {
         while let Some(batch) = found.recv().await {
             let duplicates = self.find_duplicates(&batch).await;
-            let batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
+            let mut batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
+            if let Some(resumed) = self.resumed().await? {
+                batch = runtime::blocking(move || find_resumed(&resumed, batch)).await?;
+            }
             let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
             let loaded = reads.buffered(self.options.reads_max).try_collect().await?;
             sender.send(loaded).await.map_err(|_| WorkerError::Stopped)?;
@@ -70,8 +74,13 @@ impl Worker {
         Ok(())
     }
 
+    async fn resumed(&self) -> Result<Option<Arc<ResumedBlocks>>, WorkerError> {
+        let load = || Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository));
+        self.resumed.get_or_try_init(load).await.cloned()
+    }
+
     /// Returns, for each difference, the block in the repository that already holds its data.
-    async fn find_duplicates(&self, batch: &[Difference]) -> Vec<Option<BlockRow>> {
+    async fn find_duplicates(&self, batch: &[Difference]) -> Vec<Option<Content>> {
         let Some(deduplicator) = &self.deduplicator else { return vec![None; batch.len()] };
         let pieces = batch.iter().map(|difference| match difference {
             Difference::Piece { piece, .. } => Some(piece.clone()),
@@ -83,13 +92,14 @@ impl Worker {
             let site = self.job.site;
             pieces = runtime::blocking(move || only_tiered(&*state, site, pieces)).await;
         }
-        Box::pin(deduplicator.lock().await.find(pieces)).await
+        let found = Box::pin(deduplicator.lock().await.find(pieces)).await;
+        found.into_iter().map(|block| block.map(Content::Duplicate)).collect()
     }
 
-    async fn load_one(&self, difference: Difference, duplicate: Option<BlockRow>) -> Result<Loaded, WorkerError> {
-        if let Some(block) = duplicate {
+    async fn load_one(&self, difference: Difference, duplicate: Option<Content>) -> Result<Loaded, WorkerError> {
+        if let Some(Content::Duplicate(block) | Content::Resumed(_, block)) = &duplicate {
             self.context.metrics.deduplicated_bytes.inc_by(block.location.plain_length.into());
-            return Ok(Loaded { difference, content: Some(Content::Duplicate(block)) });
+            return Ok(Loaded { difference, content: duplicate });
         }
         let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
             return Ok(Loaded { difference, content: None });
@@ -133,6 +143,19 @@ impl Worker {
         }
         Ok(())
     }
+}
+
+/// Looks for the data that no backup has in the objects of failed jobs. Blocks.
+fn find_resumed(
+    resumed: &ResumedBlocks,
+    mut batch: Vec<(Difference, Option<Content>)>,
+) -> Result<Vec<(Difference, Option<Content>)>, RepoError> {
+    for (difference, content) in &mut batch {
+        if let (Difference::Piece { piece, .. }, None) = (&*difference, &*content) {
+            *content = resumed.find(piece)?.map(|(object, block)| Content::Resumed(object, block));
+        }
+    }
+    Ok(batch)
 }
 
 /// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against

@@ -6,7 +6,7 @@ use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, NodeId};
+use types::{Epoch, ErrorKind, JobId, NodeId};
 
 use crate::retention::Reason;
 use crate::sites::OpenError;
@@ -31,6 +31,12 @@ pub enum MaintenanceError {
         /// The holder.
         node: NodeId,
     },
+    /// A job can neither complete nor be cancelled.
+    #[error(
+        "site {site:?} is full, and job backup-{job} cannot store its commit: cancel any other backups to the site and \
+         run `holdfast repo prune {site} --grace 0s`, or enlarge it"
+    )]
+    CommitDoesNotFit { site: String, job: JobId },
     /// Another node took over the lock.
     #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
     LockLost { site: String },
@@ -116,6 +122,16 @@ impl MaintenanceError {
         matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. })
     }
 
+    /// Returns the site's error, if it refused a write for lack of space.
+    pub(crate) const fn refusal(&self) -> Option<&SiteError> {
+        if let Self::Repository(error) = self { error.refusal() } else { None }
+    }
+
+    /// Returns whether the cause is a full site.
+    pub(crate) const fn is_site_full(&self) -> bool {
+        self.refusal().is_some() || matches!(self, Self::CommitDoesNotFit { .. })
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -124,6 +140,7 @@ impl MaintenanceError {
             Self::Open(error) => error.kind(),
             Self::Heal(error) => error.kind(),
             Self::LockLost { .. } => ErrorKind::Unavailable,
+            Self::CommitDoesNotFit { .. } => ErrorKind::NoSpace,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
             Self::NoBackup { .. } => ErrorKind::NotFound,
             Self::CannotRebuild { .. } | Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => {

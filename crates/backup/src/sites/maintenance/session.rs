@@ -11,13 +11,15 @@ use control::{State, StateError};
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, NewCommit, Repository, Writer, WriterKeys};
 use site::Site;
-use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId};
+use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState};
 
 use super::{Maintainer, MaintenanceError};
-use crate::sites::OpenRepository;
+use crate::sites::{OpenRepository, SiteSpace};
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Object rows deleted per operation.
+const ROWS_PER_STEP: u32 = 1000;
 /// Sequence numbers reserved for the objects and runs of one prune.
 const NAMES_MAX: u64 = 1 << 24;
 
@@ -207,16 +209,61 @@ impl Lock<'_> {
     }
 
     /// Waits until the jobs that started before the lock was taken have finished.
+    ///
+    /// # Errors
+    /// [`MaintenanceError::CommitDoesNotFit`] if one of them would never finish.
     pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
         let maintainer = self.session.maintainer();
-        let site = self.session.record.id;
-        let epoch = self.epoch;
-        let is_running =
-            move |view: &View| Ok(view.open_jobs()?.iter().any(|job| job.site == site && job.epoch <= epoch));
-        while maintainer.read(is_running).await? {
+        let clock = &maintainer.context.clock;
+        let id = self.session.record.id;
+        let mut since = clock.now();
+        loop {
+            let (state, jobs) = self.state().await?;
+            if jobs.is_empty() {
+                return Ok(());
+            }
+            let space = maintainer.context.state.read_local(move |view| SiteSpace::of(&view, id)).await?;
+            match state.pending.filter(|_| space.has_refused()) {
+                Some(job) if clock.now() - since >= maintainer.options.commit_patience() => {
+                    return Err(MaintenanceError::CommitDoesNotFit { site: self.session.record.name.clone(), job });
+                }
+                Some(_) => {}
+                None => since = clock.now(),
+            }
             maintainer.pause().await;
         }
+    }
+
+    /// Returns the site's current state, and its open jobs that started before the lock was taken.
+    ///
+    /// # Errors
+    /// [`MaintenanceError::LockLost`], or the state cannot be read.
+    pub async fn state(&self) -> Result<(SiteState, Vec<Job>), MaintenanceError> {
+        let id = self.session.record.id;
+        let read = move |view: &View| Ok((view.site(id)?.state, view.open_jobs()?));
+        let (state, mut jobs) = self.session.maintainer().read(read).await?;
+        if state.maintenance.as_ref().is_none_or(|lock| lock.fence != self.fence) {
+            return Err(MaintenanceError::LockLost { site: self.session.record.name.clone() });
+        }
+        jobs.retain(|job| job.site == id && job.epoch <= self.epoch);
+        Ok((state, jobs))
+    }
+
+    /// Keeps later jobs from resuming those that have failed (docs/protocols.md#resumed-backups).
+    pub async fn forget_failed_jobs(&self) -> Result<(), MaintenanceError> {
+        let id = self.session.record.id;
+        let jobs = self.session.maintainer().read(move |view: &View| Ok(view.resumable_jobs(id)?)).await?;
+        for job in jobs.into_iter().filter(|job| job.epoch <= self.epoch) {
+            let step = JobOperation::ForgetObjects { job: job.id, rows_max: ROWS_PER_STEP };
+            while self.session.state().propose(step.clone()).await? != Outcome::Remaining(0) {}
+        }
         Ok(())
+    }
+
+    /// Uploads and confirms the commit that an earlier attempt under this lock has prepared, if there is one.
+    pub async fn complete_commit(&self) -> Result<(), MaintenanceError> {
+        let Some(lock) = self.state().await?.0.maintenance else { return Ok(()) };
+        self.session.maintainer().complete_commit(&self.session.record, &lock).await
     }
 
     /// Takes an epoch for a new backup. Later names have it.

@@ -1,0 +1,143 @@
+//! Pruning a site that has no space for the prune's own objects (docs/protocols.md#full-sites).
+//!
+//! The usual order is reversed: objects are deleted first, and the commit follows. The durable steps:
+//!
+//! 1. Raft records that no later job may use the objects: failed jobs are forgotten, and unused objects count as lost.
+//! 2. The lock is confirmed. Every job that can start from now on sees step 1, even if this node then loses the lock.
+//! 3. The objects are deleted.
+//! 4. The prune commits.
+//!
+//! A crash before step 4 leaves tables that list missing objects, and perhaps expired backups that need them. No backup
+//! that is to be kept needs one, and the next prune removes them all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use control::job::Progress;
+use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, PruneReport, Writer};
+use types::{Epoch, JobPhase};
+
+use super::{Purpose, sweep};
+use crate::retention::Decision;
+use crate::sites::maintenance::session::{ClaimedSite, Lock};
+use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::{SiteSpace, Verification, space};
+
+/// Unused objects that are deleted ahead of the commit. Raft lists them in about 200 KiB.
+const DISCARDED_MAX: usize = 10_000;
+
+impl Maintainer {
+    /// Deletes a backup together with the data that no other needs.
+    pub(super) async fn delete_from_full_site(&self, lock: &Lock<'_>, backup: Epoch) -> Result<(), MaintenanceError> {
+        match lock.wait_for_jobs().await {
+            Err(MaintenanceError::CommitDoesNotFit { .. }) => {}
+            result => result?,
+        }
+        let progress = Progress::default();
+        let mut deleted = Amount::default();
+        let grace = self.options.prune_grace;
+        Box::pin(self.rewrite_full_site(lock, Purpose::Deletion(backup), grace, &progress, &mut deleted))
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Maintainer::rewrite`], but first makes room, and adds what it deletes to `deleted`. Repacks only as much as
+    /// is likely to fit, and nothing if that fails too. The caller must have waited for running jobs.
+    pub(super) async fn rewrite_full_site(
+        &self,
+        lock: &Lock<'_>,
+        purpose: Purpose,
+        grace: Duration,
+        progress: &Progress,
+        deleted: &mut Amount,
+    ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
+        let record = &lock.session.record;
+        let mut discarded = BTreeSet::new();
+        let mut repacks = !matches!(purpose, Purpose::Deletion(_));
+        loop {
+            progress.begin("making room");
+            *deleted += Box::pin(self.make_room(lock, purpose, grace, &mut discarded)).await?;
+            let room = space::measure(&self.context, record).await.map_or(deleted.bytes, |space| space.free);
+            // The other half is for the tables.
+            let options = PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..self.prune_options() };
+            let rewrite = async {
+                lock.complete_commit().await?;
+                self.rewrite(lock, options, purpose, progress).await
+            };
+            match Box::pin(rewrite).await {
+                Ok(rewritten) => {
+                    let forget = |known: &mut Verification| known.lost.retain(|object| !discarded.contains(object));
+                    Verification::update(&self.context, record, forget).await?;
+                    return Ok(rewritten);
+                }
+                Err(error) if error.is_site_full() && repacks => repacks = false,
+                Err(error) => {
+                    SiteSpace::note_refusal(&self.context, record.id, error.refusal()).await;
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Deletes what it can without a commit. Adds the objects that the head's tables still list to `discarded`.
+    async fn make_room(
+        &self,
+        lock: &Lock<'_>,
+        purpose: Purpose,
+        grace: Duration,
+        discarded: &mut BTreeSet<ObjectNumber>,
+    ) -> Result<Amount, MaintenanceError> {
+        let ClaimedSite { record, site, keys, .. } = lock.session;
+        let (head, policies) = lock.session.head().await?;
+        let (state, jobs) = lock.state().await?;
+        let own_ticket = state.maintenance.and_then(|lock| lock.ticket);
+        // The sweep would take a commit of which one copy is stored for the head, and delete the confirmed one.
+        let mut deleted = match own_ticket {
+            Some(_) => Amount::default(),
+            None => Box::pin(sweep(lock.session, grace, false)).await?.deleted,
+        };
+        let is_current = state.head.map(|head| head.number) == head.as_ref().map(|head| head.commit.number);
+        let job_ticket = match Vec::from_iter(jobs.iter().map(|job| &job.phase))[..] {
+            [] if is_current => None,
+            [JobPhase::Committing(ticket)] if is_current => Some(ticket),
+            // A job whose commit is not prepared may yet reference anything.
+            _ => return Ok(deleted),
+        };
+        let mut manifest = head.as_ref().map(|head| head.manifest.clone()).unwrap_or_default();
+        purpose.expire(&mut manifest, &policies, &record.name)?;
+        let mut heads = Vec::from_iter(head);
+        if let Some(ticket) = job_ticket.or(own_ticket.as_ref()) {
+            let prepared = Box::pin(Head::prepared(site, ticket, record.repository, keys)).await?;
+            if job_ticket.is_some() {
+                // Its runs have all rows of the head's. The backups that it expires are needed until it is stored.
+                manifest.runs.clone_from(&prepared.manifest.runs);
+                manifest.backups.extend(prepared.manifest.backups.last().cloned());
+            }
+            heads.push(prepared);
+        }
+        let is_immediate =
+            matches!(purpose, Purpose::Deletion(_)) || (purpose == Purpose::ManualPrune && grace.is_zero());
+        let unused = if is_immediate { self.unused(lock.session, &manifest).await? } else { BTreeMap::new() };
+        discarded.extend(unused.values());
+        Verification::update(&self.context, record, |known| known.lost.extend(unused.values())).await?;
+        lock.forget_failed_jobs().await?;
+        lock.session.check_owner().await?;
+        lock.state().await?;
+        let unused = unused.into_keys().collect();
+        deleted += Box::pin(lock.session.repository().sweep_without_commit(&heads, lock.writer(), &unused)).await?;
+        Ok(deleted)
+    }
+
+    /// Returns objects that neither the backups of `manifest` nor tiered blocks use.
+    async fn unused(
+        &self,
+        session: &ClaimedSite,
+        manifest: &Manifest,
+    ) -> Result<BTreeMap<Writer, ObjectNumber>, MaintenanceError> {
+        let roots = Box::pin(tiered::roots(session)).await?;
+        let prune = Box::pin(repo::Prune::plan(session.resources(), manifest, roots, self.prune_options())).await?;
+        // The journal that an adopted backup came from may still be retained.
+        let unused = prune.unused().iter().filter(|(writer, _)| !writer.is_journal());
+        Ok(unused.take(DISCARDED_MAX).map(|(writer, number)| (*writer, *number)).collect())
+    }
+}

@@ -1,0 +1,123 @@
+//! What the cluster knows about the space at a site.
+//!
+//! Every node must compute the same alerts without a request to the site, so that knowledge is a record. The leader
+//! measures directories, and whichever node has a write refused notes that.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use control::{By, StateError, Supervisor, Task};
+use namespace::{StoreError, View};
+use repo::names::BOOTSTRAP_NAME;
+use runtime::{Clock, Space};
+use serde::{Deserialize, Serialize};
+use site::{Location, SiteError};
+use types::{Record, Site, SiteId};
+use wire::{AlertCode, v1};
+
+use crate::BackupContext;
+
+/// Time between two measurements.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The used percentage from which a site is nearly full, like a disk.
+const NEARLY_FULL_PERCENT: u64 = 85;
+
+/// The shortage of space at a site, if any. The record's name is the site ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SiteSpace {
+    /// The used percentage of a directory's file system, if it is nearly full.
+    used_percent: Option<u64>,
+    /// Why the site refused a write, until a backup succeeds or a prune deletes something.
+    refusal: Option<String>,
+}
+
+impl Record for SiteSpace {
+    const KIND: &'static str = "site space";
+}
+
+impl SiteSpace {
+    pub fn of(view: &View, site: SiteId) -> Result<Self, StoreError> {
+        Ok(view.record(&site.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
+
+    pub const fn has_refused(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// A full directory is also nearly full, so that the warning does not clear when things get worse.
+    pub fn alerts(&self, site: &str) -> Vec<v1::Alert> {
+        let no_space = (self.used_percent == Some(100)).then_some("its file system has no space left");
+        let full = |reason| AlertCode::SiteFull.alert(site, format!("Site {site} is full: {reason}."));
+        let nearly_full = |percent| {
+            AlertCode::SiteNearlyFull.alert(site, format!("The file system of site {site} is {percent}% full."))
+        };
+        self.refusal.as_deref().or(no_space).map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
+    }
+
+    /// Notes that the site has refused a write, if that is what `error` says.
+    pub async fn note_refusal(context: &BackupContext, site: SiteId, error: Option<&SiteError>) {
+        if let Some(SiteError::Full { reason, .. }) = error {
+            Self::update(context, site, |record| _ = record.refusal.get_or_insert_with(|| reason.clone())).await;
+        }
+    }
+
+    /// Notes that the site accepts writes.
+    pub async fn clear_refusal(context: &BackupContext, site: SiteId) {
+        Self::update(context, site, |record| record.refusal = None).await;
+    }
+
+    /// A failure costs only the accuracy of an alert, so it must not stop the caller.
+    async fn update(context: &BackupContext, site: SiteId, change: impl Fn(&mut Self) + Send + Sync) {
+        if let Err(error) = Box::pin(context.state.update(&site.to_string(), By::NODE, change)).await {
+            tracing::warn!(%site, %error, "cannot record the state of the site's space");
+        }
+    }
+}
+
+/// Measures a `file://` site. Returns `None` for a bucket, or if the repository is not mounted on this node.
+pub(crate) async fn measure(context: &BackupContext, site: &Site) -> Option<Space> {
+    let files = context.files.clone();
+    let bootstrap = directory(site)?.join(BOOTSTRAP_NAME);
+    // Some network file systems report a size of zero.
+    runtime::blocking(move || files.free_space(&bootstrap)).await.ok().filter(|space| space.total > 0)
+}
+
+fn directory(site: &Site) -> Option<PathBuf> {
+    if let Ok(Location::File(path)) = site.url.parse() { Some(path) } else { None }
+}
+
+/// Measures directories on the leader, each in a task of its own, because a mount may hang.
+pub(crate) struct SpaceMonitor {
+    pub context: BackupContext,
+    pub sites: Supervisor<SiteId>,
+}
+
+impl Task for SpaceMonitor {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let context = &self.context;
+        let mut sites = context.state.read_local(|view| view.sites()).await?;
+        sites.retain(|site| context.state.is_leader() && !site.is_read_only() && directory(site).is_some());
+        let wanted = sites.into_iter().map(|site| (site.id, site)).collect();
+        self.sites.reconcile(wanted, |id, site| (format!("space-{id}"), watch(context.clone(), site)));
+        Ok(INTERVAL)
+    }
+}
+
+async fn watch(context: BackupContext, site: Site) -> Result<(), Infallible> {
+    loop {
+        if let Some(Space { free, total }) = measure(&context, &site).await {
+            let used = u64::try_from(u128::from(total.saturating_sub(free)) * 100 / u128::from(total)).ok();
+            let used = used.filter(|percent| *percent >= NEARLY_FULL_PERCENT);
+            let id = site.id;
+            let known = context.state.read_local(move |view| SiteSpace::of(&view, id)).await;
+            if known.is_ok_and(|known| known.used_percent != used) {
+                SiteSpace::update(&context, id, |record| record.used_percent = used).await;
+            }
+        }
+        context.clock.sleep(INTERVAL).await;
+    }
+}
