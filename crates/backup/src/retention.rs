@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use policy::schedule;
 use repo::{BackupInfo, Manifest};
-use types::{Epoch, PolicyTarget, Timestamp};
+use types::{Epoch, PolicyTarget, Retention, Timestamp};
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -126,20 +126,21 @@ fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) =
         all.iter().partition(|backup| !backup.unreadable.is_empty());
     let mut kept = Vec::new();
-    let rules = schedule::rules(policy.spec.retention);
+    let retention = policy.spec.retention;
     match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
-        Ok(zone) if !rules.is_empty() => {
-            for (name, rule) in rules {
-                let select = |backups: &[&BackupInfo]| -> Vec<Epoch> {
-                    let times: Vec<_> = backups.iter().map(|backup| backup.snapshot_time).collect();
-                    let selected = backups.iter().zip(schedule::retained(rule, &zone, &times));
-                    selected.filter_map(|(backup, is_kept)| is_kept.then_some(backup.epoch)).collect()
-                };
-                // A partial backup never takes the place of a complete one.
-                let partial =
-                    select(all).into_iter().filter(|epoch| partial.iter().any(|backup| backup.epoch == *epoch));
-                kept.extend(select(&complete).into_iter().chain(partial).map(|epoch| (epoch, Reason::Rule(name))));
-            }
+        Ok(zone) if retention != Retention::default() => {
+            let select = |backups: &[&BackupInfo]| -> Vec<(Epoch, Reason)> {
+                let items: Vec<_> = backups.iter().map(|backup| (backup.snapshot_time, backup.circumstances)).collect();
+                let selected = backups.iter().zip(schedule::keeping_rules(retention, &zone, &items));
+                selected
+                    .flat_map(|(backup, names)| names.into_iter().map(|name| (backup.epoch, Reason::Rule(name))))
+                    .collect()
+            };
+            // A partial backup never takes the place of a complete one.
+            kept.extend(select(&complete));
+            kept.extend(
+                select(all).into_iter().filter(|(epoch, _)| partial.iter().any(|backup| backup.epoch == *epoch)),
+            );
         }
         _ => kept.extend(all.iter().map(|backup| (backup.epoch, Reason::NoRules))),
     }
@@ -154,7 +155,7 @@ fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
 
 #[cfg(test)]
 mod tests {
-    use types::{Lin, PolicyId, PolicySpec, Retention, SiteId, Target};
+    use types::{Lin, PolicyId, PolicySpec, SiteId, Target};
 
     use super::*;
 

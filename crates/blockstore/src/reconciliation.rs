@@ -3,7 +3,7 @@
 //!
 //! When an index or part of a segment is lost, the volume cannot name the missing blocks, and the cluster would keep
 //! counting them as replicas. The node must then compare the volume with the replicated state. A marker in the index
-//! records that this was done. A rebuilt index has no marker, and losing a segment or shutting down uncleanly clears
+//! records that this was done. A rebuilt index has no marker, and losing a segment or opening the volume again clears
 //! it. A loss during reconciliation invalidates that run.
 
 use types::BlockId;

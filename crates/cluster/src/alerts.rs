@@ -12,8 +12,7 @@ use crate::status::count;
 const NEARLY_FULL_PERCENT: u64 = 85;
 /// A volume with less space refuses a block of the largest size.
 pub(crate) const VOLUME_FREE_MIN: u64 = (4 << 20) + (64 << 10);
-/// Far more than a survey takes, or than NTP leaves.
-const SKEW_MAX_SECONDS: u64 = 60;
+const SKEW_MAX_SECONDS: u64 = namespace::CLOCK_SKEW_MAX.as_secs();
 
 /// Returns the alerts about the quorum, nodes, disks and clocks. `is_current` says whether a quorum has confirmed the
 /// state from which `status` was built.
@@ -114,7 +113,11 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     if status.backfilling_groups > 0 {
         work.push(format!("is backfilling {}", count(status.backfilling_groups.into(), "placement group")));
     }
-    work.extend(status.unreconciled_volumes.iter().map(|id| format!("is checking volume {id} for lost replicas")));
+    if !status.unreconciled_volumes.is_empty() {
+        let volumes = status.unreconciled_volumes.join(", ");
+        let summary = format!("Node {node} is checking its volumes for lost replicas: {volumes}.");
+        alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
+    }
     if !work.is_empty() {
         let summary = format!("Node {node} {}.", work.join(" and "));
         alerts.push(AlertCode::NodeCatchingUp.alert(node, summary).since(status.missing_since));
@@ -177,14 +180,15 @@ fn clocks(status: &v1::ClusterStatus) -> Vec<v1::Alert> {
     readings.sort_unstable();
     let Some(&median) = readings.get(readings.len() / 2) else { return alerts };
     for (node, now) in status.nodes.iter().filter_map(|node| Some((name(node), reading(node)?))) {
-        let summary = if now.abs_diff(median) > SKEW_MAX_SECONDS {
-            format!("The clock of node {node} differs from that of the others by {} s.", now.abs_diff(median))
-        } else if now < state_time && now.abs_diff(state_time) > SKEW_MAX_SECONDS {
-            format!("The clock of node {node} is {} s behind cluster time.", now.abs_diff(state_time))
-        } else {
-            continue;
-        };
-        alerts.push(AlertCode::ClockSkewed.alert(node, summary));
+        if now.abs_diff(median) > SKEW_MAX_SECONDS {
+            let summary =
+                format!("The clock of node {node} differs from that of the others by {} s.", now.abs_diff(median));
+            alerts.push(AlertCode::ClockSkewed.alert(node, summary));
+        }
+    }
+    if median < state_time && median.abs_diff(state_time) > SKEW_MAX_SECONDS {
+        let summary = format!("Cluster time is {} s ahead of the nodes' clocks.", median.abs_diff(state_time));
+        alerts.push(AlertCode::ClusterTimeAhead.alert("", summary));
     }
     alerts
 }
@@ -274,7 +278,7 @@ mod tests {
         let clock = Some(v1::ClockReport { now: at(NOW + 61), ..Default::default() });
         assert_eq!(after(|node| node.clock = clock), ["clock_skewed a"]);
         let status = v1::ClusterStatus { state_time: at(NOW + 3600), ..healthy() };
-        assert_eq!(of_nodes(&status, true)[2].summary, "The clock of node c is 3600 s behind cluster time.");
+        assert_eq!(of_nodes(&status, true)[0].summary, "Cluster time is 3600 s ahead of the nodes' clocks.");
     }
 
     #[test]

@@ -21,8 +21,8 @@ use crate::repair::Activity;
 use crate::status::{Scope, cluster_status, count};
 use crate::{ClusterError, ReplicatedState};
 
-/// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation.
-const REPAIR_GRACE_SECONDS: i64 = 10;
+/// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation. Lost ones get no grace.
+const REPAIR_GRACE_SECONDS: u64 = 10;
 /// More missing data than this gets no grace.
 const REPAIR_GRACE_BYTES: u64 = 64 << 20;
 /// The repairs of a placement group that are checked for a block without an online replica, most urgent first.
@@ -44,7 +44,7 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
     if has_lost_blocks(view, topology)? {
         status.alerts.push(AlertCode::BlocksLost.alert("", "Some blocks are missing from all their replicas."));
     }
-    status.alerts.extend(redundancy_problems(status, topology, redundancy, &plan));
+    status.alerts.extend(redundancy_problems(status, topology, redundancy, &plan, view.has_lost_replicas()?));
     status.alerts.sort_by_key(|alert| Reverse(alert.severity));
     status.set_health(match status.alerts.first().map(v1::Alert::severity) {
         Some(Severity::Critical) => ClusterHealth::Unavailable,
@@ -104,12 +104,13 @@ fn redundancy_problems(
     topology: &Topology,
     found: Redundancy,
     plan: &Plan,
+    has_lost_replicas: bool,
 ) -> Vec<v1::Alert> {
     let now = status.state_time.unwrap_or_default().seconds;
     let is_overdue = |node: &v1::NodeStatus| {
-        node.missing_since.is_some_and(|since| now.saturating_sub(since.seconds) > REPAIR_GRACE_SECONDS)
+        node.missing_since.is_some_and(|since| now.abs_diff(since.seconds) > REPAIR_GRACE_SECONDS)
     };
-    let grace_bytes = if status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
+    let grace_bytes = if has_lost_replicas || status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
     let mut alerts = Vec::new();
     if found.degraded_groups > 0 {
         let groups = count(found.degraded_groups.into(), "placement group");

@@ -139,6 +139,8 @@ pub async fn cluster_status(
     if scope == Scope::ThisNode {
         return Ok(status);
     }
+    // A node that has just finished a reconciliation has reported its losses, which the assessment must see.
+    let is_current = is_current && confirm(state).await;
     status.alerts = alerts::of_nodes(&status, is_current);
     status.alerts.extend(alerts::of_divergence(&status.nodes, &records.divergent));
     let assess = move |view: View| {

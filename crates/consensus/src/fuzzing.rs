@@ -149,6 +149,7 @@ fn messages(batch: &types::Batch) -> Vec<Message> {
         Message::ReadIndex,
         Message::Change(Change::AddLearner { node: NodeId(4), address: "node-4:7400".to_owned() }),
         Message::ReadLeased,
+        Message::Mark { node: 2, mark: 9 },
         Message::ProposeAll(vec![part]),
     ]
 }

@@ -190,13 +190,13 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
     }
-    // Not by epoch alone: a rebuild gives new ones to old backups.
+    // In the repository's order: a rebuild gives new epochs to old backups, and a wrong clock gives them late dates.
     let mut backups: Vec<_> = repository.backups().iter().collect();
-    backups.retain(|backup| until.is_none_or(|until| is_before(backup.snapshot_time, until)));
-    backups.sort_by_key(|backup| std::cmp::Reverse((backup.snapshot_time, backup.epoch)));
-    let mut sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     let mut policies = BTreeSet::new();
-    sources.retain(|source| policies.insert(source.policy.clone()));
+    backups.retain(|backup| until.is_none_or(|until| is_before(backup.snapshot_time, until)));
+    backups.retain(|backup| policies.insert(&backup.policy));
+    backups.sort_by_key(|backup| std::cmp::Reverse((backup.snapshot_time, backup.epoch)));
+    let sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     if sources.is_empty() {
         let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
         let message = format!("the repository has no backups to recover from{when}");

@@ -110,9 +110,8 @@ pub async fn survey(
     until: Option<Timestamp>,
     warn: impl Fn(String),
 ) -> Result<Candidate, RepoError> {
-    let mut backups: Vec<&BackupInfo> = repository.backups().iter().collect();
+    let mut backups: Vec<&BackupInfo> = repository.backups().iter().rev().collect();
     backups.retain(|backup| until.is_none_or(|until| is_before(backup.snapshot_time, until)));
-    backups.sort_by_key(|backup| (backup.snapshot_time, backup.epoch));
     let newest: BTreeMap<_, _> = backups.into_iter().map(|backup| (&backup.policy, backup)).collect();
     let journals = Box::pin(repository.journals()).await?;
     let mut points = BTreeMap::new();

@@ -206,6 +206,8 @@ actions! {
     OverwriteFiles = "restore.overwrite",
     /// A user's exports, IDs or certificate lifetime were changed.
     UpdateUser = "user.update",
+    /// Cluster time was set back.
+    RewindTime = "time.rewind",
 }
 
 /// An action and the resource that it targets.

@@ -32,8 +32,8 @@ pub use backup::policy::{
     Copies, Distinct, Policy, PolicySpec, PolicyTarget, ReleasedBase, SetDefinition, Target, TargetId,
 };
 pub use backup::schedule::{
-    Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
-    ScheduledTask, SnapshotSchedule,
+    Circumstances, Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState,
+    ScheduledRun, ScheduledTask, SnapshotSchedule,
 };
 pub use backup::site::{Site, SiteSettings, SiteState};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};

@@ -139,6 +139,12 @@ pub enum Operation {
     Logged(Box<crate::LoggedChange>),
     /// An operation on directory leases.
     Lease(crate::LeaseOperation),
+    /// Sets state time back to the leader's clock, on an administrator's request; never forward. Returns
+    /// [`Outcome::Done`].
+    RewindTime {
+        /// The actual time. The operation is rejected if the leader's clock is far from it.
+        actual: Timestamp,
+    },
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

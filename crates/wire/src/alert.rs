@@ -115,6 +115,15 @@ alert_codes! {
     TieringFailing = "tiering_failing", Error,
         "Local space is not freed, or tiered files cannot be read.",
         "Remove the cause; tiering retries by itself.";
+    VolumeUnreconciled = "volume_unreconciled", Error,
+        "Some blocks may have fewer replicas than is known.",
+        "Wait: the node checks 10,000 blocks per second, and fetches those that are missing.";
+    ClockJumped = "clock_jumped", Error,
+        "New backups, snapshots and files may have wrong dates, and expiry is delayed.",
+        "Correct the clocks, or run `holdfast cluster accept-time` if they are right: see docs/runbooks.md.";
+    ClusterTimeAhead = "cluster_time_ahead", Error,
+        "Cluster time stands still: new snapshots and files have wrong dates, and expiry is delayed.",
+        "Correct the clocks, or run `holdfast cluster accept-time --rewind` if they are right: see docs/runbooks.md.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
         "Writes will fail when it is full.",
         "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";
@@ -130,9 +139,6 @@ alert_codes! {
     JobPartial = "job_partial", Warning,
         "Part of the job's work is not done.",
         "See `holdfast job show SUBJECT`.";
-    ClockJumped = "clock_jumped", Warning,
-        "Age-based expiry is delayed.",
-        "Correct the clock, or run `holdfast cluster accept-time`.";
     ClockSkewed = "clock_skewed", Warning,
         "Schedules, time stamps and certificate checks may be wrong.",
         "Synchronize the clocks of all nodes with NTP.";

@@ -55,6 +55,7 @@ pub fn batch() -> Batch {
         Operation::Tick { after: 0 },
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
+        Operation::RewindTime { actual: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
         Operation::Relocate(vec![relocation()]),
         Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),
@@ -174,7 +175,7 @@ fn jobs(operations: &mut Vec<Operation>) {
     let fence = Fence(3);
     let totals = JobTotals { lins_in_set: 7, bytes_by_node: vec![(other, 5000)], ..JobTotals::default() };
     let commit = CommitReference { number: 1, name: "commits/some".to_owned() };
-    let ticket = CommitTicket { commit, bytes: Bytes::from_static(b"sealed bytes") };
+    let ticket = CommitTicket { commit, bytes: Bytes::from_static(b"sealed bytes"), expired: Vec::new() };
     let steps = [
         JobOperation::TakeOver { job, fence: Fence(2), coordinator: other },
         JobOperation::Progress { job, fence, totals },
@@ -500,6 +501,7 @@ mod tests {
         Operation::Tick { .. },
         Operation::CountTime { .. },
         Operation::AcceptTime { .. },
+        Operation::RewindTime { .. },
         Operation::Quota(QuotaOperation::Set { .. }),
         Operation::Quota(QuotaOperation::Remove { .. }),
         Operation::Quota(QuotaOperation::Count { .. }),

@@ -14,4 +14,5 @@ mod monitoring;
 mod placement;
 mod power;
 mod rebalancing;
+mod rollbacks;
 mod runbooks;

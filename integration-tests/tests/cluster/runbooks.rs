@@ -11,7 +11,7 @@ use std::time::Duration;
 use testkit::SmallDisk;
 use testkit::cluster::{Cli, Cluster, Programs, eventually, wait_for};
 
-use crate::support::{Holder, PROMPT_ALERTS, Webhook, files_under, snapshots, write_random};
+use crate::support::{Holder, PROMPT_ALERTS, Webhook, cluster_with_clocks, files_under, snapshots, write_random};
 
 const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -284,6 +284,84 @@ fn forcing_is_refused_without_a_cluster_and_on_the_only_voter() {
         set_options(&mut cluster, node, "--force-new-cluster");
         assert_refused(&mut cluster, node, reason);
     }
+}
+
+#[test]
+fn wrong_clock_expires_nothing_and_cluster_time_is_set_back() {
+    const AHEAD_HOURS: i32 = 400 * 24;
+    let [accept, rewind, renew] = blocks("A wrong clock");
+    let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
+    let cli = cluster.cli(1);
+    let set_clocks = |hours| clocks.iter().for_each(|clock| clock.set_offset(hours));
+    let time = |hours: i32| shell(&cli, &[&format!("date -u -d '{hours} hours' +%FT%TZ")]).trim().to_owned();
+    // A node's certificate is not valid here until it has been renewed with a correct clock.
+    let on_node = format!("holdfast() {{ command holdfast --socket {} \"$@\"; }}", cluster.node(1).socket().display());
+    let run = |lines: &[&str]| shell(&cli, &[&[on_node.as_str()], lines].concat());
+    let back_up = |name: &str| {
+        put(&cli, name);
+        cli.ok("backup run daily");
+    };
+    let files = |options: &str| files_under(&cli.download(&format!("restore --kit DIR/kit {options}"))).len();
+    let webhook = Webhook::subscribe(&cli, "hook");
+    clocks[2].set_offset(-1);
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.ok("policy create daily --site cloud / --keep-daily 14");
+    back_up("1");
+    cli.ok("repo prune cloud");
+    cli.ok(&["snapshot", "schedule", "create", "s", "--schedule", "@every 1s", "--keep-last", "1"]);
+    eventually("a snapshot", || !snapshots(&cli, "s-").is_empty());
+    cli.ok(&["snapshot", "schedule", "update", "s", "--schedule", "@every 366d"]);
+    let good_snapshot = snapshots(&cli, "s-").pop().unwrap();
+    webhook.wait_for("firing", "clock_skewed n3");
+
+    // One boot with wrong clocks, in which the nodes also renew their certificates.
+    stop(&mut cluster, &[1, 2, 3]);
+    set_clocks(AHEAD_HOURS);
+    for node in 1..=3 {
+        cluster.node(node).reconfigure("[network]", "[network]\ncertificate_seconds = 8640000").unwrap();
+    }
+    start(&mut cluster, &[1, 2, 3]);
+    webhook.wait_for("firing", "clock_jumped");
+    back_up("2");
+    cli.exits(1, "status").assert_stderr("clock_jumped");
+    let wrong_snapshots = snapshots(&cli, "s-");
+    set_clocks(0);
+    eventually("the schedule to run again", || {
+        snapshots(&cli, "s-").iter().any(|name| !wrong_snapshots.contains(name))
+    });
+    assert!(snapshots(&cli, "s-").contains(&good_snapshot));
+    back_up("3");
+    assert_eq!(files(&format!("--at {}", time(0))), 3);
+
+    // An administrator accepts the wrong time.
+    set_clocks(AHEAD_HOURS);
+    let wrong_date = format!("date() {{ command date -d '{AHEAD_HOURS} hours' \"$@\"; }}");
+    cli.fails(&format!("cluster accept-time {}", time(0)), "far from the given time");
+    run(&[&wrong_date, accept[0]]);
+    cli.fails(&format!("cluster accept-time --rewind {}", time(0)), "s from the given time");
+    assert_eq!(cli.json("repo prune cloud")["bytes_deleted"], 0, "the jump is no part of the grace period");
+    back_up("4");
+    cli.ok("user create laptop --role viewer --output unusable");
+    for day in 1..=4 {
+        set_clocks(day * 24);
+        back_up(&format!("day-{day}"));
+    }
+    assert_eq!(files(&format!("--at {}", time(2 * 24))), 6);
+    set_clocks(0);
+    webhook.wait_for("firing", "cluster_time_ahead");
+    cli.exits(1, "status").assert_stderr("cluster_time_ahead");
+
+    put(&cli, "last");
+    run(&rewind);
+    assert!(cli.json("cluster status")["state_time"].as_str().unwrap() < time(1).as_str());
+    cli.fails(&format!("cluster accept-time --rewind {}", time(0)), "not ahead of the clocks");
+    assert!(cli.ok("audit").contains("time.rewind"));
+    assert_eq!(cli.rows("backup list").len(), 9);
+    assert_eq!([files(""), files(&format!("--at {}", time(0)))], [9, 9]);
+    run(&renew);
+    let remote = cluster.cli_without_cluster();
+    eventually("valid certificates", || remote.try_ok("--config laptop/config.toml status").is_ok());
 }
 
 #[test]

@@ -55,6 +55,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/Status", Access::Monitor),
     rule("/holdfast.v1.Cluster/ListAddresses", Access::Authenticated),
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
+    rule("/holdfast.v1.Cluster/RewindTime", Access::Admin),
     rule("/holdfast.v1.Cluster/Fsck", Access::Operator),
     rule("/holdfast.v1.Console/CreateLink", Access::Viewer),
     rule("/holdfast.v1.Nodes/SetMode", Access::Admin),

@@ -226,7 +226,7 @@ impl Maintainer {
 async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
     // An adoption that is under way builds on runs that this cluster may since have released.
     session.check_owner().await?;
-    let now = session.view().await?.state_time();
+    let now = session.view().await?.time_excluding_jumps(grace);
     Ok(session.repository().list().await?.sweep(SweepOptions { grace, now, dry_run }).await?)
 }
 

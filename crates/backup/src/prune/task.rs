@@ -104,7 +104,10 @@ impl Maintainer {
 /// Returns all sites, and those that are due for a prune: idle, with something that expires, and not pruned for `interval`.
 fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), StoreError> {
     let sites = view.sites()?;
-    let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
+    // A prune in the future was before state time was set back.
+    let is_old = |site: &&Site| {
+        site.state.pruned.is_some_and(|pruned| !(pruned..pruned.plus(interval)).contains(&view.state_time()))
+    };
     let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();
     if !due.is_empty() {
         let policies = view.policies()?;

@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use control::{State, StateError, Task, TaskRunner, wall_time};
-use namespace::{TIME_SLACK, View};
+use namespace::View;
 use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
-use types::{NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp};
+use types::{
+    Circumstances, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
+};
 
 use self::metrics::ScheduleMetrics;
 pub use self::status::ScheduleStatus;
@@ -139,12 +141,15 @@ fn snapshot_run(
         Ok(zone) => zone,
         Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
     };
-    // Retention uses state time, which advances in bounded steps (docs/protocols.md#cluster-time): a clock jump expires
-    // nothing early.
-    let created = now.min(view.confirmed_time().plus(TIME_SLACK)).max(view.state_time());
+    let (date, is_time_uncertain) = view.date_at(now);
+    let mut items = vec![(date, Circumstances { is_manual: false, is_time_uncertain })];
     let snapshots = view.scheduled_snapshots(schedule.id)?;
-    let times: Vec<_> = std::iter::once(created).chain(snapshots.iter().map(|snapshot| snapshot.created)).collect();
-    let keep = schedule::retained(rules, &zone, &times).into_iter().skip(1);
+    for snapshot in &snapshots {
+        items.push(view.snapshot_date(snapshot.id)?.unwrap_or_default());
+    }
+    let keeps_all = rules == Retention::default();
+    let keep =
+        schedule::keeping_rules(rules, &zone, &items).into_iter().skip(1).map(|names| keeps_all || !names.is_empty());
     Ok(ScheduledRun::Snapshot {
         // No colons, which SMB clients cannot have in file names.
         name: format!("{}-{}", schedule.name, schedule::utc(now).strftime("%Y%m%dT%H%M%SZ")),

@@ -21,14 +21,6 @@ pub(crate) struct Changes<'a> {
     covered: Option<LogPosition>,
     reconciled: Option<Reconciled>,
     reconciled_seconds: Option<i64>,
-    closed: Option<Closed>,
-}
-
-/// An update of the clean shutdown marker.
-#[derive(Clone, Copy)]
-enum Closed {
-    At(LogPosition),
-    No,
 }
 
 struct Change {
@@ -55,7 +47,6 @@ impl<'a> Changes<'a> {
             covered: None,
             reconciled: None,
             reconciled_seconds: None,
-            closed: None,
         }
     }
 
@@ -120,16 +111,6 @@ impl<'a> Changes<'a> {
         self.reconciled_seconds = Some(seconds);
     }
 
-    /// Sets the clean shutdown marker to the end of the log.
-    pub(crate) const fn close(&mut self, end: LogPosition) {
-        self.closed = Some(Closed::At(end));
-    }
-
-    /// Clears the clean shutdown marker.
-    pub(crate) const fn open(&mut self) {
-        self.closed = Some(Closed::No);
-    }
-
     /// Returns the pending changes, leaving `self` empty.
     pub(crate) fn take(&mut self) -> Self {
         let index = self.index;
@@ -167,11 +148,6 @@ impl<'a> Changes<'a> {
         self.reconciled_seconds
             .iter()
             .for_each(|seconds| batch.put(keys::RECONCILED_AT, row::timestamp_to_bytes(*seconds)));
-        match self.closed {
-            Some(Closed::At(end)) => batch.put(keys::CLOSED, end.to_bytes()),
-            Some(Closed::No) => batch.delete(keys::CLOSED),
-            None => {}
-        }
         let written = self.index.write(batch);
         self.index.invalidate(|cached| self.rows.keys().for_each(|id| _ = cached.remove(id)));
         written

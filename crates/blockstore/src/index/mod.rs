@@ -17,7 +17,6 @@
 //! | `m`, `covered` | [`LogPosition`] up to which records are indexed |
 //! | `m`, `reconciled` | [`Reconciled`] |
 //! | `m`, `compared` | time of the last completed reconciliation |
-//! | `m`, `closed` | [`LogPosition`] of the end of the log at clean shutdown; absent while open |
 
 mod changes;
 mod entries;
@@ -154,11 +153,6 @@ impl Index {
     /// Returns the log position up to which records are indexed.
     pub(crate) fn covered(&self) -> Result<Option<LogPosition>, BlockStoreError> {
         self.log_position(keys::COVERED)
-    }
-
-    /// Returns the end of the log at clean shutdown, or `None` after a crash or while the volume is open.
-    pub(crate) fn closed(&self) -> Result<Option<LogPosition>, BlockStoreError> {
-        self.log_position(keys::CLOSED)
     }
 
     pub(crate) fn reconciled(&self) -> Result<Reconciled, BlockStoreError> {

@@ -8,9 +8,9 @@
 //! # Undetectable loss
 //!
 //! Indexed blocks in missing or truncated segments are quarantined, but other losses leave no trace. On power failure a
-//! disk may drop writes that it reported as synced; if the log then ends on a record boundary, it looks intact. So
-//! unless the volume was closed cleanly and its log still ends where it did then, it is marked as needing
-//! reconciliation with the replicated state.
+//! disk may drop writes that it reported as synced; if the log then ends on a record boundary, it looks intact, and so
+//! does an older copy of the whole volume. So every volume that is not new is marked as needing reconciliation with the
+//! replicated state.
 
 pub(crate) mod lost;
 
@@ -110,7 +110,11 @@ fn recover_index(
     let mut recovery = Recovery::default();
     let index = Index::open(&dir.join("index"))?;
     let (index, begin) = validate_index(index, files, segments, &retired)?;
-    check_clean_shutdown(&index, segments, &numbers)?;
+    if !numbers.is_empty() {
+        let mut changes = index.changes();
+        changes.reconcile(Reconciled::No);
+        changes.commit()?;
+    }
     let begin = begin.map(|covered| detect_lost_tail(&index, segments, &mut numbers, covered)).transpose()?;
     let active = Replay { index: &index, segments, stop, recovery: &mut recovery }.run(&numbers, begin)?;
     index.flush()?;
@@ -187,26 +191,6 @@ fn resume_log(
     let active = Replay { index, segments, stop, recovery: &mut recovery }.run(&numbers, covered)?;
     index.flush()?;
     Ok(active)
-}
-
-/// Requires reconciliation unless the log ends where it did at a clean shutdown, then clears the shutdown marker.
-fn check_clean_shutdown(
-    index: &Index,
-    segments: &SegmentFiles,
-    numbers: &[SegmentNumber],
-) -> Result<(), BlockStoreError> {
-    let end = match numbers.last() {
-        Some(&segment) => {
-            Some(LogPosition { volume: segments.volume(), segment, offset: segments.get(segment)?.file.len()? })
-        }
-        None => None,
-    };
-    let mut changes = index.changes();
-    if index.closed()? != end {
-        changes.reconcile(Reconciled::No);
-    }
-    changes.open();
-    changes.commit()
 }
 
 /// Deletes the newest segment if a crash interrupted its creation. It cannot contain records.

@@ -311,7 +311,8 @@ async fn lost_index_is_rebuilt() {
     fixture.reopen_after(|files, dir| files.remove_dir_all(&dir.join("index")).unwrap()).await;
     assert!(fixture.stored(1).await.is_some());
     let status = fixture.volumes.status().await;
-    assert_eq!((status.failed, status.unreconciled), (Vec::new(), vec![fixture.first]), "it needs reconciliation");
+    assert_eq!(status.failed, []);
+    assert!(status.unreconciled.contains(&fixture.first));
     assert_eq!(fixture.volumes.absent_from(fixture.first, [1, 2].map(id).to_vec()).await.unwrap(), [id(2)]);
     fixture.close().await;
 }

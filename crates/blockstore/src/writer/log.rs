@@ -109,16 +109,6 @@ impl Log {
         result
     }
 
-    /// Flushes the index. Writes the clean shutdown marker first, unless a write has failed.
-    pub(crate) fn close(&self, index: &Index) -> Result<(), BlockStoreError> {
-        if self.failure.is_none() && self.active.is_synced() {
-            let mut changes = index.changes();
-            changes.close(self.covered());
-            changes.commit()?;
-        }
-        index.flush()
-    }
-
     /// Returns the number of buffered bytes.
     pub(crate) const fn unwritten(&self) -> u64 {
         self.active.unwritten()

@@ -74,7 +74,7 @@ impl Writer {
                 Command::Close => break,
             }
         }
-        self.log.close(&self.index)
+        self.index.flush()
     }
 
     fn put(&mut self, first: Put) {

@@ -162,6 +162,8 @@ async fn truncated_closed_segment_is_reported_once() {
 #[tokio::test]
 async fn segment_loss_is_detected_while_open() {
     let (dir, store, all) = four_segments().await;
+    store.begin_reconciliation().await.unwrap();
+    store.end_reconciliation(7).await.unwrap();
     store.detect_lost_segments().await.unwrap();
     assert!(store.is_reconciled().await.unwrap() && store.quarantined(None, 99).await.unwrap().is_empty());
     truncate_segment(&dir, 0);

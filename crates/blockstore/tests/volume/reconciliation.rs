@@ -25,10 +25,10 @@ async fn rebuilt_index_requires_reconciliation() {
 
     let store = dir.open().await;
     assert!(!store.is_reconciled().await.unwrap(), "reconciliation did not complete");
+    store.begin_reconciliation().await.unwrap();
     store.end_reconciliation(7).await.unwrap();
     assert!(store.usage().await.unwrap().is_reconciled);
     close(store).await;
-    assert!(dir.open().await.is_reconciled().await.unwrap());
 }
 
 #[tokio::test]
@@ -69,29 +69,16 @@ async fn unclean_shutdown_requires_reconciliation() {
         close(store).await;
     }
     close(store).await;
-    assert!(dir.open().await.is_reconciled().await.unwrap(), "the original was closed cleanly");
 }
 
+/// It may be an older copy, which looks just like the original.
 #[tokio::test]
-async fn changed_log_end_requires_reconciliation() {
-    let older_index = Dir::new();
-    let store = older_index.open().await;
+async fn cleanly_closed_volume_requires_reconciliation() {
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 1).await;
     close(store).await;
-    let earlier = older_index.copy();
-    let first = older_index.last_segment().metadata().unwrap().len();
-    let store = older_index.open().await;
-    put(&store, 2).await;
-    close(store).await;
-    let lost_end = older_index.copy();
-    older_index.restore_index_from(&earlier);
-    lost_end.files.open_update(&lost_end.last_segment()).unwrap().set_len(first).unwrap();
-
-    for dir in [older_index, lost_end] {
-        let store = dir.open().await;
-        assert!(!store.is_reconciled().await.unwrap());
-        close(store).await;
-    }
+    assert!(!dir.open().await.is_reconciled().await.unwrap());
 }
 
 #[tokio::test]

@@ -70,6 +70,16 @@ impl Client {
         checked(action, wire::time("state_time", call!(self, action, cluster.accept_time(request)).await?.state_time))
     }
 
+    /// Sets cluster time back to the leader's clock, and returns it.
+    ///
+    /// # Errors
+    /// `Conflict` if cluster time is not ahead, or a node's clock is far from `actual`.
+    pub async fn rewind_time(&self, actual: Timestamp) -> Result<Timestamp, ClientError> {
+        let action = "set cluster time back";
+        let request = v1::RewindTimeRequest { actual: Some(actual.into()) };
+        checked(action, wire::time("state_time", call!(self, action, cluster.rewind_time(request)).await?.state_time))
+    }
+
     /// Checks the invariants of the connected node's metadata. Waits as long as the check takes; dropping the future
     /// cancels it.
     ///

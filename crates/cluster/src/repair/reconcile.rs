@@ -1,7 +1,7 @@
 //! Queues repair for expected replicas that are absent from a volume. One task runs per volume.
 //!
-//! A volume that lost its index or part of a segment, or was not closed cleanly, cannot name the blocks it lost. It
-//! durably marks itself as unreconciled instead. This task then checks every replica that the replicated state expects
+//! A volume that lost its index or part of a segment, or is an older copy of itself, cannot name the blocks it lost. It
+//! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every replica that the replicated state expects
 //! on the volume and reports the absent ones for [repair](super::repairer). Until it finishes, `cluster status` shows the
 //! volume and garbage collection on other nodes does not rely on its replicas.
 //!

@@ -5,8 +5,8 @@
 //! names that total, so concurrent leaders can undercount but never overcount.
 //!
 //! Nothing is counted while the cluster is down or the leader is suspended, so the wall clock then appears to jump. The
-//! leader accepts the jump if the [clock reports](super::ClockTracker) of all voters confirm it; otherwise an
-//! administrator must.
+//! leader accepts the jump if the [clock reports](super::ClockTracker) of all voters confirm it and it is short
+//! enough; otherwise an administrator must.
 
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ use crate::{ClusterError, ReplicatedState};
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the voters are asked to confirm a jump.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest jump that needs no administrator. Clocks that were all wrong at boot look just like an outage.
+const OUTAGE_MAX: Duration = Duration::from_hours(7 * 24);
 /// Bounds the time that each count misses.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -61,6 +63,7 @@ impl Task for Timekeeper {
         let read = |view: View| Ok::<_, ClusterError>((view.confirmed_time(), view.time_jump()));
         let (after, jump) = self.state.read_local(read).await?;
         if let Some(jump) = jump
+            && jump.leader_clock <= after.plus(OUTAGE_MAX)
             && self.stopwatch.is_survey_due(clock.now())
             && self.is_confirmed(jump).await?
         {

@@ -261,6 +261,7 @@ fn parts(root: &Path) -> LogDir {
 fn writer(files: &Files, root: &Path) -> Writer {
     let parts = parts(root);
     Writer {
+        hinted: Arc::default(),
         journal: Journal::open(files, &parts.segments, NODE, SEGMENT_BYTES).unwrap(),
         vote: VoteFile::new(files, parts.vote, NODE),
         committed: CommittedFile::open(files, &parts.committed).unwrap().0,

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
@@ -51,6 +52,7 @@ struct Shared {
     table: SharedTable,
     vote: RwLock<Option<Vote>>,
     committed: watch::Sender<Option<Position>>,
+    hinted: Arc<AtomicU64>,
     writer: mpsc::Sender<Command>,
     progress: BusyTimer,
 }
@@ -110,14 +112,24 @@ impl LogStore {
             OnError::Exit,
             save_commit_hints(committed.subscribe(), writer.clone(), clock.clone()),
         );
-        let thread =
-            Writer { journal, vote: vote_file, committed: committed_file, metrics, clock, progress, failed: None };
+        let hinted = Arc::default();
+        let thread = Writer {
+            journal,
+            vote: vote_file,
+            committed: committed_file,
+            hinted: Arc::clone(&hinted),
+            metrics,
+            clock,
+            progress,
+            failed: None,
+        };
         tasks.spawn_thread("log-writer", OnError::Exit, move || thread.run(queue)).map_err(|_| LogError::Closed)?;
         let shared = Shared {
             tail: RwLock::new(TailCache::new(first, last, purged)),
             table,
             vote: RwLock::new(vote),
             committed,
+            hinted,
             writer,
             progress: shared_progress,
         };
@@ -138,6 +150,11 @@ impl LogStore {
     /// Returns the last known committed position. The hint is persisted only after that entry is synced.
     pub fn committed(&self) -> Option<Position> {
         *self.shared.committed.borrow()
+    }
+
+    /// Returns a committed index that is synced, or 0 if none has become so since the log was opened.
+    pub fn synced_committed(&self) -> u64 {
+        self.shared.hinted.load(Ordering::Relaxed)
     }
 
     /// Returns the committed position, capped at the end of the log. An installed snapshot can be ahead of the log

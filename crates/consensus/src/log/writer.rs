@@ -4,6 +4,8 @@
 //! idle log syncs immediately and a busy one batches. After an error the disk's contents are unknown, and all writes
 //! fail until the log is reopened.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use runtime::Clock;
@@ -40,6 +42,8 @@ pub(super) struct Writer {
     pub journal: Journal,
     pub vote: VoteFile,
     pub committed: CommittedFile,
+    /// The index in the last commit hint.
+    pub hinted: Arc<AtomicU64>,
     pub metrics: LogMetrics,
     pub clock: Clock,
     pub progress: BusyTimer,
@@ -90,8 +94,9 @@ impl Writer {
 
     /// Writes the commit hint, without a sync.
     fn write_commit_hint(&mut self, position: Position) {
-        if let Err(error) = self.attempt(|writer| writer.committed.write(position)) {
-            error!(%error, "cannot write the commit hint");
+        match self.attempt(|writer| writer.committed.write(position)) {
+            Ok(()) => self.hinted.store(position.index, Ordering::Relaxed),
+            Err(error) => error!(%error, "cannot write the commit hint"),
         }
     }
 

@@ -5,6 +5,7 @@ mod force;
 mod handle;
 mod monitor;
 mod purge;
+pub(crate) mod rollback;
 mod route;
 mod serve;
 pub(crate) mod start;
@@ -60,6 +61,8 @@ pub(crate) struct LocalMember {
     pub changes: MembershipChanger,
     /// No votes are granted before this time, because a lease from before the restart may still be valid.
     pub votes_from: Instant,
+    pub election_gate: rollback::ElectionGate,
+    pub marks: Arc<rollback::Marks>,
     /// The index after the last applied entry.
     pub applied_end: watch::Receiver<u64>,
     /// Signalled when a follower requests a read index, to send pending commit notifications.

@@ -49,6 +49,7 @@ impl LocalMember {
                 Response::Changed(self.forwarded(&LeaderRequest::Change(change)).await?.map(drop))
             }
             Message::ProposeAll(parts) => self.propose_all(parts).await?,
+            Message::Mark { node, mark } => self.handle_mark(node, mark).await?,
         };
         Ok(encode_response(&response))
     }
@@ -105,9 +106,9 @@ impl LocalMember {
     }
 
     /// Returns whether a leader's lease may still rely on this node from before its restart (see [`crate::read`]). A
-    /// leadership transfer gives up that lease.
+    /// leadership transfer gives up that lease. A node that may have been rolled back withholds its vote too.
     fn must_withhold_vote(&self, request: &VoteRequest) -> bool {
-        !request.leadership_transfer && self.clock.now() < self.votes_from
+        !self.election_gate.is_open() || (!request.leadership_transfer && self.clock.now() < self.votes_from)
     }
 
     async fn forwarded(&self, request: &LeaderRequest) -> Result<Result<LeaderResponse, Rejection>, ConsensusError> {

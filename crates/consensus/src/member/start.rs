@@ -15,6 +15,7 @@ use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::LocalMember;
 use crate::member::monitor::monitor_core;
 use crate::member::purge::{Flush, LogPurger};
+use crate::member::rollback::Marks;
 use crate::metrics::{LogMetrics, Metrics};
 use crate::net::Network;
 use crate::propose;
@@ -122,6 +123,11 @@ pub(crate) async fn start_with_flush(
     let applied_end = machine.applied_end.subscribe();
     let (read_requested, read_requests) = watch::channel(());
     let network = Network::new(&transport, timing, &clock, &metrics, read_requests, &lagging);
+    let election_gate = network.election_gate.clone();
+    let log_end = log.last().map_or(0, |last| last.index).max(applied_end.borrow().saturating_sub(1));
+    let marks_path = options.dir.join("marks");
+    let marks_files = files.clone();
+    let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);
     let raft = Raft::new(node.get(), config, network, log.clone(), machine).await.map_err(|fatal| stopped(&fatal))?;
 
     let leader = monitor_core(&tasks, &raft);
@@ -139,8 +145,14 @@ pub(crate) async fn start_with_flush(
     };
     purger.start(&tasks);
     let leader_transfer = LeaderTransfer::new(node, raft.clone(), clock.clone(), tasks.clone(), timing);
-    StallDetector { leader_transfer: leader_transfer.clone(), log, applying, clock: clock.clone(), timing }
-        .start(&tasks);
+    StallDetector {
+        leader_transfer: leader_transfer.clone(),
+        log: log.clone(),
+        applying,
+        clock: clock.clone(),
+        timing,
+    }
+    .start(&tasks);
     Timers { node, raft: raft.clone(), leader_transfer: leader_transfer.clone(), clock: clock.clone(), timing }
         .start(&tasks);
     let proposer = propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone());
@@ -148,7 +160,9 @@ pub(crate) async fn start_with_flush(
     let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
     let changes = MembershipChanger::start(raft.clone(), &tasks, &clock, timing);
     let lease = Lease::new(node, raft.clone(), clock.clone(), timing.election_min);
-    Ok(Handle::new(Arc::new(LocalMember {
+    let member = Arc::new(LocalMember {
+        election_gate,
+        marks,
         votes_from: clock.now() + timing.election_min,
         options,
         clock,
@@ -167,7 +181,9 @@ pub(crate) async fn start_with_flush(
         changes,
         applied_end,
         read_requested,
-    })))
+    });
+    member.watch_for_rollback(log, log_end);
+    Ok(Handle::new(member))
 }
 
 /// The core times a round out after `election_max`. One that takes twice as long never reached the core, which must be
@@ -204,7 +220,7 @@ fn config(options: &Options) -> Result<Config, ConsensusError> {
         enable_leader_restore: Some(false),
         // Followers that hear a leader grant no votes, so a leader without a quorum pauses long enough for an election.
         quorum_loss_probe_interval: Some(milliseconds(timing.election_max * 2)),
-        // A follower whose disk silently lost synced entries votes regardless, so repair it quickly. Otherwise openraft
+        // A follower whose disk was rolled back must be repaired quickly. Otherwise openraft
         // would send it nothing usable until the next term, or panic in a debug build.
         allow_log_reversion: Some(true),
         ..Config::default()

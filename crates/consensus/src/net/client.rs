@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use types::NodeId;
 
 use crate::apply::{SharedCheckpoint, Snapshot};
+use crate::member::rollback::ElectionGate;
 use crate::metrics::Metrics;
 use crate::net::message::{Message, Response, decode_response, encode_message};
 use crate::net::pipeline::{self, CommitDelay};
@@ -45,6 +46,8 @@ pub(crate) struct Network {
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
     lagging: LaggingMembers,
+    /// Closed at first.
+    pub election_gate: ElectionGate,
 }
 
 /// A client for one member.
@@ -79,7 +82,15 @@ impl Network {
     ) -> Self {
         let transport = Arc::clone(transport);
         let lagging = lagging.clone();
-        Self { transport, timing, clock: clock.clone(), metrics: metrics.clone(), read_requested, lagging }
+        Self {
+            transport,
+            timing,
+            clock: clock.clone(),
+            metrics: metrics.clone(),
+            read_requested,
+            lagging,
+            election_gate: ElectionGate::default(),
+        }
     }
 
     fn peer(&self, target: u64, node: &BasicNode, appends: MessageKind) -> Peer {
@@ -127,6 +138,16 @@ impl Peer {
             self.network.metrics.replication_seconds.observe(took.as_secs_f64());
         }
         Ok(response)
+    }
+
+    async fn request_vote(&self, request: Message, option: &RPCOption) -> Result<VoteResponse, RpcError> {
+        if !self.network.election_gate.is_open() {
+            return Err(
+                Unreachable::from_string("this node may have been rolled back, and does not campaign yet").into()
+            );
+        }
+        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
+        Ok(self.call(MessageKind::Heartbeat, request, option.hard_ttl(), expected).await?)
     }
 
     /// Sends a heartbeat and waits for the response.
@@ -241,13 +262,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::Vote(rpc), option.hard_ttl(), expected).await?)
+        self.request_vote(Message::Vote(rpc), &option).await
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::PreVote(rpc), option.hard_ttl(), expected).await?)
+        self.request_vote(Message::PreVote(rpc), &option).await
     }
 
     async fn full_snapshot(

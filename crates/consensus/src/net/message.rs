@@ -55,6 +55,11 @@ pub(crate) enum Message {
     ReadLeased,
     /// Forwards several callers' requests to the leader.
     ProposeAll(Vec<Part>),
+    /// Announces a committed index that the sender has synced; 0 only asks for the last one.
+    Mark {
+        node: u64,
+        mark: u64,
+    },
 }
 
 /// One caller's requests within [`Message::ProposeAll`].
@@ -89,6 +94,8 @@ pub(crate) enum Response {
     Changed(Result<(), Rejection>),
     /// One reply per [`Part`].
     ProposedAll(Vec<Reply>),
+    /// The highest mark that the sender had announced before.
+    Mark(u64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

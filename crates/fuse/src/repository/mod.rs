@@ -116,11 +116,10 @@ fn top_inodes(backups: &[BackupInfo]) -> BTreeMap<u64, TopInode> {
 impl Backups {
     pub fn new(
         repository: Repository<Listed>,
-        mut backups: Vec<BackupInfo>,
+        backups: Vec<BackupInfo>,
         checks_permissions: bool,
         tasks: Tasks,
     ) -> Self {
-        backups.sort_by_key(|backup| (backup.snapshot_time, backup.epoch));
         Self(Arc::new(State {
             repository,
             top: top_inodes(&backups),

@@ -127,6 +127,6 @@ fn prepare_commit(fixture: &Fixture, job: &Job) -> Operation {
     let parent = fixture.view().site(job.site).unwrap().state.head.map(|head| head.number);
     let number = parent.map_or(1, |parent| parent + 1);
     let commit = CommitReference { number, name: format!("commits/{number}") };
-    let ticket = CommitTicket { commit, bytes: Bytes::from_static(&[3; 1000]) };
+    let ticket = CommitTicket { commit, bytes: Bytes::from_static(&[3; 1000]), expired: Vec::new() };
     Operation::Job(JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket })
 }

@@ -52,6 +52,11 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             tx.progress.time.accept(*shown)?;
             Ok(Outcome::Done)
         }
+        Operation::RewindTime { actual } => {
+            let revision = tx.revision();
+            tx.progress.time.rewind(*actual, tx.leader_clock, revision)?;
+            Ok(Outcome::Done)
+        }
         Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
         Operation::Records(update) => {
             update.writes.iter().try_for_each(|write| record::write(tx, write)).map(|()| Outcome::Done)
@@ -185,6 +190,7 @@ fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperat
             for &block in blocks {
                 tx.record_replica(block, *node, ReplicaPresence::Missing)?;
             }
+            tx.mark_losses(*node)?;
         }
         ReplicaOperation::Backfill { groups, blocks_max } => return backfill::backfill_step(tx, groups, *blocks_max),
     }

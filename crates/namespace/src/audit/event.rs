@@ -33,6 +33,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         }
         Operation::Quota(QuotaOperation::Remove { account }) => (Action::RemoveQuota, account_name(tx, *account)?),
         Operation::AcceptTime { shown } => (Action::AcceptTime, format!("{} seconds since 1970", shown.seconds)),
+        Operation::RewindTime { actual } => (Action::RewindTime, format!("{} seconds since 1970", actual.seconds)),
         Operation::Schedule(ScheduleOperation::Create(new)) => (Action::CreateSchedule, new.name.clone()),
         Operation::Schedule(ScheduleOperation::Update(new)) => (Action::UpdateSchedule, new.name.clone()),
         Operation::Schedule(ScheduleOperation::Delete { name }) => (Action::DeleteSchedule, name.clone()),

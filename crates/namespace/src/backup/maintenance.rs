@@ -89,7 +89,11 @@ mod tests {
 
     #[test]
     fn prepared_commit_outlives_its_holder() {
-        let ticket = |number| CommitTicket { commit: CommitReference { number, name: "c".into() }, bytes: "b".into() };
+        let ticket = |number| CommitTicket {
+            commit: CommitReference { number, name: "c".into() },
+            bytes: "b".into(),
+            expired: Vec::new(),
+        };
         let prepare = |fence, number| MaintenanceStep::PrepareCommit { fence: Fence(fence), ticket: ticket(number) };
         let unlock = |fence| MaintenanceStep::Unlock { fence: Fence(fence), pruned: false };
         let lock = |node| MaintenanceStep::Lock { node: NodeId(node) };

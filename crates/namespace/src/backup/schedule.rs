@@ -5,8 +5,8 @@
 //! slot runs once even if several nodes believe that they are the leader.
 
 use types::{
-    Job, JobOperation, JobPhase, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation, ScheduleSpec,
-    ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
+    Job, JobOperation, JobPhase, Outcome, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation,
+    ScheduleSpec, ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
 };
 
 use super::destinations::{Destinations, jobs_since};
@@ -132,7 +132,10 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
         &ScheduledRun::Backup { coordinator } => {
             let start =
                 JobOperation::Start { policy: PolicyId(id.0), coordinator, shrinkage: Shrinkage::Reject, full: false };
-            job::perform(tx, &start).map(drop)
+            match job::perform(tx, &start)? {
+                Outcome::Job(job) => snapshot::mark_scheduled(tx, job.snapshot),
+                _ => Ok(()),
+            }
         }
         ScheduledRun::Snapshot { name, expired } => {
             rotate_snapshots(tx, id, name, expired)?;

@@ -142,8 +142,17 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Records that a node's repair queue includes replicas that it once had.
+    pub fn mark_losses(&mut self, node: NodeId) -> Result<(), StoreError> {
+        if let Some(backlog) = self.row::<Backlogs>(&node)?.filter(|backlog| !backlog.has_losses) {
+            self.put::<Backlogs>(&node, &BacklogRow { has_losses: true, ..backlog });
+        }
+        Ok(())
+    }
+
     fn adjust_backlog(&mut self, node: NodeId, delta: i64) -> Result<(), StoreError> {
-        let backlog = self.row::<Backlogs>(&node)?.unwrap_or(BacklogRow { replicas: 0, since: self.now() });
+        let backlog =
+            self.row::<Backlogs>(&node)?.unwrap_or(BacklogRow { replicas: 0, since: self.now(), has_losses: false });
         match backlog.replicas.saturating_add_signed(delta) {
             0 => self.delete::<Backlogs>(&node),
             replicas => self.put::<Backlogs>(&node, &BacklogRow { replicas, ..backlog }),

@@ -9,25 +9,43 @@
 //! it again or an admin accepts the jump. Operations continue meanwhile, but age-based deletion waits while there is a
 //! [`TimeJump`].
 //!
+//! An accepted jump is remembered as skipped time, which counts towards no grace period. Only an administrator can
+//! set state time back.
+//!
 //! A clock that runs fast goes undetected unless it gains the entire slack between two `CountTime` operations.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::{OperationError, Timestamp};
+use types::{OperationError, Revision, Timestamp};
 
 /// How far state time may lead confirmed time. Covers late updates and a few minutes without a leader, but not a
 /// one-hour daylight saving error.
 pub const TIME_SLACK: Duration = Duration::from_secs(600);
+/// How far clocks may differ before one counts as wrong. Far more than NTP leaves.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+/// The number of accepted jumps that are remembered separately.
+const SKIPS: usize = 32;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateTime {
-    /// State time; never decreases.
+    /// State time; decreases only by [`Self::rewind`].
     pub now: Timestamp,
     /// Confirmed time: state time at the last update, or later if the clocks lag the measured time.
     pub confirmed: Timestamp,
     /// The pending clock jump, if any.
     pub jump: Option<TimeJump>,
+    /// The revision that last set state time back.
+    pub rewound: Revision,
+    /// The accepted jumps, oldest first. The first stands for all earlier ones too.
+    skips: [Skip; SKIPS],
+}
+
+/// State time that passed without being measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Skip {
+    end_seconds: i64,
+    length_seconds: u64,
 }
 
 /// A forward jump of the leader's clock that has not been accepted.
@@ -42,7 +60,7 @@ pub struct TimeJump {
 impl StateTime {
     /// Sets state time unconditionally.
     pub fn reset(&mut self, leader_clock: Timestamp) {
-        *self = Self { now: leader_clock, confirmed: leader_clock, jump: None };
+        *self = Self { now: leader_clock, confirmed: leader_clock, jump: None, ..*self };
     }
 
     /// Advances state time toward the leader's clock, within the slack.
@@ -77,8 +95,55 @@ impl StateTime {
         if jump.leader_clock > accepted.plus(TIME_SLACK) {
             return Err(OperationError::TimeNotAccepted { seconds: jump.leader_clock.seconds });
         }
-        self.reset(self.now.max(jump.leader_clock));
+        let end = self.now.max(jump.leader_clock);
+        // Moving the oldest skip to a later time can only lengthen a grace period.
+        let [oldest, next, ..] = &mut self.skips;
+        next.length_seconds = next.length_seconds.saturating_add(oldest.length_seconds);
+        *oldest = Skip { end_seconds: end.seconds, length_seconds: end.seconds_after(self.confirmed) };
+        self.skips.rotate_left(1);
+        self.reset(end);
         Ok(())
+    }
+
+    /// Sets state time back to the leader's clock, which must be within the slack of `actual`.
+    pub fn rewind(&mut self, actual: Timestamp, leader_clock: Timestamp, at: Revision) -> Result<(), OperationError> {
+        if actual.seconds.abs_diff(leader_clock.seconds) > TIME_SLACK.as_secs() {
+            return Err(OperationError::TimeNotAccepted { seconds: leader_clock.seconds });
+        }
+        if leader_clock >= self.now {
+            return Ok(());
+        }
+        for skip in self.skips.iter_mut().filter(|skip| skip.end_seconds > leader_clock.seconds) {
+            skip.length_seconds = skip.length_seconds.saturating_sub(skip.end_seconds.abs_diff(leader_clock.seconds));
+            skip.end_seconds = leader_clock.seconds;
+        }
+        self.rewound = at;
+        self.reset(leader_clock);
+        Ok(())
+    }
+
+    /// Returns state time less the jumps within the last `period` of measured time.
+    pub fn excluding_jumps(&self, period: Duration) -> Timestamp {
+        let mut seconds = self.now.seconds;
+        for skip in self.skips.iter().rev() {
+            if skip.end_seconds >= seconds.saturating_sub_unsigned(period.as_secs()) {
+                seconds = seconds.saturating_sub_unsigned(skip.length_seconds);
+            }
+        }
+        Timestamp { seconds, ..self.now }
+    }
+
+    /// Returns the date of something that is created at the reading `leader_clock`, and whether it may be wrong.
+    pub fn date(mut self, leader_clock: Timestamp) -> (Timestamp, bool) {
+        self.observe(leader_clock);
+        let ahead = self.now.seconds_after(leader_clock);
+        if ahead <= CLOCK_SKEW_MAX.as_secs() {
+            return (self.now, self.jump.is_some());
+        }
+        // If jumps explain the difference, the clock has probably been corrected. Otherwise it has gone wrong.
+        let lengths = self.skips.iter().map(|skip| skip.length_seconds);
+        let explained = lengths.fold(2 * TIME_SLACK.as_secs(), u64::saturating_add);
+        (if ahead <= explained { leader_clock } else { self.now }, true)
     }
 }
 
@@ -156,6 +221,52 @@ mod tests {
         assert_eq!((time.now, time.confirmed, time.jump), (at(500_100), at(500_100), None));
         time.accept(at(1)).unwrap();
         assert_eq!(time.now, at(500_100), "nothing is left to accept");
+    }
+
+    fn jump_to(time: &mut StateTime, seconds: i64) {
+        time.observe(at(seconds));
+        time.accept(at(seconds)).unwrap();
+    }
+
+    #[test]
+    fn accepted_jumps_count_towards_no_period() {
+        let hour = 60 * MINUTE;
+        let mut time = starting_at(1000);
+        let is_over = |time: &StateTime| at(1000).plus(hour) <= time.excluding_jumps(hour);
+        for minute in 1..=60 {
+            assert!(!is_over(&time), "minute {minute}");
+            let target = time.now.seconds + 86_400;
+            jump_to(&mut time, target);
+            time.count(time.confirmed, MINUTE);
+            time.observe(time.confirmed);
+        }
+        assert!(is_over(&time));
+        assert_eq!(time.excluding_jumps(MINUTE / 2), time.now, "no jump is that recent");
+    }
+
+    #[test]
+    fn rewind_needs_the_actual_time_and_only_goes_back() {
+        let mut time = starting_at(1000);
+        jump_to(&mut time, 500_000);
+        let before = time;
+        let rejection = OperationError::TimeNotAccepted { seconds: 1100 };
+        assert_eq!(time.rewind(at(1101 + SLACK), at(1100), Revision(7)), Err(rejection));
+        time.rewind(at(900_000), at(900_000), Revision(7)).unwrap();
+        assert_eq!(time, before);
+        time.rewind(at(1090), at(1100), Revision(7)).unwrap();
+        assert_eq!((time.now, time.confirmed, time.rewound), (at(1100), at(1100), Revision(7)));
+        assert_eq!(time.excluding_jumps(MINUTE), at(1000));
+    }
+
+    #[test]
+    fn corrected_clock_gives_the_date_but_one_that_is_behind_does_not() {
+        let mut time = starting_at(100_000);
+        assert_eq!(time.date(at(100_010)), (at(100_010), false));
+        assert_eq!(time.date(at(500_000)), (at(100_000 + SLACK), true));
+        assert_eq!(time.date(at(7)), (at(100_000), true));
+        jump_to(&mut time, 500_000);
+        assert_eq!(time.date(at(100_010)), (at(100_010), true));
+        assert_eq!(time.date(at(7)), (at(500_000), true));
     }
 
     /// Successive leaders have clocks that are correct or off by up to a year, and most real time is confirmed.

@@ -26,6 +26,11 @@ pub const HELD_MAX: u64 = 2 * LEASES_MAX;
 /// How long a recalled directory stays unavailable, so that two clients do not take its lease from each other in turn.
 const COOLDOWN: Duration = Duration::from_secs(60);
 
+/// Returns whether a cooldown that lasts `until` then is in force. One from before state time was set back is not.
+pub fn is_cooling_down(until: types::Timestamp, now: types::Timestamp) -> bool {
+    now < until && until <= now.plus(COOLDOWN)
+}
+
 /// Applies an operation of a node.
 pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<Outcome, Failure> {
     match *operation {
@@ -47,7 +52,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::EndCooldowns(ref directories) => {
             tx.budget.charge(directories.len());
             for directory in directories {
-                if tx.row::<Cooldowns>(directory)?.is_some_and(|cooldown| cooldown.exclusive_from <= tx.now()) {
+                if tx
+                    .row::<Cooldowns>(directory)?
+                    .is_some_and(|cooldown| !is_cooling_down(cooldown.exclusive_from, tx.now()))
+                {
                     tx.delete::<Cooldowns>(directory);
                 }
             }
@@ -88,12 +96,12 @@ impl Transaction<'_> {
                 return Ok(false);
             }
         }
-        let is_cooling_down = self.row::<Cooldowns>(&directory)?.is_some_and(|cooldown| match mode {
-            LeaseMode::Shared => self.now() < cooldown.shared_from,
-            LeaseMode::Exclusive => self.now() < cooldown.exclusive_from,
+        let must_wait = self.row::<Cooldowns>(&directory)?.is_some_and(|cooldown| match mode {
+            LeaseMode::Shared => is_cooling_down(cooldown.shared_from, self.now()),
+            LeaseMode::Exclusive => is_cooling_down(cooldown.exclusive_from, self.now()),
         });
         let inode = version::<Inodes>(self, ReadPoint::Head, &directory)?;
-        Ok(!is_cooling_down && inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
+        Ok(!must_wait && inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
     }
 
     /// Grants the calling session an exclusive lease on a directory that it has just created.

@@ -124,8 +124,19 @@ pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) 
     }
     let snapshot = new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
     tx.put::<Names>(&key, &snapshot.id.0);
-    tx.put::<Snapshots>(&snapshot.id, &SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule });
+    let (date, is_time_uncertain) = tx.progress.time.date(tx.leader_clock);
+    let circumstances = types::Circumstances { is_manual: schedule.is_none(), is_time_uncertain };
+    let row = SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule, date, circumstances };
+    tx.put::<Snapshots>(&snapshot.id, &row);
     Ok(snapshot)
+}
+
+/// Records that the snapshot of a backup was taken for a scheduled run.
+pub fn mark_scheduled(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    let mut row = existing(tx, id)?;
+    row.circumstances.is_manual = false;
+    tx.put::<Snapshots>(&id, &row);
+    Ok(())
 }
 
 /// Adds a policy or job reference, which prevents deletion.
@@ -220,7 +231,13 @@ mod tests {
             let revision = Revision(id.0);
             let created = Timestamp::default();
             let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
-            let row = encode(&SnapshotRow { snapshot, is_released: false, schedule: None });
+            let row = encode(&SnapshotRow {
+                snapshot,
+                is_released: false,
+                schedule: None,
+                date: created,
+                circumstances: types::Circumstances::default(),
+            });
             batch.put_cf(store.database().family(Family::Snapshot), id.encode(), row);
         }
         store.database().write(batch).unwrap();

@@ -103,6 +103,22 @@ impl View {
         self.progress.time.now
     }
 
+    /// Returns the time at which to judge whether `period` has elapsed since some state time: the current state time,
+    /// less the accepted jumps within that period (docs/protocols.md#cluster-time).
+    pub fn time_excluding_jumps(&self, period: std::time::Duration) -> Timestamp {
+        self.progress.time.excluding_jumps(period)
+    }
+
+    /// Returns the date that a snapshot gets if the leader's clock shows `leader_clock`, and whether it may be wrong.
+    pub fn date_at(&self, leader_clock: Timestamp) -> (Timestamp, bool) {
+        self.progress.time.date(leader_clock)
+    }
+
+    /// Returns whether state time has been set back since a snapshot was taken.
+    pub fn is_rewound_since(&self, snapshot: SnapshotId) -> bool {
+        self.progress.time.rewound.0 > snapshot.0
+    }
+
     /// Returns confirmed time, which the next `CountTime` operation must quote.
     pub fn confirmed_time(&self) -> Timestamp {
         self.progress.time.confirmed

@@ -230,6 +230,11 @@ impl View {
         rows.map(|row| row.map(|(node, row)| Backlog { node, replicas: row.replicas, since: row.since })).collect()
     }
 
+    /// Returns whether some node has lost replicas, and has not finished its repairs since.
+    pub fn has_lost_replicas(&self) -> Result<bool, StoreError> {
+        Ok(self.all::<Backlogs>()?.iter().any(|backlog| backlog.has_losses))
+    }
+
     /// Returns the number of replicas missing on a node.
     pub fn missing_replicas(&self, node: NodeId) -> Result<u64, StoreError> {
         Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.replicas))

@@ -48,6 +48,14 @@ impl View {
         Ok(self.all::<Snapshots>()?.into_iter().rev().filter(is_retained).map(|row| row.snapshot).collect())
     }
 
+    /// Returns a snapshot's date for retention, and how it came about.
+    pub fn snapshot_date(
+        &self,
+        id: types::SnapshotId,
+    ) -> Result<Option<(types::Timestamp, types::Circumstances)>, StoreError> {
+        Ok(self.rows.row::<Snapshots>(&id)?.map(|row| (row.date, row.circumstances)))
+    }
+
     /// Returns the newest of a target's last 100 jobs that satisfies `predicate`.
     pub fn last_job(&self, target: TargetId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
         let rows: Vec<_> = self.rows.rows::<PolicyJobs>(PolicyJobKey::of(target)).collect::<Result<_, _>>()?;

@@ -56,6 +56,7 @@ fn ticket(number: u64) -> CommitTicket {
     CommitTicket {
         commit: CommitReference { number, name: format!("commits/{number}") },
         bytes: Bytes::from_static(b"sealed"),
+        expired: Vec::new(),
     }
 }
 

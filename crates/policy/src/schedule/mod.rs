@@ -9,7 +9,7 @@ mod spec;
 mod timing;
 
 pub use calendar::{Calendar, utc};
-pub use retention::{retained, rules};
+pub use retention::{keeping_rules, retained, rules};
 pub use simulation::Simulation;
 pub use spec::{SpecError, time_zone, validate, validate_name};
 pub use timing::Timing;

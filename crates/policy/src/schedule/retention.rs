@@ -1,7 +1,9 @@
 //! Which items a set of retention rules keeps.
 
+use std::collections::BTreeSet;
+
 use jiff::tz::TimeZone;
-use types::{Retention, Timestamp};
+use types::{Circumstances, Retention, Timestamp};
 
 use crate::schedule::utc;
 
@@ -26,6 +28,64 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
     keep
 }
 
+/// Like [`retained`], but neither a manual run nor a wrong date displaces another item (docs/protocols.md#retention).
+/// Returns the names of the rules that keep each item.
+pub fn keeping_rules(
+    retention: Retention,
+    zone: &TimeZone,
+    newest_first: &[(Timestamp, Circumstances)],
+) -> Vec<Vec<&'static str>> {
+    let mut earliest = None;
+    let mut all = Vec::new();
+    for (index, &(time, Circumstances { is_manual, is_time_uncertain })) in newest_first.iter().enumerate() {
+        // An item that is dated after a newer one was made while time was ahead.
+        let is_dated = !is_time_uncertain && earliest.is_none_or(|earliest| time <= earliest);
+        if is_dated {
+            earliest = Some(time);
+        }
+        all.push(Item { index, time, is_dated, is_regular: is_dated && !is_manual });
+    }
+    let select = |rule: Retention, is_included: fn(&Item) -> bool| -> Vec<usize> {
+        let items: Vec<_> = all.iter().filter(|item| is_included(item)).collect();
+        let times: Vec<_> = items.iter().map(|item| item.time).collect();
+        items.iter().zip(retained(rule, zone, &times)).filter(|(_, keep)| *keep).map(|(item, _)| item.index).collect()
+    };
+    let mut names = vec![Vec::new(); all.len()];
+    let mut is_shortest = true;
+    for (name, rule) in rules(retention) {
+        let mut kept = BTreeSet::from_iter(select(rule, |_| true));
+        kept.extend(select(rule, |item| item.is_dated));
+        if rule.last == 0 {
+            kept.extend(select(rule, |item| item.is_regular));
+            if std::mem::take(&mut is_shortest) {
+                let end = end_of_periods(rule, |longer| select(longer, |_| true)).unwrap_or(all.len());
+                kept.extend(all.iter().take(end).filter(|item| !item.is_regular).map(|item| item.index));
+            }
+        }
+        names.iter_mut().enumerate().filter(|(index, _)| kept.contains(index)).for_each(|(_, names)| names.push(name));
+    }
+    names
+}
+
+struct Item {
+    index: usize,
+    time: Timestamp,
+    /// Whether its date can be trusted.
+    is_dated: bool,
+    /// Whether it is also scheduled.
+    is_regular: bool,
+}
+
+/// Returns the first item beyond the periods of a calendar rule: the one that a further period would add.
+fn end_of_periods(rule: Retention, select: impl Fn(Retention) -> Vec<usize>) -> Option<usize> {
+    let mut longer = rule;
+    let Retention { hourly, daily, weekly, monthly, yearly, .. } = &mut longer;
+    let count = [hourly, daily, weekly, monthly, yearly].into_iter().find(|count| **count > 0)?;
+    let periods = *count as usize;
+    *count = count.saturating_add(1);
+    select(longer).get(periods).copied()
+}
+
 /// Splits retention into the rules that are set, each with the name of its flag.
 pub fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> Vec<(&'static str, Retention)> {
     let none = Retention::default();
@@ -44,6 +104,38 @@ pub fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retenti
 mod tests {
     use super::*;
     use crate::schedule::calendar::tests::time;
+
+    /// Takes items oldest first, each a day and a letter: scheduled, manual or of uncertain date.
+    fn kept(rules: Retention, history: &str) -> String {
+        let item = |word: &str| {
+            let day: i64 = word.trim_end_matches(char::is_alphabetic).parse().unwrap();
+            let circumstances =
+                Circumstances { is_manual: word.ends_with('m'), is_time_uncertain: word.ends_with('u') };
+            (Timestamp { seconds: day * 86_400, nanoseconds: 0 }, circumstances)
+        };
+        let items: Vec<_> = history.split(' ').rev().map(item).collect();
+        let words = history.split(' ').zip(keeping_rules(rules, &TimeZone::UTC, &items).into_iter().rev());
+        words.filter(|(_, names)| !names.is_empty()).map(|(word, _)| word).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn manual_runs_displace_nothing_recent_under_calendar_rules() {
+        let daily = Retention { daily: 2, ..Retention::default() };
+        assert_eq!(kept(daily, "1s 2s 2s 3s"), "2s 3s");
+        assert_eq!(kept(daily, "1s 2s 2m 2m 3m"), "1s 2s 2m 2m 3m");
+        assert_eq!(kept(daily, "1s 2s 2m 2m 3m 3s 4s"), "3m 3s 4s");
+        assert_eq!(kept(Retention { yearly: 1, ..daily }, "1m 1m 2m 2m 3m"), "2m 2m 3m");
+        assert_eq!(kept(Retention { last: 2, ..Retention::default() }, "1s 1m 1m"), "1m 1m");
+    }
+
+    #[test]
+    fn wrong_dates_displace_nothing_and_expire_in_turn() {
+        let daily = Retention { daily: 3, ..Retention::default() };
+        assert_eq!(kept(daily, "1s 2s 3s 400u 400u 400u"), "1s 2s 3s 400u 400u 400u");
+        assert_eq!(kept(daily, "1s 2s 400s 3s"), "1s 2s 400s 3s");
+        assert_eq!(kept(daily, "2s 400s 400u 3s 4s 5s"), "3s 4s 5s");
+        assert_eq!(kept(Retention { last: 2, ..Retention::default() }, "1s 2s 3s 3u 3u"), "2s 3s 3u 3u");
+    }
 
     #[test]
     fn each_rule_keeps_the_newest_of_its_periods_in_the_time_zone() {

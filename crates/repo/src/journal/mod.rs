@@ -96,12 +96,18 @@ impl Journals {
     pub fn newest(&self, backup: &BackupInfo, until: Option<Timestamp>) -> Result<Option<Interval>, RepoError> {
         // A cluster that was fenced before the backup may have gone on for one more interval.
         let generation = backup.commit.parse::<Name>().ok().and_then(|name| name.writer()).map(|of| of.generation);
+        // Times on either side of a backup of uncertain date cannot be compared.
+        let mut anchors = Vec::new();
+        let up_to_backup = self.backups.iter().rev().skip_while(|anchor| anchor.epoch != backup.epoch);
+        for anchor in up_to_backup.filter(|anchor| anchor.policy == backup.policy) {
+            anchors.push(anchor.epoch);
+            if anchor.circumstances.is_time_uncertain {
+                break;
+            }
+        }
         let is_candidate = |chain: &&[Interval]| {
             chain.first().is_some_and(|Interval { journal, .. }| {
-                let is_earlier = |anchor: &BackupInfo| {
-                    anchor.policy == backup.policy && anchor.snapshot_time <= backup.snapshot_time
-                };
-                Some(journal.generation) >= generation && self.anchor(*journal).is_some_and(is_earlier)
+                Some(journal.generation) >= generation && anchors.contains(&journal.anchor)
             })
         };
         // Cluster time stands still while the wall clock is behind it (docs/protocols.md#cluster-time), so times may be
@@ -111,7 +117,8 @@ impl Journals {
                 && until.is_none_or(|until| interval.time <= until)
         };
         let candidates = self.chains().filter(is_candidate).flatten().filter(is_in_range);
-        let newest = candidates.max_by_key(|interval| (interval.time, interval.journal, interval.number)).copied();
+        // Not by time, which may have been set back.
+        let newest = candidates.max_by_key(|interval| (interval.journal, interval.number)).copied();
         let intact = newest.map_or(backup.snapshot_time, |interval| interval.time);
         for chain in self.chains().filter(is_candidate) {
             let mut number = 0;

@@ -157,6 +157,6 @@ impl<'a> NewCommit<'a> {
             manifest: StoredManifest { checkpoint, manifest }.write(site, writer, repository, keys, seed).await?,
         };
         let reference = CommitReference { number, name: commit.name().to_string() };
-        Ok(CommitTicket { commit: reference, bytes: commit.seal(keys, seed)? })
+        Ok(CommitTicket { commit: reference, bytes: commit.seal(keys, seed)?, expired: Vec::new() })
     }
 }

@@ -76,6 +76,9 @@ pub struct BackupInfo {
     pub held: bool,
     /// What it is a copy of.
     pub origin: Option<Origin>,
+    /// How it came about.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub circumstances: types::Circumstances,
 }
 
 /// The mark of a backup: the snapshot of which it is a copy (docs/protocols.md#independent-copies).

@@ -122,6 +122,8 @@ pub struct CommitTicket {
     pub commit: CommitReference,
     /// The encrypted commit object.
     pub bytes: Bytes,
+    /// The backups that retention removes in this commit; at most [`JobTotals::EXPIRED_MAX`].
+    pub expired: Vec<Epoch>,
 }
 
 /// The progress counters of a job.
@@ -151,9 +153,13 @@ pub struct JobTotals {
     pub unreadable: Vec<(Lin, u64)>,
     /// Problems that need attention but did not fail the job. Add to it with [`JobTotals::warn`].
     pub warnings: Vec<String>,
+    /// The backups that expired when the job committed, oldest first.
+    pub expired: Vec<Epoch>,
 }
 
 impl JobTotals {
+    /// Maximum number of expired backups that a job lists.
+    pub const EXPIRED_MAX: usize = 1000;
     /// Maximum number of warnings per job. Job records are replicated, and listed by the hundred.
     pub const WARNINGS_MAX: usize = 20;
     /// Maximum length of a warning, in bytes.

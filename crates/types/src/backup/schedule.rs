@@ -85,6 +85,15 @@ pub struct Retention {
     pub yearly: u32,
 }
 
+/// How a backup or snapshot came about, as far as retention is concerned (docs/protocols.md#retention).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Circumstances {
+    /// No schedule started it.
+    pub is_manual: bool,
+    /// The leader's clock disagreed with state time, so its date may be wrong.
+    pub is_time_uncertain: bool,
+}
+
 /// The replicated progress of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleState {

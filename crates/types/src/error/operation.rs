@@ -171,10 +171,10 @@ pub enum OperationError {
     /// The directory is nested too deeply to contain another (`ENAMETOOLONG`).
     #[error("directory {lin} is more than {limit} levels deep and cannot contain subdirectories")]
     TooDeep { lin: Lin, limit: u64 },
-    /// The leader's clock is far ahead of the time that the administrator accepted.
+    /// The leader's clock is far from the time that the administrator gave.
     #[error(
-        "the leader's clock (Unix time {seconds}) is far ahead of the accepted time: check `holdfast cluster status` \
-         and accept the time that it reports"
+        "the leader's clock (Unix time {seconds}) is far from the given time: check `holdfast cluster status` \
+         and the clocks"
     )]
     TimeNotAccepted {
         /// The leader's clock, in seconds since the Unix epoch.

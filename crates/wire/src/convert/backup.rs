@@ -96,6 +96,7 @@ impl From<JobTotals> for v1::JobTotals {
             units: totals.units,
             files_unreadable: totals.files_unreadable,
             warnings: totals.warnings,
+            expired: totals.expired.into_iter().map(Epoch::get).collect(),
             bytes_by_node: by_node.map(|(node, bytes)| v1::NodeBytes { node: node.0, bytes }).collect(),
         }
     }
@@ -117,6 +118,7 @@ impl From<v1::JobTotals> for JobTotals {
             warnings: totals.warnings,
             bytes_by_node: by_node.map(|entry| (NodeId(entry.node), entry.bytes)).collect(),
             unreadable: Vec::new(),
+            expired: totals.expired.into_iter().map(Epoch).collect(),
         }
     }
 }
@@ -147,6 +149,7 @@ impl TryFrom<v1::JobPhase> for JobPhase {
             Phase::Committing(ticket) => Self::Committing(CommitTicket {
                 commit: required("committing.commit", ticket.commit)?.into(),
                 bytes: ticket.bytes,
+                expired: Vec::new(),
             }),
             Phase::Succeeded(commit) => Self::Succeeded(commit.into()),
             Phase::Failed(reason) => Self::Failed(reason),

@@ -246,7 +246,7 @@ fn backup_records_round_trip() {
     let mut policy = Policy::new(PolicyId(1), spec);
     policy.targets[0].base = Some(Epoch(0));
     assert_eq!(Policy::try_from(v1::Policy::from(policy.clone())).unwrap(), policy);
-    let ticket = CommitTicket { commit: commit.clone(), bytes: Bytes::from_static(b"sealed") };
+    let ticket = CommitTicket { commit: commit.clone(), bytes: Bytes::from_static(b"sealed"), expired: Vec::new() };
     for phase in [
         JobPhase::Packing,
         JobPhase::Coalescing,

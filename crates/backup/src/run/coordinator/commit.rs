@@ -15,7 +15,7 @@ use repo::{
 };
 use site::Site;
 use tracing::info;
-use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport};
+use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, JobTotals, ObjectReport};
 
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
@@ -175,24 +175,34 @@ impl Coordinator {
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         drop(view);
         commit.add_backup(backup);
-        retention::apply(&mut commit.manifest, &[policy]);
+        let decisions = retention::apply(&mut commit.manifest, &[policy]);
         let runs = std::mem::take(&mut commit.manifest.runs);
         let compact = repo::compact(self.resources(&dir), self.reserve_names(job), runs, RunOptions::default());
         commit.manifest.runs = Box::pin(compact).await?;
         commit.manifest.runs.extend(&coalesced.runs);
-        Ok(commit.prepare(&self.site, &self.keys, &self.context.seed).await?)
+        let ticket = commit.prepare(&self.site, &self.keys, &self.context.seed).await?;
+        let expired = decisions.iter().filter(|decision| !decision.is_kept()).map(|decision| decision.epoch);
+        Ok(CommitTicket { expired: expired.take(JobTotals::EXPIRED_MAX).collect(), ..ticket })
     }
 
     /// Describes the job's backup, and saves the cluster's configuration for it.
     async fn describe(&self, job: &Job, coalesced: &Coalesced) -> Result<BackupInfo, CoordinatorError> {
-        let snapshot = self.context.state.latest().await?.snapshot(job.snapshot)?;
+        let view = self.context.state.latest().await?;
+        let created = view.snapshot(job.snapshot)?.created;
+        let (snapshot_time, mut circumstances) =
+            view.snapshot_date(job.snapshot)?.unwrap_or((created, Default::default()));
+        // Its date cannot be compared with those of the journals before it.
+        circumstances.is_time_uncertain |=
+            self.policy.target.last_snapshot().is_some_and(|base| view.is_rewound_since(base));
+        drop(view);
         Ok(BackupInfo {
             set: job.set,
             policy: self.policy.spec.name.clone(),
             definition_hash: repo::definition_hash(&job.definition),
             roots: self.roots(job).await?,
             unreadable: unreadable_files(&job.totals),
-            snapshot_time: snapshot.created,
+            snapshot_time,
+            circumstances,
             base: job.base,
             origin: Some(repo::Origin::new(self.context.cluster, job.snapshot)),
             totals: coalesced.totals,

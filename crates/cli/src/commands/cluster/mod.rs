@@ -94,14 +94,19 @@ pub enum Command {
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
     Recover(Box<crate::commands::recovery::import::Recover>),
-    /// Accept a clock jump reported by `cluster status`
+    /// Accept a clock jump reported by `cluster status`, or set cluster time back
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
     /// elapsed. After a longer outage of the whole cluster, or if a clock is set wrongly, cluster time advances slowly
     /// from its last value and nothing expires by age. This lasts until the clock is corrected or you accept its time.
-    #[command(after_help = examples(&["holdfast cluster accept-time 2026-01-31T12:00:00Z"]))]
+    ///
+    /// If cluster time is ahead of clocks that are right, it stands still until you set it back with --rewind.
+    #[command(after_help = examples(&["holdfast cluster accept-time 2026-01-31T12:00:00Z", "holdfast cluster accept-time --rewind 2026-01-31T12:00:00Z"]))]
     AcceptTime {
-        /// Leader's clock time, as shown by `cluster status`
+        /// Set cluster time back to the nodes' clocks
+        #[arg(long)]
+        rewind: bool,
+        /// Current time, which the leader's clock must show to within ten minutes
         #[arg(value_parser = text::parse_time)]
         time: Timestamp,
     },
@@ -130,8 +135,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Recover(arguments) => {
             Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await
         }
-        Command::AcceptTime { time } => {
-            let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
+        Command::AcceptTime { rewind, time } => {
+            let client = invocation.connect().await?;
+            let now = text::exact_time(if rewind {
+                client.rewind_time(time).await?
+            } else {
+                client.accept_time(time).await?
+            });
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))
         }
     }

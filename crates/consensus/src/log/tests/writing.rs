@@ -38,6 +38,7 @@ impl FileHook for Disk {
 
 fn writer(log: &Log, files: &Files, metrics: &Metrics) -> Result<Writer, LogError> {
     Ok(Writer {
+        hinted: Arc::default(),
         journal: Journal::open(files, log.path(), NODE, log.segment_bytes)?,
         vote: VoteFile::new(files, log.path().join("vote"), NODE),
         committed: CommittedFile::open(files, &log.path().join("committed"))?.0,

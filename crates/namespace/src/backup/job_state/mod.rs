@@ -212,6 +212,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.target.base_definition = Some(job.definition.clone());
     policy.target.base_lins = job.totals.lins_in_set;
     policy.target.base_unreadable = std::mem::take(&mut job.totals.unreadable);
+    job.totals.expired = ticket.expired;
     site.state.pending = None;
     site.state.pruned.get_or_insert(now);
     site.state.head = Some(ticket.commit.clone());

@@ -43,7 +43,7 @@ fn reference(number: u64) -> CommitReference {
 }
 
 fn ticket(number: u64) -> CommitTicket {
-    CommitTicket { commit: reference(number), bytes: Bytes::from_static(b"sealed") }
+    CommitTicket { commit: reference(number), bytes: Bytes::from_static(b"sealed"), expired: Vec::new() }
 }
 
 fn started() -> Records {

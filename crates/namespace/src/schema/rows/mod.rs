@@ -265,6 +265,9 @@ pub struct SnapshotRow {
     pub is_released: bool,
     /// The snapshot schedule that took it, and whose retention applies to it.
     pub schedule: Option<ScheduleId>,
+    /// Its date for retention and in backups: its creation time, unless state time was ahead of a corrected clock.
+    pub date: Timestamp,
+    pub circumstances: types::Circumstances,
 }
 
 /// The cursor of a truncation whose extents await deletion.
@@ -346,6 +349,8 @@ pub struct BacklogRow {
     pub replicas: u64,
     /// State time since which the queue has been non-empty.
     pub since: Timestamp,
+    /// Whether the node has reported a lost replica since then.
+    pub has_losses: bool,
 }
 
 /// A missing replica.

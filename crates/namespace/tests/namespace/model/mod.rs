@@ -210,6 +210,7 @@ impl Model {
             | Operation::Import(_)
             | Operation::Relocate(_)
             | Operation::ChangeAs { .. }
+            | Operation::RewindTime { .. }
             | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")
             }

@@ -3,9 +3,9 @@
 use cluster::ClusterError;
 use cluster::status::{Scope, cluster_status};
 use tonic::{Request, Response};
-use types::Operation;
+use types::{ErrorKind, Operation, Timestamp};
 use wire::v1::cluster_server::Cluster;
-use wire::{RpcResult, v1};
+use wire::{Failure, RpcResult, v1};
 
 use super::fsck;
 use crate::daemon::Command;
@@ -51,6 +51,16 @@ impl Cluster for AdminService {
         Ok(Response::new(v1::AcceptTimeResponse { state_time: Some(state_time.into()) }))
     }
 
+    async fn rewind_time(&self, request: Request<v1::RewindTimeRequest>) -> RpcResult<v1::RewindTimeResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let actual = wire::time("actual", request.into_inner().actual)?;
+        check_rewind(&cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes).await?, actual)?;
+        member.state.propose_for(principal, Operation::RewindTime { actual }).await?;
+        let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
+        Ok(Response::new(v1::RewindTimeResponse { state_time: Some(state_time.into()) }))
+    }
+
     async fn fsck(&self, _: Request<v1::FsckRequest>) -> RpcResult<Self::FsckStream> {
         let member = self.daemon.member()?;
         Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
@@ -66,5 +76,28 @@ impl Cluster for AdminService {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
         Ok(Response::new(cluster_status(&member.state, &member.survey, &member.identity, scope).await?))
+    }
+}
+
+/// Fails unless the clocks of all reachable nodes show the actual time, and cluster time is ahead of them.
+fn check_rewind(status: &v1::ClusterStatus, actual: Timestamp) -> Result<(), Failure> {
+    let refuse = |reason: String| Err(Failure::new(ErrorKind::Conflict, "time_not_rewound", reason));
+    let state_time = status.state_time.unwrap_or_default();
+    let mut is_ahead = false;
+    for (node, clock) in status.nodes.iter().filter_map(|status| Some((status.node.as_ref()?, status.clock?.now?))) {
+        let difference = clock.seconds.abs_diff(actual.seconds);
+        if difference > namespace::TIME_SLACK.as_secs() {
+            return refuse(format!(
+                "the clock of node {} is {difference} s from the given time: correct it, or give the current time",
+                node.name
+            ));
+        }
+        // Clock reports have whole seconds.
+        is_ahead |= state_time.seconds > clock.seconds.saturating_add(1);
+    }
+    if is_ahead {
+        Ok(())
+    } else {
+        refuse("cluster time is not ahead of the clocks, so it cannot be set back".to_owned())
     }
 }

@@ -5,7 +5,7 @@ mod list;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use types::{Epoch, ErrorKind, Job, JobPhase, Shrinkage, Site};
+use types::{Epoch, ErrorKind, Job, JobPhase, JobTotals, Shrinkage, Site};
 use wire::v1::edit_backup_request::Edit;
 use wire::{JobName, v1};
 
@@ -97,10 +97,17 @@ pub fn summary_line(job: &Job) -> String {
     format!("job {}: backup {} {}{duration}; {}", JobName::backup(job.id), job.epoch, job.phase_name(), counts(job))
 }
 
-/// Describes what a job has read and uploaded.
+/// Describes what a job has read and uploaded, and which backups it made expire.
 pub fn counts(Job { totals, .. }: &Job) -> String {
+    let numbers: Vec<_> = totals.expired.iter().map(ToString::to_string).collect();
+    let expired = match numbers.len() {
+        0 => String::new(),
+        1 => format!("; backup {} expired", numbers.concat()),
+        JobTotals::EXPIRED_MAX => format!("; backups {} and possibly more expired", numbers.join(", ")),
+        _ => format!("; backups {} expired", numbers.join(", ")),
+    };
     format!(
-        "{} changed, {} read, {} uploaded in {}",
+        "{} changed, {} read, {} uploaded in {}{expired}",
         text::count(totals.lins_changed, "inode", "inodes"),
         text::bytes(totals.bytes_plain),
         text::bytes(totals.bytes_uploaded),
@@ -126,6 +133,7 @@ pub fn value(job: &Job, policy: &str, sites: &[Site]) -> Value {
         "base": job.base.map(Epoch::get),
         "warnings": totals.warnings,
         "files_unreadable": totals.files_unreadable,
+        "expired": totals.expired,
         "commit": commit,
         "coordinator": job.coordinator,
         "inodes_scanned": totals.lins_nominated,

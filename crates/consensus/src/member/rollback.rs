@@ -1,0 +1,193 @@
+//! Keeps a member whose directory was put back to an older copy out of elections (docs/protocols.md#rolled-back-nodes).
+//!
+//! Such a member has forgotten entries that it acknowledged, so its vote could elect a leader that lacks them. Only
+//! others can tell. Each member therefore announces its *mark*, a committed index that it has synced, and the others
+//! store it. A log never ends before a committed entry again, so a member that finds a later mark has been rolled back.
+//!
+//! A starting member neither votes nor campaigns until another has answered, which any election needs anyway.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use runtime::{Files, OnError, blocking};
+use types::{NodeId, encoding};
+
+use super::LocalMember;
+use super::route::ReadMode;
+use crate::log::LogStore;
+use crate::net::message::{Message, Response, decode_response, encode_message};
+use crate::{ConsensusError, LogError, MessageKind};
+
+/// How often a member announces its mark. A copy that is younger may go unnoticed.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+/// Far more than the voters of a group. Beyond it, the lowest mark is forgotten.
+const MARKS_MAX: usize = 256;
+
+/// Whether this member may take part in elections. Clones share the value.
+#[derive(Clone, Default)]
+pub(crate) struct ElectionGate(Arc<AtomicBool>);
+
+impl ElectionGate {
+    pub fn is_open(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    fn set(&self, is_open: bool) {
+        self.0.store(is_open, Ordering::Release);
+    }
+}
+
+/// The marks of other members, and the file that stores them.
+pub(crate) struct Marks {
+    files: Files,
+    path: PathBuf,
+    by_node: Mutex<BTreeMap<u64, u64>>,
+    /// Orders the writes of the file, without delaying a member that only asks.
+    writing: Mutex<()>,
+}
+
+impl Marks {
+    /// Reads the file. One that is missing or damaged has no marks. Blocks.
+    pub fn open(files: Files, path: PathBuf) -> Self {
+        let by_node = files.read(&path).ok().and_then(|bytes| decode(&bytes)).unwrap_or_default();
+        Self { files, path, by_node: Mutex::new(by_node), writing: Mutex::new(()) }
+    }
+
+    /// Returns a member's highest mark.
+    pub fn of(&self, node: u64) -> u64 {
+        self.by_node.lock().get(&node).copied().unwrap_or(0)
+    }
+
+    /// Raises a member's mark. Blocks.
+    pub fn raise(&self, node: u64, mark: u64) -> Result<(), LogError> {
+        let _writing = self.writing.lock();
+        let mut by_node = self.by_node.lock();
+        let known = by_node.entry(node).or_default();
+        *known = mark.max(*known);
+        if by_node.len() > MARKS_MAX
+            && let Some((&lowest, _)) = by_node.iter().min_by_key(|(_, mark)| **mark)
+        {
+            by_node.remove(&lowest);
+        }
+        let mut bytes = encoding::append(&*by_node, Vec::new());
+        drop(by_node);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        Ok(self.files.write_atomic(&self.path, &bytes, 0o600)?)
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
+    let (body, crc) = bytes.split_last_chunk()?;
+    (crc32fast::hash(body) == u32::from_le_bytes(*crc)).then(|| encoding::decode(body).ok())?
+}
+
+impl LocalMember {
+    /// Starts the task that opens the election gate and then announces marks. `log_end` is the last index at startup.
+    pub(super) fn watch_for_rollback(self: &Arc<Self>, log: LogStore, log_end: u64) {
+        let member = Arc::clone(self);
+        let shutdown = self.tasks.shutdown();
+        self.tasks.spawn("raft-marks", OnError::Log, async move {
+            let watch = async {
+                member.check_marks(log_end).await;
+                member.announce_marks(&log, log_end).await;
+            };
+            shutdown.unless_cancelled(watch).await;
+        });
+    }
+
+    /// Stores a member's mark, and returns the one that was known.
+    pub(super) async fn handle_mark(&self, node: u64, mark: u64) -> Result<Response, ConsensusError> {
+        let known = self.marks.of(node);
+        if mark > known {
+            let marks = Arc::clone(&self.marks);
+            blocking(move || marks.raise(node, mark)).await?;
+        }
+        Ok(Response::Mark(known))
+    }
+
+    /// Asks the other voters for this member's mark until it has caught up with a leader.
+    async fn check_marks(&self, log_end: u64) {
+        // The status lists no members until the core has started.
+        if self.raft.with_raft_state(|_| ()).await.is_err() {
+            return;
+        }
+        let find_later_mark = async {
+            loop {
+                let marks = self.exchange_marks(0).await;
+                if let Some(mark) = marks.iter().flatten().find(|mark| **mark > log_end) {
+                    self.election_gate.set(false);
+                    tracing::error!(
+                        log_end,
+                        mark,
+                        "the data directory is an older copy; this node does not vote until it has caught up with a leader"
+                    );
+                    return;
+                }
+                if marks.is_empty() || marks.iter().any(Option::is_some) {
+                    self.election_gate.set(true);
+                }
+                if marks.iter().all(Option::is_some) {
+                    return;
+                }
+                self.clock.sleep(self.options.timing.heartbeat).await;
+            }
+        };
+        let mut catch_up = std::pin::pin!(self.catch_up());
+        tokio::select! {
+            biased;
+            () = find_later_mark => if !self.election_gate.is_open() { catch_up.await },
+            () = async {
+                // Lets the first round report a rollback, and spares most starts the read.
+                self.clock.sleep(self.options.timing.election_max).await;
+                catch_up.as_mut().await;
+            } => {}
+        }
+        self.election_gate.set(true);
+    }
+
+    /// Waits until this member has everything that the group has committed.
+    async fn catch_up(&self) {
+        loop {
+            if let Ok(index) = self.read_round(ReadMode::Quorum, 0).await
+                && self.wait_applied(index).await.is_ok()
+            {
+                return;
+            }
+            self.clock.sleep(self.options.timing.heartbeat).await;
+        }
+    }
+
+    /// Announces the first mark beyond `log_end` promptly, so that a copy from before this start is always noticed.
+    async fn announce_marks(&self, log: &LogStore, log_end: u64) {
+        let mut announced = log_end;
+        loop {
+            let mark = log.synced_committed();
+            if mark > announced && self.exchange_marks(mark).await.iter().any(Option::is_some) {
+                announced = mark;
+                self.clock.sleep(ANNOUNCE_INTERVAL).await;
+            } else {
+                self.clock.sleep(self.options.timing.election_min).await;
+            }
+        }
+    }
+
+    /// Sends a mark to each other voter, and returns the marks that they knew.
+    async fn exchange_marks(&self, mark: u64) -> Vec<Option<u64>> {
+        let node = self.options.node;
+        let send = async |to: NodeId, address: &str| {
+            let message = encode_message(to, &Message::Mark { node: node.get(), mark });
+            // A mark of 0 needs no write. The channel for heartbeats must not wait for one.
+            let kind = if mark == 0 { MessageKind::Heartbeat } else { MessageKind::Forward };
+            let response = self.transport.send(to, address, kind, message, self.options.timing.election_min).await;
+            if let Ok(Response::Mark(known)) = decode_response(&response.ok()?) { Some(known) } else { None }
+        };
+        let members = self.status().members;
+        let others = members.iter().filter(|member| member.node != node && member.vote == crate::Vote::Voter);
+        join_all(others.map(|member| send(member.node, &member.address))).await
+    }
+}

@@ -1,0 +1,96 @@
+//! Nodes whose disks are put back to an older copy (docs/protocols.md#rolled-back-nodes).
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::cluster::{Cli, Cluster, eventually};
+
+use crate::support::{Webhook, write_random};
+
+const DEADLINE: Duration = Duration::from_mins(2);
+const FILE_BYTES: usize = 300_000;
+
+/// Replaces one path in the cluster's directory with a copy of another.
+fn copy(cluster: &Cluster, from: &str, to: &str) {
+    let _ = fs::remove_dir_all(cluster.path(to));
+    assert!(Command::new("cp").arg("-a").args([cluster.path(from), cluster.path(to)]).status().unwrap().success());
+}
+
+fn put(cli: &Cli, name: &str) {
+    write_random(&cli.dir().join(name), FILE_BYTES);
+    cli.ok(&format!("fs put {name} /{name}"));
+}
+
+/// Waits until the cluster is healthy, and returns how many files the third node then has.
+fn files_when_healthy(cli: &Cli) -> u64 {
+    let is_healthy = |status: &Value| status["health"] == "healthy";
+    eventually("a healthy cluster", || cli.run_json("cluster status").rows().iter().any(is_healthy));
+    cli.json("node show n3")["block_bytes"].as_u64().unwrap() / FILE_BYTES as u64
+}
+
+/// Copies the third node's disks while it is stopped, and then gives it another file.
+fn cluster_with_older_copy() -> Cluster {
+    let mut cluster = Cluster::formed(3).unwrap();
+    let cli = cluster.cli(1);
+    put(&cli, "early");
+    eventually("the first replica", || files_when_healthy(&cli) == 1);
+    cluster.node(3).terminate(DEADLINE).unwrap();
+    copy(&cluster, "n3/data", "old-data");
+    copy(&cluster, "n3/volume", "old-volume");
+    cluster.node(3).start().unwrap();
+    put(&cli, "late");
+    eventually("the second replica", || files_when_healthy(&cli) == 2);
+    cluster
+}
+
+#[test]
+fn older_copy_is_repaired_before_the_cluster_is_healthy() {
+    let mut cluster = cluster_with_older_copy();
+    let cli = cluster.cli(1);
+    for disks in [&["volume"][..], &["data"], &["data", "volume"]] {
+        cluster.node(3).terminate(DEADLINE).unwrap();
+        disks.iter().for_each(|disk| copy(&cluster, &format!("old-{disk}"), &format!("n3/{disk}")));
+        cluster.node(3).start().unwrap();
+        assert_eq!(files_when_healthy(&cli), 2, "{disks:?}");
+        assert!(cluster.cli(3).ok("fs ls /").contains("late"), "{disks:?}");
+    }
+    assert!(cluster.nodes().iter().all(|node| !node.log().contains("panicked")));
+}
+
+#[test]
+fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
+    let mut cluster = cluster_with_older_copy();
+    let cli = cluster.cli(1);
+    let webhook = Webhook::subscribe(&cli, "hook");
+    // The third node announces its progress when it has caught up after a start.
+    let marks = cluster.path("n2/data/raft/marks");
+    cluster.node(3).terminate(DEADLINE).unwrap();
+    let known = fs::read(&marks).ok();
+    cluster.node(3).start().unwrap();
+    eventually("an announcement", || fs::read(&marks).ok() != known);
+
+    cluster.node(2).terminate(DEADLINE).unwrap();
+    cli.ok("fs mkdir /acknowledged");
+    [1, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+    copy(&cluster, "old-data", "n3/data");
+    copy(&cluster, "old-volume", "n3/volume");
+    [2, 3].into_iter().for_each(|node| cluster.node(node).start().unwrap());
+    let listed = cluster.cli(2).run("fs ls /");
+    assert_ne!(listed.code, Some(0), "{listed:?}");
+    assert!(cluster.node(3).log().contains("the data directory is an older copy"));
+
+    // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
+    let segments = cluster.path("n3/volume/segments");
+    fs::rename(&segments, cluster.path("segments")).unwrap();
+    cluster.node(1).start().unwrap();
+    webhook.wait_for("firing", "volume_unreconciled n3");
+    cli.exits(1, "status");
+    fs::rename(cluster.path("segments"), &segments).unwrap();
+    assert_eq!(files_when_healthy(&cli), 2);
+
+    // It votes again.
+    cluster.node(1).kill().unwrap();
+    eventually("a leader", || cluster.cli(3).try_ok("fs stat /acknowledged").is_ok());
+}
