@@ -7,7 +7,7 @@ use serde_json::Value;
 use testkit::cluster::{Cli, Cluster, eventually};
 use wire::AlertCode;
 
-use crate::support::{PROMPT_ALERTS, Webhook};
+use crate::support::{PROMPT_ALERTS, Webhook, files_under};
 
 fn subscribe(cli: &Cli, name: &str) -> Webhook {
     Webhook::subscribe(cli, name)
@@ -32,6 +32,23 @@ fn every_code_is_documented() {
         let row = format!("| `{}` | {} |", code.name(), code.alert("", "").severity().name());
         assert!(guide.contains(&row), "{row}");
     }
+    let rows = guide.split_once("## Codes").unwrap().1.lines().filter(|line| line.starts_with("| `"));
+    assert_eq!(rows.count(), AlertCode::ALL.len(), "a documented code does not exist");
+}
+
+/// Some function of the integration tests must name each code, and look for firing alerts unless the code is never sent.
+#[test]
+fn every_code_has_a_test() {
+    let sources: Vec<_> = files_under("tests".as_ref()).iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    let functions: Vec<_> = sources.iter().flat_map(|source| source.split("\n}\n")).collect();
+    let is_tested = |code: &AlertCode| {
+        let is_sent = code.alert("", "").severity() > wire::v1::Severity::Info;
+        let literals = ['"', ' '].map(|end| format!("\"{}{end}", code.name()));
+        let mut naming = functions.iter().filter(|function| literals.iter().any(|literal| function.contains(literal)));
+        naming.any(|function| !is_sent || function.contains("\"firing\""))
+    };
+    let untested: Vec<_> = AlertCode::ALL.iter().filter(|code| !is_tested(code)).collect();
+    assert!(untested.is_empty(), "no test provokes and receives {untested:?}");
 }
 
 #[test]
@@ -86,8 +103,9 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
     eventually("the report to be saved", || cluster.path("n3/data/notified.json").exists());
     cluster.node(3).kill().unwrap();
     cluster.node(3).start().unwrap();
-    // Several evaluations, any of which could repeat the alert.
-    std::thread::sleep(Duration::from_secs(4));
+    eventually("an evaluation", || cluster.node(3).metrics().is_ok_and(|text| text.contains("code=\"no_quorum")));
+    // The second one would repeat the alert. It waits up to three seconds for a quorum.
+    std::thread::sleep(Duration::from_secs(6));
     assert_eq!(webhook.reports("firing", "no_quorum").len(), 1);
 
     cluster.node(1).start().unwrap();
