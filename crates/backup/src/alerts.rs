@@ -27,8 +27,10 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
         }
     }
     for site in view.sites()? {
-        alerts.extend(SiteSpace::of(view, site.id)?.alerts(&site.name));
-        let problems = Verification::of(view, &site)?.problems();
+        let space = SiteSpace::of(view, site.id)?;
+        alerts.extend(space.alerts(&site.name));
+        let mut problems = Verification::of(view, &site)?.problems();
+        problems.extend(space.damage(&site.name));
         if !problems.is_empty() {
             let summary = format!("Site {}: {}.", site.name, problems.join("; "));
             alerts.push(AlertCode::SiteDamaged.alert(&site.name, summary));

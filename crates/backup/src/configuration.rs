@@ -9,7 +9,7 @@ use control::secrets::{NotificationSecret, SharedSecret};
 use namespace::{Failure, View};
 use repo::{PrivateKey, Repository, SealedSecrets, WriterKeys};
 use runtime::Seed;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
     Account, ClusterId, Export, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota, Record as _,
@@ -24,6 +24,10 @@ const VERSION: u32 = 4;
 pub const BILLING_SETTINGS: &str = "billing settings";
 /// The kind of the records of notifications.
 pub const NOTIFICATION: &str = "notification";
+/// The kind of the records of share links.
+pub const SHARE_LINK: &str = "share link";
+/// The kind of the records of their traffic.
+pub const SHARE_FIGURES: &str = "share figures";
 
 /// What a recovery does with the records of a kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,9 +53,9 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("billing prices", Recovery::Copied),
     ("billing meter", Recovery::Copied),
     ("billing credit", Recovery::Copied),
-    ("share link", Recovery::Copied),
+    (SHARE_LINK, Recovery::Copied),
     ("billing month", Recovery::Copied),
-    ("share figures", Recovery::Copied),
+    (SHARE_FIGURES, Recovery::Copied),
     (Labels::KIND, Recovery::Rebuilt),
     (PlacementRule::KIND, Recovery::Rebuilt),
     ("former cluster", Recovery::Rebuilt),
@@ -97,6 +101,7 @@ pub struct Configuration {
     /// All snapshot schedules.
     pub snapshot_schedules: Vec<SnapshotSchedule>,
     /// Replicated records, such as exports.
+    #[serde(deserialize_with = "copied_records")]
     pub records: Vec<SavedRecord>,
     /// The quotas.
     pub quotas: Vec<SavedQuota>,
@@ -149,6 +154,13 @@ impl SavedRecord {
     pub fn json(&self) -> String {
         self.value.as_str().map_or_else(|| self.value.to_string(), str::to_owned)
     }
+}
+
+/// Ignores records of other kinds, such as jobs, with which a compromised node could take control of a recovered cluster.
+fn copied_records<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SavedRecord>, D::Error> {
+    let mut records = Vec::<SavedRecord>::deserialize(deserializer)?;
+    records.retain(|record| RECORD_KINDS.contains(&(record.kind.as_str(), Recovery::Copied)));
+    Ok(records)
 }
 
 /// Returns whether a parsed document looks like a quoted one, or may have been rounded, as the 128-bit numbers of invoices are.

@@ -38,7 +38,9 @@ pub mod verify;
 
 pub use alerts::alerts;
 pub use catalog::CatalogService;
-pub use configuration::{BILLING_SETTINGS, Configuration, NOTIFICATION, SavedPool, SavedQuota, SavedRecord};
+pub use configuration::{
+    BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota, SavedRecord,
+};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;

@@ -136,7 +136,7 @@ impl Task for AlertMonitor {
         let status = self.alerts.evaluate().await?;
         self.alerts.history.remember(&status.alerts);
         self.export(&status.alerts);
-        self.notifier.notify(&status.alerts, role(&status)).await?;
+        self.notifier.notify(&status, role(&status)).await?;
         Ok(self.interval)
     }
 }

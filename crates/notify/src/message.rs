@@ -4,12 +4,26 @@ use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::ClusterId;
-use wire::v1;
+use wire::{AlertCode, v1};
 
 use crate::notifications::Notification;
 
 /// Longer texts are cut, which bounds records and messages.
 const TEXT_LENGTH_MAX: usize = 1000;
+/// The alerts that vanish from the list while their node is unreachable. Their subject is `NODE` or `NODE:DIRECTORY`.
+const SELF_REPORTED: [AlertCode; 11] = [
+    AlertCode::BlocksCorrupt,
+    AlertCode::ClockSkewed,
+    AlertCode::DataDirFull,
+    AlertCode::DataDirNearlyFull,
+    AlertCode::DiskFailed,
+    AlertCode::DiskStalled,
+    AlertCode::NodeCertificateExpiring,
+    AlertCode::SecretsMissing,
+    AlertCode::VolumeFull,
+    AlertCode::VolumeNearlyFull,
+    AlertCode::VolumeUnreconciled,
+];
 
 /// An alert as it is sent and recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +55,12 @@ impl Notice {
             risk: alert.risk.clone(),
             remedy: cut(&alert.remedy),
         }
+    }
+
+    /// Returns the name of the node, if the alert comes from what that node reports about itself.
+    pub fn reporter(&self) -> Option<&str> {
+        let is_self_reported = SELF_REPORTED.iter().any(|code| code.name() == self.code);
+        self.subject.split(':').next().filter(|_| is_self_reported)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use control::secrets::{Distributor, NotificationSecret, SharedSecret, SiteSecrets};
 use control::{By, State, StateError};
@@ -16,7 +17,7 @@ use wire::v1::NotificationKind;
 use wire::{AlertCode, Failure, RequestId, v1};
 
 use crate::message::{Message, Notice};
-use crate::transport::{Secret, Transport};
+use crate::transport::{SHORT_TIMEOUT, Secret, Transport};
 
 const NOTIFICATIONS_MAX: usize = 16;
 const RECIPIENTS_MAX: usize = 32;
@@ -136,7 +137,8 @@ impl Notifications {
         if validate_only {
             return Ok(record.describe(name));
         }
-        let sent = record.transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock).await;
+        let sent =
+            record.transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock, SHORT_TIMEOUT).await;
         sent.map_err(|reason| undelivered(&record.server, &reason))?;
 
         let id = self.seed.u64();
@@ -171,7 +173,7 @@ impl Notifications {
         let stored = self.state.read(move |view| view.record::<Notification>(&key)).await?;
         let missing = || Failure::new(ErrorKind::NotFound, "no_record", format!("no notification is named {name:?}"));
         let notification = stored.ok_or_else(missing)?.value;
-        let sent = self.send(&notification, &Message::test(self.cluster, &self.seed)).await;
+        let sent = self.send(&notification, &Message::test(self.cluster, &self.seed), SHORT_TIMEOUT).await;
         sent.map_err(|reason| undelivered(&notification.server, &reason))
     }
 
@@ -182,11 +184,16 @@ impl Notifications {
         blocking(move || secrets.export(name)).await
     }
 
-    pub(crate) async fn send(&self, notification: &Notification, message: &Message) -> Result<(), String> {
+    pub(crate) async fn send(
+        &self,
+        notification: &Notification,
+        message: &Message,
+        timeout: Duration,
+    ) -> Result<(), String> {
         let encoded = self.secret(notification).await.map_err(|failure| failure.message)?;
         let secret = encoded.and_then(|encoded| serde_json::from_slice(&encoded).ok());
         let secret = secret.ok_or("this node lacks its secret; if that persists, delete it and create it again")?;
-        notification.transport.send(&secret, message, &self.clock).await
+        notification.transport.send(&secret, message, &self.clock, timeout).await
     }
 
     /// Changes the record of a notification, unless it has been deleted or replaced.

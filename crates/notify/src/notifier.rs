@@ -6,14 +6,18 @@
 //!
 //! Without a quorum nothing can be recorded. One node then reports that, and notes it in a local file. Once there is a
 //! quorum again, it adds the report to the records, so that the leader reports the recovery, and empties the file.
+//!
+//! Each notification has a task of its own, so that a slow destination delays neither the others nor the evaluation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use control::StateError;
-use futures::future::join_all;
+use control::{StateError, Supervisor, TaskRunner};
 use runtime::{Files, blocking};
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use types::Stored;
 use wire::{AlertCode, v1};
@@ -21,9 +25,12 @@ use wire::{AlertCode, v1};
 use crate::Notifications;
 use crate::message::{Message, Notice};
 use crate::notifications::Notification;
-use crate::transport::Transport;
+use crate::transport::{LONG_TIMEOUT, SHORT_TIMEOUT, Transport};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
+/// The pause after a failed delivery, which doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// The alerts that one notification tracks. Further ones wait until others have cleared.
 const DELIVERED_MAX: usize = 256;
 const FAILURE_LENGTH_MAX: usize = 500;
@@ -44,72 +51,136 @@ pub enum Role {
 /// One node's sender of notifications.
 pub struct Notifier {
     notifications: Notifications,
-    /// The keys of the previous evaluation. Two in a row must agree on a change, so that an election sends nothing.
-    previous: Option<BTreeSet<String>>,
-    /// The loss of the quorum as this node has reported it, by the ID of the notification's secret.
-    unrecorded: BTreeMap<u64, Notice>,
-    files: Files,
-    /// The file that keeps `unrecorded` across restarts.
-    path: PathBuf,
-    next_heartbeat: Option<Instant>,
+    /// Two evaluations in a row must agree on a change, so that an election sends nothing.
+    previous: Option<Evaluation>,
+    agreed: watch::Sender<Option<Arc<Agreed>>>,
+    /// By the ID of the notification's secret.
+    senders: Supervisor<u64>,
+    unrecorded: Arc<Mutex<Unrecorded>>,
+}
+
+#[derive(Clone)]
+struct Evaluation {
+    /// The keys of the alerts.
+    keys: BTreeSet<String>,
+    /// The names of the members that have not reported on themselves.
+    unreachable: BTreeSet<String>,
+}
+
+/// The result of the last two evaluations.
+struct Agreed {
+    role: Role,
+    /// The alerts to send that were in both, most severe first.
+    firing: Vec<v1::Alert>,
+    evaluations: [Evaluation; 2],
+}
+
+impl Agreed {
+    fn has_cleared(&self, key: &str, notice: &Notice) -> bool {
+        self.evaluations.iter().all(|Evaluation { keys, unreachable }| {
+            !keys.contains(key) && notice.reporter().is_none_or(|node| !unreachable.contains(node))
+        })
+    }
 }
 
 impl Notifier {
     /// Creates a notifier that has seen nothing yet. It keeps what it sends without a quorum in the file at `path`.
-    pub const fn new(notifications: Notifications, files: Files, path: PathBuf) -> Self {
-        Self { notifications, previous: None, unrecorded: BTreeMap::new(), files, path, next_heartbeat: None }
+    pub fn new(notifications: Notifications, runner: &TaskRunner, files: Files, path: PathBuf) -> Self {
+        Self {
+            notifications,
+            previous: None,
+            agreed: watch::Sender::new(None),
+            senders: runner.supervisor(BACKOFF_MIN),
+            unrecorded: Arc::new(Mutex::new(Unrecorded { notices: BTreeMap::new(), files, path })),
+        }
     }
 
-    /// Takes the result of an evaluation, most severe first, and sends what is due. The next call retries what failed.
-    pub async fn notify(&mut self, alerts: &[v1::Alert], role: Role) -> Result<(), StateError> {
-        let current: BTreeSet<_> = alerts.iter().map(v1::Alert::key).collect();
+    /// Takes the result of an evaluation, with the most severe alerts first, and has what is due sent in the background.
+    pub async fn notify(&mut self, status: &v1::ClusterStatus, role: Role) -> Result<(), StateError> {
+        let unreachable = status.nodes.iter().filter(|node| !node.reachable);
+        let current = Evaluation {
+            keys: status.alerts.iter().map(v1::Alert::key).collect(),
+            unreachable: unreachable.filter_map(|node| Some(node.node.as_ref()?.name.clone())).collect(),
+        };
         let Some(previous) = self.previous.replace(current.clone()) else {
-            self.load_unrecorded().await;
+            self.unrecorded.lock().await.load().await;
             return Ok(());
         };
         let is_firing =
-            |alert: &&v1::Alert| alert.severity() >= v1::Severity::Warning && previous.contains(&alert.key());
-        let firing: Vec<_> = alerts.iter().filter(is_firing).collect();
-        // The local state is current if there is a quorum, because the evaluation has just confirmed that.
+            |alert: &&v1::Alert| alert.severity() >= v1::Severity::Warning && previous.keys.contains(&alert.key());
+        let firing = status.alerts.iter().filter(is_firing).cloned().collect();
         let all = self.notifications.state.read_local(|view| view.records::<Notification>()).await?;
-        match role {
-            Role::Minority => {}
-            Role::MinorityReporter => self.report_lost_quorum(&all, &firing).await,
-            _ if !self.unrecorded.is_empty() => self.record_lost_quorum(&all).await?,
-            Role::Follower => {}
-            Role::Leader => {
-                let now = self.notifications.clock.now();
-                let is_heartbeat_due = self.next_heartbeat.is_none_or(|next| next <= now);
-                if is_heartbeat_due {
-                    self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
-                }
-                let due =
-                    all.iter().filter(|stored| is_heartbeat_due || stored.value.transport != Transport::Heartbeat);
-                let seen = &current | &previous;
-                let results = join_all(due.map(|stored| self.deliver(stored, &firing, &seen))).await;
-                return results.into_iter().collect();
+        let wanted: BTreeMap<_, _> = all.into_iter().map(|stored| (stored.value.secret, stored.name)).collect();
+        self.unrecorded.lock().await.notices.retain(|secret, _| wanted.contains_key(secret));
+        self.senders.reconcile(wanted, |&secret, name| {
+            let sender = Sender {
+                notifications: self.notifications.clone(),
+                name,
+                secret,
+                unrecorded: Arc::clone(&self.unrecorded),
+                next_attempt: None,
+                backoff: BACKOFF_MIN,
+            };
+            (format!("notification-{}", sender.name), sender.run(self.agreed.subscribe()))
+        });
+        self.agreed.send_replace(Some(Arc::new(Agreed { role, firing, evaluations: [previous, current] })));
+        Ok(())
+    }
+}
+
+/// The task that sends to one destination.
+struct Sender {
+    notifications: Notifications,
+    name: String,
+    secret: u64,
+    unrecorded: Arc<Mutex<Unrecorded>>,
+    /// Nothing is sent before this time.
+    next_attempt: Option<Instant>,
+    backoff: Duration,
+}
+
+impl Sender {
+    /// Skips the evaluations that pass during a slow delivery.
+    async fn run(mut self, mut evaluations: watch::Receiver<Option<Arc<Agreed>>>) -> Result<(), Infallible> {
+        while evaluations.changed().await.is_ok() {
+            let Some(agreed) = evaluations.borrow_and_update().clone() else { continue };
+            if let Err(error) = Box::pin(self.step(&agreed)).await {
+                tracing::info!(notification = self.name, %error, "cannot record what was sent");
             }
         }
         Ok(())
     }
 
-    /// Sends the `firing` alerts that are new to a notification, and clears those that are not among the `seen`.
-    async fn deliver(
-        &self,
-        to: &Stored<Notification>,
-        firing: &[&v1::Alert],
-        seen: &BTreeSet<String>,
-    ) -> Result<(), StateError> {
+    async fn step(&mut self, agreed: &Agreed) -> Result<(), StateError> {
+        let name = self.name.clone();
+        // The local state is current if there is a quorum, because the evaluation has just confirmed that.
+        let stored = self.notifications.state.read_local(move |view| view.record::<Notification>(&name)).await?;
+        let Some(stored) = stored.filter(|stored| stored.value.secret == self.secret) else { return Ok(()) };
+        let unrecorded = self.unrecorded.lock().await.notices.get(&self.secret).cloned();
+        let is_due = self.next_attempt.is_none_or(|next| next <= self.notifications.clock.now());
+        match (agreed.role, unrecorded) {
+            (Role::MinorityReporter, None) if is_due => self.report_lost_quorum(&stored.value, agreed).await,
+            (Role::Leader | Role::Follower, Some(notice)) => self.record_lost_quorum(&stored, notice).await?,
+            (Role::Leader, None) if is_due => self.deliver(&stored, agreed).await?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sends the alerts that are new to the notification, and those that have cleared.
+    async fn deliver(&mut self, to: &Stored<Notification>, agreed: &Agreed) -> Result<(), StateError> {
         let Notification { delivered, transport, .. } = &to.value;
         let is_heartbeat = *transport == Transport::Heartbeat;
         let is_own_failure = |alert: &v1::Alert| alert.is(AlertCode::NotificationFailing) && alert.subject == to.name;
-        let new: Vec<_> = firing
+        let new: Vec<_> = agreed
+            .firing
             .iter()
             .filter(|alert| !is_heartbeat && !delivered.contains_key(&alert.key()) && !is_own_failure(alert))
             .take(DELIVERED_MAX.saturating_sub(delivered.len()))
             .map(|alert| (alert.key(), Notice::new(alert, &to.value)))
             .collect();
-        let cleared: BTreeMap<_, _> = delivered.iter().filter(|(key, _)| !seen.contains(*key)).collect();
+        let cleared: BTreeMap<_, _> =
+            delivered.iter().filter(|(key, notice)| agreed.has_cleared(key, notice)).collect();
         // After a failure with nothing left to say, a test message finds out whether the destination works again.
         if new.is_empty() && cleared.is_empty() && !is_heartbeat && to.value.failure.is_none() {
             return Ok(());
@@ -130,56 +201,67 @@ impl Notifier {
         self.notifications.update(to, record).await
     }
 
-    async fn send(&self, to: &Notification, firing: Vec<Notice>, resolved: Vec<Notice>) -> Result<(), String> {
-        let Notifications { cluster, seed, .. } = &self.notifications;
-        self.notifications.send(to, &Message::new(*cluster, firing, resolved, seed)).await
+    /// Sends a message, and sets the time of the next attempt.
+    async fn send(&mut self, to: &Notification, firing: Vec<Notice>, resolved: Vec<Notice>) -> Result<(), String> {
+        let Notifications { cluster, seed, clock, .. } = &self.notifications;
+        let message = Message::new(*cluster, firing, resolved, seed);
+        if to.transport == Transport::Heartbeat {
+            self.next_attempt = Some(clock.now() + HEARTBEAT_INTERVAL);
+            return self.notifications.send(to, &message, SHORT_TIMEOUT).await;
+        }
+        let sent = self.notifications.send(to, &message, LONG_TIMEOUT).await;
+        self.next_attempt = sent.is_err().then(|| clock.now() + self.backoff);
+        self.backoff = if sent.is_ok() { BACKOFF_MIN } else { BACKOFF_MAX.min(self.backoff * 2) };
+        sent
     }
 
-    async fn report_lost_quorum(&mut self, all: &[Stored<Notification>], firing: &[&v1::Alert]) {
-        let Some(alert) = firing.iter().find(|alert| alert.is(AlertCode::NoQuorum)) else { return };
-        let is_due = |stored: &&Stored<Notification>| {
-            stored.value.transport != Transport::Heartbeat && !self.unrecorded.contains_key(&stored.value.secret)
-        };
-        let due: Vec<_> = all.iter().filter(is_due).map(|stored| (stored, Notice::new(alert, &stored.value))).collect();
-        let sends = due.iter().map(|(stored, notice)| self.send(&stored.value, vec![notice.clone()], Vec::new()));
-        let results = join_all(sends).await;
-        let is_changed = results.iter().any(Result::is_ok);
-        for ((stored, notice), result) in due.into_iter().zip(results) {
-            match result {
-                Ok(()) => drop(self.unrecorded.insert(stored.value.secret, notice)),
-                Err(error) => tracing::warn!(notification = stored.name, error, "failed to report the lost quorum"),
-            }
+    async fn report_lost_quorum(&mut self, to: &Notification, agreed: &Agreed) {
+        let alert = agreed.firing.iter().find(|alert| alert.is(AlertCode::NoQuorum));
+        let Some(alert) = alert.filter(|_| to.transport != Transport::Heartbeat) else { return };
+        let notice = Notice::new(alert, to);
+        if let Err(error) = self.send(to, vec![notice.clone()], Vec::new()).await {
+            tracing::warn!(notification = self.name, error, "failed to report the lost quorum");
+            return;
         }
-        if is_changed {
-            self.save_unrecorded().await;
-        }
+        let mut unrecorded = self.unrecorded.lock().await;
+        unrecorded.notices.insert(self.secret, notice);
+        unrecorded.save().await;
     }
 
-    async fn record_lost_quorum(&mut self, all: &[Stored<Notification>]) -> Result<(), StateError> {
-        for stored in all {
-            let Some(notice) = self.unrecorded.get(&stored.value.secret) else { continue };
-            let add = |record: &mut Notification| drop(record.delivered.insert(notice.code.clone(), notice.clone()));
-            self.notifications.update(stored, add).await?;
-            self.unrecorded.remove(&stored.value.secret);
-        }
-        self.unrecorded.clear();
-        self.save_unrecorded().await;
+    async fn record_lost_quorum(&self, stored: &Stored<Notification>, notice: Notice) -> Result<(), StateError> {
+        let add = |record: &mut Notification| drop(record.delivered.insert(notice.code.clone(), notice.clone()));
+        self.notifications.update(stored, add).await?;
+        let mut unrecorded = self.unrecorded.lock().await;
+        unrecorded.notices.remove(&self.secret);
+        unrecorded.save().await;
+        drop(unrecorded);
         Ok(())
     }
+}
 
+/// The loss of the quorum as this node has reported it.
+struct Unrecorded {
+    /// By the ID of the notification's secret.
+    notices: BTreeMap<u64, Notice>,
+    files: Files,
+    /// The file that keeps them across restarts.
+    path: PathBuf,
+}
+
+impl Unrecorded {
     /// Ignores a file that cannot be read, at the cost of a repeated message.
-    async fn load_unrecorded(&mut self) {
+    async fn load(&mut self) {
         let files = self.files.clone();
         let path = self.path.clone();
         let bytes = blocking(move || files.read(&path)).await.unwrap_or_default();
-        self.unrecorded = serde_json::from_slice(&bytes).unwrap_or_default();
+        self.notices = serde_json::from_slice(&bytes).unwrap_or_default();
     }
 
     /// Only logs a failure, because a full disk must not stop notifications.
-    async fn save_unrecorded(&self) {
+    async fn save(&self) {
         let files = self.files.clone();
         let path = self.path.clone();
-        let bytes = serde_json::to_vec(&self.unrecorded).expect("numbers and strings are representable in JSON");
+        let bytes = serde_json::to_vec(&self.notices).expect("numbers and strings are representable in JSON");
         if let Err(error) = blocking(move || files.write_atomic(&path, &bytes, 0o600)).await {
             tracing::warn!(%error, "failed to save the notifications sent without a quorum");
         }

@@ -15,7 +15,9 @@ use url::{Host, Url};
 use crate::message::Message;
 
 /// Below the timeout of a client's request, so that `notify test` reports the cause.
-const TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
+/// For alerts. A slow server still delivers a message that was abandoned, so each retry would be a duplicate.
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// How messages are sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,16 +52,22 @@ impl Transport {
         Ok(format!("{}://{}{port}", url.scheme(), url.host_str().unwrap_or_default()))
     }
 
-    pub async fn send(&self, secret: &Secret, message: &Message, clock: &Clock) -> Result<(), String> {
+    pub async fn send(
+        &self,
+        secret: &Secret,
+        message: &Message,
+        clock: &Clock,
+        timeout: Duration,
+    ) -> Result<(), String> {
         wire::install_crypto_provider();
         let send = async {
             match self {
-                Self::Email { sender, recipients } => mail(secret, sender, recipients, message).await,
+                Self::Email { sender, recipients } => mail(secret, sender, recipients, message, timeout).await,
                 Self::Webhook => request(&secret.url, Some(message)).await,
                 Self::Heartbeat => request(&secret.url, None).await,
             }
         };
-        clock.timeout(TIMEOUT, Box::pin(send)).await.map_err(|_| format!("no answer within {TIMEOUT:?}"))?
+        clock.timeout(timeout, Box::pin(send)).await.map_err(|_| format!("no answer within {timeout:?}"))?
     }
 }
 
@@ -67,7 +75,13 @@ fn mailbox(address: &str) -> Result<Mailbox, String> {
     address.parse().map_err(|error| format!("invalid e-mail address {address:?}: {error}"))
 }
 
-async fn mail(secret: &Secret, sender: &str, recipients: &[String], message: &Message) -> Result<(), String> {
+async fn mail(
+    secret: &Secret,
+    sender: &str,
+    recipients: &[String],
+    message: &Message,
+    timeout: Duration,
+) -> Result<(), String> {
     let mut builder =
         lettre::Message::builder().from(mailbox(sender)?).subject(message.title()).message_id(Some(message.mail_id()));
     for recipient in recipients {
@@ -76,11 +90,15 @@ async fn mail(secret: &Secret, sender: &str, recipients: &[String], message: &Me
     let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
     let url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
     let login = (!secret.user.is_empty()).then(|| Credentials::new(secret.user.clone(), secret.password.clone()));
-    blocking(move || mailer(&url, login)?.send(&mail)).await.map(drop).map_err(|error| error.to_string())
+    blocking(move || mailer(&url, login, timeout)?.send(&mail)).await.map(drop).map_err(|error| error.to_string())
 }
 
 /// `smtp://` requires STARTTLS, except to a relay on the same host. Blocks.
-fn mailer(url: &Url, login: Option<Credentials>) -> Result<SmtpTransport, lettre::transport::smtp::Error> {
+fn mailer(
+    url: &Url,
+    login: Option<Credentials>,
+    timeout: Duration,
+) -> Result<SmtpTransport, lettre::transport::smtp::Error> {
     let host = match url.host() {
         Some(Host::Ipv6(address)) => address.to_string(),
         _ => url.host_str().unwrap_or_default().to_owned(),
@@ -97,7 +115,7 @@ fn mailer(url: &Url, login: Option<Credentials>) -> Result<SmtpTransport, lettre
     if let Some(login) = login {
         builder = builder.credentials(login);
     }
-    Ok(builder.timeout(Some(TIMEOUT)).build())
+    Ok(builder.timeout(Some(timeout)).build())
 }
 
 /// Sends a POST with the message, or else a GET.

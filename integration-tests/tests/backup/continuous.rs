@@ -273,3 +273,17 @@ fn recovery_chooses_the_site_with_the_newest_intact_journal() {
     new.ok("cluster recover --kit DIR/a.kit --kit DIR/b.kit --no-adopt");
     new.ok("fs stat /data/late");
 }
+
+#[test]
+fn protection_goes_on_if_the_base_is_released_before_the_first_interval() {
+    let cluster = Cluster::formed(1).unwrap();
+    let admin = cluster.cli(1);
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    admin.add_site("file://DIR/bucket");
+    admin.all_ok(&["fs mkdir /data", "policy create p --site cloud /data --continuous 1s", "backup run p"]);
+    admin.ok(&format!("snapshot delete {}", snapshots(&admin, "backup-p-")[0]));
+    protect(&admin, &["fs mkdir /data/first"]);
+    let point = protect(&admin, &["fs mkdir /data/second"]);
+    assert_restores(&admin, "", &point);
+    assert_eq!(admin.rows("backup list --site cloud").len(), 2);
+}

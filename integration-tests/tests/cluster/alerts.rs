@@ -89,6 +89,60 @@ fn alerts_are_sent_once_across_a_leader_change() {
 }
 
 #[test]
+fn alert_about_a_disk_does_not_clear_while_its_node_is_down() {
+    const RESERVE: &str = "[metadata]\nreserve_mib = 100000000\n";
+    let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1);
+    let webhook = subscribe(&cli, "hook");
+    cluster.node(3).kill().unwrap();
+    cluster.node(3).configure(RESERVE).unwrap();
+    cluster.node(3).start().unwrap();
+    webhook.wait_for("firing", "data_dir_full n3");
+
+    cluster.node(3).kill().unwrap();
+    // This alert is sent only after two evaluations without the node.
+    cli.ok("user create brief --role viewer --valid-for 1s");
+    webhook.wait_for("firing", "certificate_expiring brief");
+    cli.ok("user revoke brief");
+    webhook.wait_for("resolved", "certificate_expiring brief");
+    assert_eq!(webhook.reports("resolved", "data_dir_full n3").len(), 0);
+
+    cluster.node(3).reconfigure(RESERVE, "").unwrap();
+    cluster.node(3).start().unwrap();
+    webhook.wait_for("resolved", "data_dir_full n3");
+}
+
+#[test]
+fn slow_receiver_gets_an_alert_once_and_a_silent_one_delays_no_other() {
+    let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1);
+    let slow = subscribe(&cli, "slow");
+    let silent = subscribe(&cli, "silent");
+    slow.delay_answers();
+    silent.withhold_answers();
+    cli.ok("pool set default --replicas 2");
+    slow.wait_for("firing", "too_few_nodes");
+    cli.ok("user create brief --role viewer --valid-for 1s");
+    slow.wait_for("firing", "certificate_expiring brief");
+    assert_eq!(slow.reports("firing", "too_few_nodes").len(), 1);
+    assert_eq!(silent.reports("firing", "certificate_expiring").len(), 0, "it has not answered the previous message");
+    assert_eq!(alert(&cli, "notification_failing"), None);
+}
+
+#[test]
+fn failed_deliveries_back_off() {
+    let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1);
+    let failing = subscribe(&cli, "failing");
+    let started = std::time::Instant::now();
+    failing.answer_with(503);
+    cli.ok("pool set default --replicas 2");
+    eventually("further attempts", || failing.refused() >= 4);
+    // Only a lower bound, which a slow machine cannot break.
+    assert!(started.elapsed() >= Duration::from_secs(1 + 2 + 4));
+}
+
+#[test]
 fn lost_quorum_is_sent_once_by_a_survivor() {
     let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
     let cli = cluster.cli(3);

@@ -296,6 +296,7 @@ fn rollback_over_a_quota_changes_nothing() {
     cli.all_ok(&["fs rm -r /tree/a", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
 
     cli.exits(12, "snapshot rollback monday /tree --dry-run");
+    cli.ok("status");
     cli.exits(12, "snapshot rollback monday /tree").assert_stderr("/tree to 100000 bytes, but its quota is 99999");
     cli.exits(12, "snapshot rollback monday /tree/a").assert_stderr("/tree to 160000 bytes");
 
@@ -490,6 +491,8 @@ fn overwrite_keeps_the_files_if_a_quota_is_too_small_or_the_backup_is_damaged() 
     back_up(&cluster);
     cli.all_ok(&["fs rm /tree/a /tree/b", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
 
+    cli.exits(12, &format!("{OVERWRITE} --dry-run"));
+    cli.ok("status");
     cli.exits(12, OVERWRITE).assert_stderr("/tree to 100000 bytes, but its quota is 99999");
     cli.exits(12, "restore --kit DIR/kit --path /tree --to-cluster --overwrite /tree/missing/parent");
     assert_tree(&cluster, "new", "refused");

@@ -198,12 +198,17 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
 fn revocations_and_a_new_authority_lock_out_old_certificates() {
     let webhook = Webhook::start();
     let (mut lost, old) = start_old(&["fs put DIR/block /block"]);
+    let share = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+    lost.node(1).kill().unwrap();
+    lost.node(1).configure(&share).unwrap();
+    lost.node(1).start().unwrap();
     let old = old.with_variables(&[("HOLDFAST_PASSPHRASE", "correct horse battery staple".to_owned())]);
     fs::create_dir(lost.path("other")).unwrap();
     old.all_ok(&[
         "site add other file://DIR/other",
         "repo kit other --output DIR/other.kit",
         "policy create p --site cloud --site other /",
+        "share create /block",
         "user create honest --role viewer --output DIR/honest",
         "user create stolen --role viewer --output DIR/stolen",
         &format!("notify create hook --webhook {}", webhook.url),
@@ -235,7 +240,9 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
 
     let recovered = replacement(port, "");
     let new = recovered.cli(1).in_dir(lost.dir());
-    new.all_ok(&["cluster recover --kit DIR/kit --new-authority", "notify test hook"]);
+    let warnings = new.json("cluster recover --kit DIR/kit --new-authority")["warnings"].to_string();
+    assert_eq!([new.rows("share list").len(), new.rows("notify list").len()], [0, 0]);
+    assert!(warnings.contains("share links were not restored") && warnings.contains("hook"), "{warnings}");
     let refused = clients.exits(DENIED, &as_user("honest", "cluster status")).assert_stderr("holdfast user renew");
     assert!(!refused.stderr.contains("retry"), "{}", refused.stderr);
     new.fails("user renew stolen --output DIR/stolen-again", "revoked");

@@ -25,9 +25,11 @@ use std::time::Duration;
 
 use control::{StateError, Supervisor, Task};
 use futures::FutureExt as _;
-use namespace::{StoreError, View};
+use namespace::{Failure, StoreError, View};
 use runtime::Clock;
-use types::{Change, Condition, Operation, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
+use types::{
+    Change, Condition, Operation, PolicyId, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId,
+};
 
 use self::writer::Writer;
 use crate::{BackupContext, Maintainer};
@@ -83,6 +85,22 @@ pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreErr
         active.extend(targets.into_iter().take(policy.spec.required_copies()));
     }
     Ok(active)
+}
+
+/// Returns the policies whose journal cannot go on without a backup, because their base was released before the journal
+/// had a snapshot of its own (docs/protocols.md#base-snapshot). Each comes with the ID of that base.
+pub(crate) fn stranded_policies(view: &View) -> Result<Vec<(PolicyId, SnapshotId)>, Failure> {
+    let mut stranded = Vec::new();
+    for policy in active_policies(view)? {
+        let Some(released) = policy.target.released.filter(|_| policy.spec.continuous.is_some()) else { continue };
+        let journal = Journal::of(view, policy.target_id())?;
+        let is_prepared = journal.prepared.as_ref().is_some_and(|next| next.position.anchor == released.snapshot);
+        if !is_prepared && journal.resumable(view, &policy).is_none() && !view.site(policy.target.site)?.is_read_only()
+        {
+            stranded.push((policy.id, released.snapshot));
+        }
+    }
+    Ok(stranded)
 }
 
 /// Returns the start of the names of a journal's snapshots.

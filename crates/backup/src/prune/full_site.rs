@@ -3,12 +3,13 @@
 //! The usual order is reversed: objects are deleted first, and the commit follows. The durable steps:
 //!
 //! 1. Raft records that no later job may use the objects: failed jobs are forgotten, and unused objects count as lost.
+//!    It also records the backups that are being removed.
 //! 2. The lock is confirmed. Every job that can start from now on sees step 1, even if this node then loses the lock.
 //! 3. The objects are deleted.
 //! 4. The prune commits.
 //!
-//! A crash before step 4 leaves tables that list missing objects, and perhaps expired backups that need them. No backup
-//! that is to be kept needs one, and the next prune removes them all.
+//! A crash before step 4 leaves tables that list missing objects, and the backups that were being removed, which may need
+//! them. No other backup does. The next prune removes only those that retention expires, so an alert asks for their deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,6 +80,19 @@ impl Maintainer {
         }
     }
 
+    /// Forgets the half-deleted backups that are no longer listed. A failure only leaves their alert in force.
+    pub(super) async fn forget_deleted(&self, lock: &Lock<'_>) {
+        let site = lock.session.record.id;
+        let known = self.context.state.read_local(move |view| SiteSpace::of(&view, site)).await;
+        if known.is_ok_and(|known| !known.half_deleted.is_empty())
+            && let Ok((head, _)) = lock.session.head().await
+        {
+            let listed = head.map(|head| epochs(&head.manifest)).unwrap_or_default();
+            let forget = |space: &mut SiteSpace| space.half_deleted.retain(|epoch| listed.contains(epoch));
+            SiteSpace::update(&self.context, site, forget).await;
+        }
+    }
+
     /// Deletes what it can without a commit. Adds the objects that the head's tables still list to `discarded`.
     async fn make_room(
         &self,
@@ -104,7 +118,9 @@ impl Maintainer {
             _ => return Ok(deleted),
         };
         let mut manifest = head.as_ref().map(|head| head.manifest.clone()).unwrap_or_default();
+        let listed = epochs(&manifest);
         purpose.expire(&mut manifest, &policies, &record.name)?;
+        let removed = &listed - &epochs(&manifest);
         let mut heads = Vec::from_iter(head);
         if let Some(ticket) = job_ticket.or(own_ticket.as_ref()) {
             let prepared = Box::pin(Head::prepared(site, ticket, record.repository, keys)).await?;
@@ -120,6 +136,9 @@ impl Maintainer {
         let unused = if is_immediate { self.unused(lock.session, &manifest).await? } else { BTreeMap::new() };
         discarded.extend(unused.values());
         Verification::update(&self.context, record, |known| known.lost.extend(unused.values())).await?;
+        if !unused.is_empty() {
+            SiteSpace::update(&self.context, record.id, |space| space.half_deleted.extend(&removed)).await;
+        }
         lock.forget_failed_jobs().await?;
         lock.session.check_owner().await?;
         lock.state().await?;
@@ -140,4 +159,8 @@ impl Maintainer {
         let unused = prune.unused().iter().filter(|(writer, _)| !writer.is_journal());
         Ok(unused.take(DISCARDED_MAX).map(|(writer, number)| (*writer, *number)).collect())
     }
+}
+
+fn epochs(manifest: &Manifest) -> BTreeSet<Epoch> {
+    manifest.backups.iter().map(|backup| backup.epoch).collect()
 }

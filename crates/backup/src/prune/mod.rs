@@ -102,6 +102,7 @@ impl Maintainer {
         if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
         }
+        Box::pin(self.forget_deleted(&lock)).await;
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
         Box::pin(tiered::update_addresses(&session)).await;
@@ -170,6 +171,7 @@ impl Maintainer {
         if edit == Edit::Delete && result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.delete_from_full_site(&lock, backup)).await;
         }
+        Box::pin(self.forget_deleted(&lock)).await;
         lock.release(false).await?;
         result
     }

@@ -6,7 +6,7 @@
 mod metrics;
 mod status;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,14 +15,18 @@ use namespace::View;
 use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
 use types::{
-    Circumstances, NodeId, Operation, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask, Timestamp,
+    Circumstances, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation, ScheduledRun, ScheduledTask,
+    TargetId, Timestamp,
 };
 
 use self::metrics::ScheduleMetrics;
 pub use self::status::ScheduleStatus;
+use crate::continuous::stranded_policies;
 
 /// Well below the shortest interval, one second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time between two attempts at a backup that a journal waits for.
+const RESTART_PAUSE: Duration = Duration::from_mins(10);
 /// How often metrics are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -88,9 +92,15 @@ impl Scheduler {
 
     /// Returns the runs to start now, longest waiting first, so that the job limit starves no policy.
     fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>, StateError> {
+        let restarts = journal_restarts(view, now)?;
         let with_due_time = |schedule: Schedule| {
             // Invalid settings are reported by the status.
-            let time = Timing::of(&schedule.spec, &schedule.state, now).ok()?.next_run?;
+            let regular = Timing::of(&schedule.spec, &schedule.state, now).ok()?.next_run;
+            // A rejected run leaves no job.
+            let retry = schedule.state.failure.as_ref().map(|failure| failure.at.plus(RESTART_PAUSE));
+            let restart = restarts.get(&schedule.id).filter(|_| !schedule.spec.paused);
+            let time =
+                regular.into_iter().chain(restart.map(|&time| retry.map_or(time, |retry| retry.max(time)))).min()?;
             (time <= now).then_some((time, schedule))
         };
         let mut due: Vec<_> = view.schedules()?.into_iter().filter_map(with_due_time).collect();
@@ -128,6 +138,20 @@ impl Scheduler {
     async fn propose(&self, operation: ScheduleOperation) -> Result<(), StateError> {
         self.state.propose(Operation::Schedule(operation)).await.map(drop)
     }
+}
+
+/// Returns when to start the backups without which journals cannot go on.
+fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, Timestamp>, StateError> {
+    let mut restarts = BTreeMap::new();
+    for (policy, base) in stranded_policies(view)? {
+        let mut attempted = None;
+        for site in view.policy(policy)?.spec.sites {
+            let attempt = view.last_job(TargetId { policy, site }, |job| job.snapshot > base)?;
+            attempted = attempted.max(attempt.map(|job| job.finished.unwrap_or(now)));
+        }
+        restarts.insert(policy.into(), attempted.map_or(now, |time| time.plus(RESTART_PAUSE)));
+    }
+    Ok(restarts)
 }
 
 /// Names the next snapshot of a schedule and selects those that it displaces.

@@ -3,6 +3,7 @@
 //! Every node must compute the same alerts without a request to the site, so that knowledge is a record. The leader
 //! measures directories, and whichever node has a write refused notes that.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use repo::names::BOOTSTRAP_NAME;
 use runtime::{Clock, Space};
 use serde::{Deserialize, Serialize};
 use site::{Location, SiteError};
-use types::{Record, Site, SiteId};
+use types::{Epoch, Record, Site, SiteId};
 use wire::{AlertCode, v1};
 
 use crate::BackupContext;
@@ -31,6 +32,8 @@ pub(crate) struct SiteSpace {
     used_percent: Option<u64>,
     /// Why the site refused a write, until a backup succeeds or a prune deletes something.
     refusal: Option<String>,
+    /// The backups that are still listed, although data was deleted ahead of their removal (docs/protocols.md#full-sites).
+    pub half_deleted: BTreeSet<Epoch>,
 }
 
 impl Record for SiteSpace {
@@ -56,6 +59,16 @@ impl SiteSpace {
         self.refusal.as_deref().or(no_space).map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
     }
 
+    /// Describes the half-deleted backups.
+    pub fn damage(&self, site: &str) -> Option<String> {
+        let first = self.half_deleted.first()?;
+        let backups = Vec::from_iter(self.half_deleted.iter().map(Epoch::to_string)).join(", ");
+        Some(format!(
+            "an unfinished deletion may have removed data of backups that are still listed ({backups}): delete each, as with \
+             `holdfast backup delete {first} --site {site}`"
+        ))
+    }
+
     /// Notes that the site has refused a write, if that is what `error` says.
     pub async fn note_refusal(context: &BackupContext, site: SiteId, error: Option<&SiteError>) {
         if let Some(SiteError::Full { reason, .. }) = error {
@@ -69,7 +82,7 @@ impl SiteSpace {
     }
 
     /// A failure costs only the accuracy of an alert, so it must not stop the caller.
-    async fn update(context: &BackupContext, site: SiteId, change: impl Fn(&mut Self) + Send + Sync) {
+    pub async fn update(context: &BackupContext, site: SiteId, change: impl Fn(&mut Self) + Send + Sync) {
         if let Err(error) = Box::pin(context.state.update(&site.to_string(), By::NODE, change)).await {
             tracing::warn!(%site, %error, "cannot record the state of the site's space");
         }

@@ -38,5 +38,12 @@ async fn backup_saves_sites_policies_and_quotas() {
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },
     ]);
     assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(4), &quotas, &json!(0)));
+
+    // Any node can write a configuration.
+    let mut forged = kept;
+    let records = ["job", "unknown", "billing month"].map(|kind| json!({ "kind": kind, "name": "1", "value": {} }));
+    forged["records"] = json!(records);
+    let read: backup::Configuration = serde_json::from_str(&forged.to_string()).unwrap();
+    assert_eq!(Vec::from_iter(read.records.iter().map(|record| &record.kind)), ["billing month"]);
     cluster.stop().await;
 }

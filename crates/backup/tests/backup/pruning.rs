@@ -187,6 +187,40 @@ async fn prune_makes_room_for_a_prepared_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn interrupted_deletion_from_a_full_site_is_reported_until_it_is_repeated() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let file = cluster.file(data, "file", b"").await;
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    cluster.start_all(backup::Options { retries_max: 1, ..small() });
+    let maintainer = cluster.maintainer(cluster.nodes[1]);
+    let (old, _) = rewrite(&mut cluster, file, &policy, data).await;
+    cluster.succeed(&old).await;
+    let (new, tree) = rewrite(&mut cluster, file, &policy, data).await;
+    let new = cluster.succeed(&new).await;
+    cluster.wait_until_idle().await;
+    // The site fails once the deletion has made room.
+    let outage = Arc::new(Gate::closed(""));
+    cluster.decorate_site(|inner| Arc::new(Gate::full("")).wrap(outage.wrap(inner)));
+    let damage = || {
+        let alerts = backup::alerts(&cluster.view(), cluster.view().state_time()).unwrap();
+        alerts.into_iter().find(|alert| alert.code == "site_damaged").map(|alert| alert.summary)
+    };
+
+    maintainer.edit(old.site, old.epoch, backup::Edit::Delete).await.unwrap_err();
+    assert!(stored_bytes(&cluster).await < 300_000);
+    assert_eq!(cluster.repository().await.backups().len(), 2);
+    let command = format!("holdfast backup delete {} --site offsite", old.epoch);
+    assert!(damage().is_some_and(|summary| summary.contains(&command)), "{:?}", damage());
+
+    outage.open();
+    maintainer.edit(old.site, old.epoch, backup::Edit::Delete).await.unwrap();
+    assert_eq!(damage(), None);
+    assert_restores(&cluster, &new, &tree).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn automatic_prune_waits_for_a_failed_backup_to_be_resumed() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");

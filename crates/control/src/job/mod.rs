@@ -57,6 +57,11 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns what the job works on, by its user-visible name.
     fn subject(&self) -> String;
 
+    /// Returns whether the job's failure concerns only whoever started it, and so raises no alert.
+    fn is_dry_run(&self) -> bool {
+        false
+    }
+
     /// Returns whether a job that has run to its end had to leave something out.
     fn is_partial(_report: &Self::Report) -> bool {
         false
@@ -169,7 +174,7 @@ impl Jobs {
             stage: Stage::Queued,
             started: self.now(),
             ended: None,
-            is_dismissed: false,
+            is_dismissed: kind.is_dry_run(),
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Job {
     pub stage: Stage,
     pub started: Timestamp,
     pub ended: Option<Timestamp>,
-    /// Whether an administrator has accepted its failure.
+    /// Whether an administrator has accepted its failure. That of a dry run is accepted in advance.
     pub is_dismissed: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SavedRecord};
+use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
 use types::{Condition, Export, Record, RecordUpdate, RecordWrite, User};
@@ -12,6 +12,7 @@ use crate::ImportError;
 
 /// Records written concurrently.
 const RECORDS_PER_BATCH: usize = 64;
+const UNTRUSTED: &str = "a new authority trusts none of the lost cluster's, so create those that you need again";
 
 /// Returns the saved records of a type, with their names.
 pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (&str, R)> {
@@ -30,9 +31,16 @@ impl Configurer<'_> {
             self.check_export(export).await?;
         }
         let notifications = self.distribute_notification_secrets(saved, secrets).await?;
+        // A link is a credential, and one that was made on a node reads as root.
+        let keeps_links = !self.job.scope.has_new_authority();
+        let links = saved.records.iter().filter(|record| record.kind == SHARE_LINK).count();
+        if !keeps_links && links > 0 {
+            self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
+        }
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             User::KIND => false,
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
+            SHARE_LINK | SHARE_FIGURES => keeps_links,
             _ => true,
         };
         // The settings start the meter, which must find the invoices that it continues.
@@ -65,6 +73,7 @@ impl Configurer<'_> {
             let reason = match secrets.get(&secret) {
                 // Its heartbeat would hide a failure of the live cluster.
                 _ if !self.job.scope.adopts() => "a rehearsal sends no alerts",
+                _ if self.job.scope.has_new_authority() => UNTRUSTED,
                 None => "the backup lacks its secret, so create it again",
                 Some(text) => {
                     self.context.host.distribute(secret, text.clone().into_bytes()).await?;

@@ -240,7 +240,8 @@ impl Job {
     }
 
     pub const fn has_open_failure(&self) -> bool {
-        matches!(self.stage, Stage::Failed(_)) && !self.is_dismissed
+        let is_dry_run = matches!(self.scope, Scope::Path { mode: Mode::DryRun, .. });
+        matches!(self.stage, Stage::Failed(_)) && !self.is_dismissed && !is_dry_run
     }
 
     /// Returns the spare LINs of the source with this index.

@@ -88,7 +88,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
-    let notifier = notify::Notifier::new(member.notifications(), member.platform.files.clone(), dir.notified());
+    let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
     let interval = std::time::Duration::from_secs(member.config.alerts.interval_seconds.into());
     runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, interval, &member.platform.metrics));
 }

@@ -39,6 +39,10 @@ impl JobKind for Rollback {
         in_place::subject(&self.restore.path, self.dry_run)
     }
 
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
+
     fn is_partial(report: &RollbackJob) -> bool {
         report.failed > 0
     }

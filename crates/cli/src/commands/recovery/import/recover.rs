@@ -37,7 +37,7 @@ pub struct Recover {
     /// Rehearse: never write to the repository, and leave it with its owner
     #[arg(long)]
     no_adopt: bool,
-    /// After a compromise: reject all certificates of the lost cluster, so that its users need new ones
+    /// After a compromise: reject all certificates of the lost cluster, and leave out its share links and notifications
     #[arg(long)]
     new_authority: bool,
     /// Start the job and return
