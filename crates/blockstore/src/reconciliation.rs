@@ -3,8 +3,8 @@
 //!
 //! When an index or part of a segment is lost, the volume cannot name the missing blocks, and the cluster would keep
 //! counting them as replicas. The node must then compare the volume with the replicated state. A marker in the index
-//! records that this was done. A rebuilt index has no marker, and losing a segment or opening the volume again clears
-//! it. A loss during reconciliation invalidates that run.
+//! records that this was done. A rebuilt index has no marker, and losing a segment clears it. A loss during
+//! reconciliation invalidates that run. Opening the volume again requires a routine run, which does not make it suspect.
 
 use types::BlockId;
 
@@ -61,6 +61,15 @@ impl BlockStore {
     /// The index cannot be updated, or the volume is closed.
     pub async fn begin_reconciliation(&self) -> Result<(), BlockStoreError> {
         self.submit(|reply| Command::Reconcile { event: ReconcileEvent::Started, reply }).await
+    }
+
+    /// Records that a reconciliation has found a missing replica. After a routine start, the volume is then suspect until
+    /// the run ends.
+    ///
+    /// # Errors
+    /// The index cannot be updated, or the volume is closed.
+    pub async fn record_loss_found(&self) -> Result<(), BlockStoreError> {
+        self.submit(|reply| Command::Reconcile { event: ReconcileEvent::LossFound, reply }).await
     }
 
     /// Records that reconciliation completed at Unix time `now_seconds`, unless it was invalidated meanwhile.

@@ -73,6 +73,8 @@ pub struct Usage {
     pub capacity_bytes: u64,
     /// Whether the volume has been reconciled since the last possible loss.
     pub is_reconciled: bool,
+    /// Whether it is unreconciled because of evidence of a loss, and not only because it was opened.
+    pub is_suspect: bool,
 }
 
 impl Usage {
@@ -315,6 +317,7 @@ impl Inner {
         let dead_bytes = used.length.saturating_sub(used.live_bytes + segments * SEGMENT_HEADER_LENGTH);
         self.metrics.dead_bytes.set(i64::try_from(dead_bytes).unwrap_or(i64::MAX));
         self.metrics.quarantined_blocks.set(i64::try_from(used.quarantined).unwrap_or(i64::MAX));
+        let reconciled = self.reader.index.reconciled()?;
         Ok(Usage {
             blocks: used.live_blocks,
             live_bytes: used.live_bytes,
@@ -326,7 +329,8 @@ impl Inner {
             total_bytes: space.total,
             reserve_bytes: self.options.reserve_bytes,
             capacity_bytes: self.options.capacity_bytes.map_or(space.total, |limit| limit.min(space.total)),
-            is_reconciled: self.reader.index.reconciled()? == Reconciled::Yes,
+            is_reconciled: reconciled == Reconciled::Yes,
+            is_suspect: matches!(reconciled, Reconciled::No | Reconciled::Running),
         })
     }
 }

@@ -56,9 +56,16 @@ fn name(status: &v1::NodeStatus) -> &str {
 fn quorum(status: &v1::ClusterStatus, is_current: bool) -> Option<v1::Alert> {
     let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
     let online = voters().filter(|node| node.reachable).count();
+    let rolled_back: Vec<_> = voters().filter(|node| node.rolled_back).map(name).collect();
     let voters = voters().count();
     let summary = if 2 * online <= voters {
         format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1)
+    } else if !is_current && !rolled_back.is_empty() {
+        let summary = format!("No leader: the data directory is an older copy on {}.", rolled_back.join(", "));
+        let remedy = "Start and connect every voter: a rolled-back node votes only when all respond. If there is still no \
+                      leader, put back the newer data directories, or start the node with the newest one with \
+                      `holdfastd --force-new-cluster`: see docs/runbooks.md.";
+        return Some(v1::Alert { remedy: remedy.to_owned(), ..AlertCode::NoQuorum.alert("", summary) });
     } else if status.leader.is_none() {
         "No leader: a majority of the voters must be up and connected.".to_owned()
     } else if !is_current {
@@ -113,10 +120,12 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     if status.backfilling_groups > 0 {
         work.push(format!("is backfilling {}", count(status.backfilling_groups.into(), "placement group")));
     }
-    if !status.unreconciled_volumes.is_empty() {
-        let volumes = status.unreconciled_volumes.join(", ");
-        let summary = format!("Node {node} is checking its volumes for lost replicas: {volumes}.");
+    if !status.suspect_volumes.is_empty() {
+        let volumes = status.suspect_volumes.join(", ");
+        let summary = format!("Node {node} has probably lost replicas, and is checking its volumes: {volumes}.");
         alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
+    } else if !status.unreconciled_volumes.is_empty() {
+        work.push("is checking its volumes after a start".to_owned());
     }
     if !work.is_empty() {
         let summary = format!("Node {node} {}.", work.join(" and "));

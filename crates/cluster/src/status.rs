@@ -49,7 +49,8 @@ pub struct NodeReporter {
 impl LocalStatus for NodeReporter {
     fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
         async move {
-            let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
+            let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
+                self.volumes.status().await;
             let clock = self.clock.report();
             let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             // The certificate was parsed when it was loaded.
@@ -66,6 +67,7 @@ impl LocalStatus for NodeReporter {
                 serves_clients: self.activity.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
+                suspect_volumes: suspect.iter().map(ToString::to_string).collect(),
                 clock: Some(clock),
                 certificate_expiry_time: expiry.map(Into::into),
                 state_samples: self.samples.samples(),

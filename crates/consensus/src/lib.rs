@@ -48,6 +48,7 @@ pub use error::ConsensusError;
 pub use log::BareLog;
 pub use log::LogError;
 pub use member::Handle;
+pub use member::rollback::Rollback;
 pub use member::start::{Context, Stopped, create, start};
 pub use net::{MessageKind, Transport, TransportError};
 pub use options::{Batching, Options, Retention, Timing};

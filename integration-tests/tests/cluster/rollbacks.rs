@@ -23,9 +23,13 @@ fn put(cli: &Cli, name: &str) {
     cli.ok(&format!("fs put {name} /{name}"));
 }
 
-/// Waits until the cluster is healthy, and returns how many files the third node then has.
+fn is_third_node_checking(status: &Value) -> bool {
+    status["nodes"][2]["unreconciled_volumes"].as_array().is_some_and(|volumes| !volumes.is_empty())
+}
+
+/// Waits until the third node has checked its volume and the cluster is healthy, and returns how many files the third node then has.
 fn files_when_healthy(cli: &Cli) -> u64 {
-    let is_healthy = |status: &Value| status["health"] == "healthy";
+    let is_healthy = |status: &Value| status["health"] == "healthy" && !is_third_node_checking(status);
     eventually("a healthy cluster", || cli.run_json("cluster status").rows().iter().any(is_healthy));
     cli.json("node show n3")["block_bytes"].as_u64().unwrap() / FILE_BYTES as u64
 }
@@ -80,6 +84,8 @@ fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
     let listed = cluster.cli(2).run("fs ls /");
     assert_ne!(listed.code, Some(0), "{listed:?}");
     assert!(cluster.node(3).log().contains("the data directory is an older copy"));
+    let status = cluster.cli(2).run("status").text();
+    assert!(status.contains("older copy on n3") && status.contains("every voter"), "{status}");
 
     // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
     let segments = cluster.path("n3/volume/segments");
@@ -93,4 +99,54 @@ fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
     // It votes again.
     cluster.node(1).kill().unwrap();
     eventually("a leader", || cluster.cli(3).try_ok("fs stat /acknowledged").is_ok());
+}
+
+#[test]
+fn check_after_an_ordinary_start_is_no_error_and_holds_up_no_restart() {
+    let mut cluster = Cluster::formed(3).unwrap();
+    let cli = cluster.cli(1);
+    put(&cli, "early");
+    eventually("the replica", || files_when_healthy(&cli) == 1);
+    (1..=3).for_each(|node| _ = cluster.node(node).terminate(DEADLINE).unwrap());
+
+    // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
+    cluster.node(3).start().unwrap();
+    let third = cluster.cli(3);
+    eventually("an open volume", || third.run_json("cluster status").rows().iter().any(is_third_node_checking));
+    fs::rename(cluster.path("n3/volume/segments"), cluster.path("segments")).unwrap();
+    [1, 2].into_iter().for_each(|node| cluster.node(node).start().unwrap());
+    eventually("a status without errors", || cli.run("status").code == Some(0));
+    assert!(is_third_node_checking(&cli.json("cluster status")));
+    cli.ok("node maintenance n2");
+}
+
+#[test]
+fn copies_of_different_ages_elect_the_newest() {
+    let mut cluster = Cluster::formed(3).unwrap();
+    let cli = cluster.cli(1);
+    let marks = cluster.path("n1/data/raft/marks");
+    for node in [3, 2] {
+        let are_voters = |status: &Value| (0..3).all(|index| status["nodes"][index]["role"] == "voter");
+        eventually("three voters", || cluster.cli(node).run_json("cluster status").rows().iter().any(are_voters));
+        cluster.node(node).terminate(DEADLINE).unwrap();
+        copy(&cluster, &format!("n{node}/data"), &format!("old-{node}"));
+        cli.ok(&format!("fs mkdir /without-{node}"));
+        let known = fs::read(&marks).ok();
+        cluster.node(node).start().unwrap();
+        eventually("an announcement", || fs::read(&marks).ok() != known);
+    }
+    cli.ok("fs mkdir /newest");
+    cli.ok("fs stat /newest");
+    [3, 2, 1].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+
+    // Each learns of its rollback from the first node, before it could vote for the other.
+    cluster.node(1).start().unwrap();
+    copy(&cluster, "old-2", "n2/data");
+    copy(&cluster, "old-3", "n3/data");
+    for node in [2, 3] {
+        cluster.node(node).start().unwrap();
+        eventually("the detection", || cluster.node(node).log().contains("the data directory is an older copy"));
+    }
+    eventually("a leader", || cluster.cli(3).try_ok("fs stat /newest").is_ok());
+    files_when_healthy(&cli);
 }

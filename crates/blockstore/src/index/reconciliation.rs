@@ -8,6 +8,8 @@ pub(crate) enum ReconcileEvent {
     /// Blocks may have been lost.
     Required,
     Started,
+    /// The running reconciliation has found that a replica is missing.
+    LossFound,
     /// Completed at this Unix time.
     Completed {
         seconds: i64,
@@ -18,11 +20,14 @@ impl Index {
     /// Durably records `event`. Completion is ignored if blocks may have been lost since the run started.
     pub(crate) fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
         let mut changes = self.changes();
-        match event {
-            ReconcileEvent::Started => changes.reconcile(Reconciled::Running),
-            _ if self.reconciled()? == Reconciled::No => return Ok(()),
-            ReconcileEvent::Required => changes.reconcile(Reconciled::No),
-            ReconcileEvent::Completed { seconds } => {
+        match (event, self.reconciled()?) {
+            (ReconcileEvent::Started, Reconciled::No | Reconciled::Yes)
+            | (ReconcileEvent::LossFound, Reconciled::Routine) => {
+                changes.reconcile(Reconciled::Running);
+            }
+            (ReconcileEvent::Started | ReconcileEvent::LossFound, _) | (_, Reconciled::No) => return Ok(()),
+            (ReconcileEvent::Required, _) => changes.reconcile(Reconciled::No),
+            (ReconcileEvent::Completed { seconds }, _) => {
                 changes.reconcile(Reconciled::Yes);
                 changes.set_reconciled_seconds(seconds);
             }

@@ -53,6 +53,8 @@ pub(crate) enum Reconciled {
     Running,
     /// Complete, with no loss since.
     Yes,
+    /// Due or in progress only because the volume was opened. There is no evidence of a loss.
+    Routine,
 }
 
 /// A position in a volume's log.
@@ -194,6 +196,7 @@ impl Reconciled {
             Self::No => return None,
             Self::Running => 1,
             Self::Yes => 2,
+            Self::Routine => 3,
         };
         Some(vec![VERSION, byte])
     }
@@ -203,6 +206,7 @@ impl Reconciled {
         let reconciled = match fields.u8()? {
             1 => Self::Running,
             2 => Self::Yes,
+            3 => Self::Routine,
             _ => return None,
         };
         fields.0.is_empty().then_some(reconciled)

@@ -112,7 +112,10 @@ fn recover_index(
     let (index, begin) = validate_index(index, files, segments, &retired)?;
     if !numbers.is_empty() {
         let mut changes = index.changes();
-        changes.reconcile(Reconciled::No);
+        changes.reconcile(match index.reconciled()? {
+            Reconciled::Yes | Reconciled::Routine => Reconciled::Routine,
+            Reconciled::No | Reconciled::Running => Reconciled::No,
+        });
         changes.commit()?;
     }
     let begin = begin.map(|covered| detect_lost_tail(&index, segments, &mut numbers, covered)).transpose()?;

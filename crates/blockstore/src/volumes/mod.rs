@@ -68,6 +68,8 @@ pub struct VolumesStatus {
     pub damaged_blocks: u64,
     /// Volumes that may have lost blocks and are waiting for reconciliation.
     pub unreconciled: Vec<VolumeId>,
+    /// Those of `unreconciled` with evidence of a loss.
+    pub suspect: Vec<VolumeId>,
     /// Volumes that need attention.
     pub failed: Vec<FailedVolume>,
 }
@@ -336,6 +338,7 @@ impl Volumes {
                     status.capacity.add(&usage);
                     status.damaged_blocks += usage.quarantined_blocks;
                     status.unreconciled.extend((!usage.is_reconciled).then_some(volume.id));
+                    status.suspect.extend(usage.is_suspect.then_some(volume.id));
                     volume.check_writable().and_then(|()| volume.check_responsive()).err()
                 }
                 Err(error) => Some(error),

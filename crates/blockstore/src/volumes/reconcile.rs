@@ -34,6 +34,12 @@ impl Volumes {
         self.with_timeout(WRITE_TIMEOUT, found, found.store()?.begin_reconciliation()).await
     }
 
+    /// Records that the running reconciliation has found a missing replica.
+    pub async fn record_loss_found(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.record_loss_found()).await
+    }
+
     /// Records the end of a reconciliation at Unix time `now_seconds`, unless data was lost since it started.
     pub async fn end_reconciliation(&self, volume: VolumeId, now_seconds: i64) -> Result<(), VolumeError> {
         let found = &self.volume(volume)?;

@@ -313,6 +313,7 @@ async fn lost_index_is_rebuilt() {
     let status = fixture.volumes.status().await;
     assert_eq!(status.failed, []);
     assert!(status.unreconciled.contains(&fixture.first));
+    assert_eq!(status.suspect, [fixture.first]);
     assert_eq!(fixture.volumes.absent_from(fixture.first, [1, 2].map(id).to_vec()).await.unwrap(), [id(2)]);
     fixture.close().await;
 }

@@ -82,6 +82,30 @@ async fn cleanly_closed_volume_requires_reconciliation() {
 }
 
 #[tokio::test]
+async fn reopened_volume_is_suspect_only_from_a_loss_until_it_is_reconciled() {
+    let is_suspect = async |store: &BlockStore| store.usage().await.unwrap().is_suspect;
+    let dir = Dir::new();
+    let mut store = dir.open().await;
+    put(&store, 1).await;
+    for _ in 0..2 {
+        close(store).await;
+        store = dir.open().await;
+        store.begin_reconciliation().await.unwrap();
+        assert!(!is_suspect(&store).await);
+    }
+    store.record_loss_found().await.unwrap();
+    assert!(is_suspect(&store).await);
+    close(store).await;
+
+    let store = dir.open().await;
+    store.begin_reconciliation().await.unwrap();
+    store.record_loss_found().await.unwrap();
+    assert!(is_suspect(&store).await);
+    store.end_reconciliation(7).await.unwrap();
+    assert!(!is_suspect(&store).await && store.is_reconciled().await.unwrap());
+}
+
+#[tokio::test]
 async fn reconciliation_time_survives_reopen() {
     let dir = Dir::new();
     let store = dir.open().await;

@@ -72,7 +72,8 @@ impl Survey {
     pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus, ClusterError> {
         let node = node.cloned().map(Into::into);
         let role = self.role(self.state.node).into();
-        Ok(v1::NodeStatus { node, role, reachable: true, ..self.local.status().await? })
+        let rolled_back = self.state.consensus.rollback() == Some(consensus::Rollback::CatchingUp);
+        Ok(v1::NodeStatus { node, role, rolled_back, reachable: true, ..self.local.status().await? })
     }
 
     async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus, ClusterError> {

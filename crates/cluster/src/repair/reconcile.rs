@@ -1,9 +1,10 @@
 //! Queues repair for expected replicas that are absent from a volume. One task runs per volume.
 //!
 //! A volume that lost its index or part of a segment, or is an older copy of itself, cannot name the blocks it lost. It
-//! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every replica that the replicated state expects
-//! on the volume and reports the absent ones for [repair](super::repairer). Until it finishes, `cluster status` shows the
-//! volume and garbage collection on other nodes does not rely on its replicas.
+//! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every replica that the
+//! replicated state expects on the volume and reports the absent ones for [repair](super::repairer). Until it finishes,
+//! garbage collection on other nodes does not rely on the volume's replicas. The cluster is degraded meanwhile only if
+//! there is evidence of a loss.
 //!
 //! Reconciliation also runs daily, because a disk can lose files silently and a block can be lost between its write and
 //! its publication. The volume stores the time of the last pass, so frequent restarts do not postpone it. After a crash
@@ -37,6 +38,8 @@ pub struct Reconciler {
     losses: LossReporter,
     volume: VolumeId,
     pass: Option<Pass>,
+    /// Whether the volume has been marked as suspect because the node was rolled back.
+    has_recorded_rollback: bool,
 }
 
 /// The progress of a running pass.
@@ -49,7 +52,7 @@ struct Pass {
 impl Reconciler {
     /// Creates the task for `volume`.
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
-        Self { state, volumes, losses, volume, pass: None }
+        Self { state, volumes, losses, volume, pass: None, has_recorded_rollback: false }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
@@ -73,6 +76,11 @@ impl Task for Reconciler {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if !self.has_recorded_rollback && self.state.consensus.rollback().is_some() {
+            self.volumes.require_reconciliation(self.volume).await?;
+            self.has_recorded_rollback = true;
+            self.pass = None;
+        }
         let pass = match self.pass {
             None => self.start_pass_if_due(clock.wall().seconds).await?,
             running => running,
@@ -83,6 +91,9 @@ impl Task for Reconciler {
         let read = move |view: View| view.next_expected_replicas(node, volume, pass.after, PAGE);
         let (expected, next) = self.state.read_local(read).await?;
         let blocks = self.volumes.absent_from(volume, expected).await?;
+        if pass.absent == 0 && !blocks.is_empty() {
+            self.volumes.record_loss_found(volume).await?;
+        }
         let absent = pass.absent + blocks.len();
         if self.losses.report(volume, blocks).await? == Report::Deferred {
             self.pass = Some(pass);

@@ -23,6 +23,7 @@ pub(crate) trait DynMember: Send + Sync {
     fn store(&self) -> &StateStore;
     fn status(&self) -> Status;
     fn is_leader(&self) -> bool;
+    fn rollback(&self) -> Option<crate::Rollback>;
     fn propose(&self, requests: Vec<Request>) -> Pending<'_, Vec<RequestResult>>;
     /// Waits until this node has applied the read index of the next round of `reads`.
     fn wait_readable<'a>(&'a self, reads: &'a ReadBatcher) -> Pending<'a, ()>;
@@ -42,6 +43,10 @@ impl DynMember for LocalMember {
 
     fn status(&self) -> Status {
         self.status()
+    }
+
+    fn rollback(&self) -> Option<crate::Rollback> {
+        *self.rollback.lock()
     }
 
     fn is_leader(&self) -> bool {

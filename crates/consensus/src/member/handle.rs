@@ -160,6 +160,11 @@ impl Handle {
         self.member.status()
     }
 
+    /// Returns `None` unless this member has found, since it started, that its directory is an older copy.
+    pub fn rollback(&self) -> Option<crate::Rollback> {
+        self.member.rollback()
+    }
+
     /// Returns whether this node believes it is the leader.
     pub fn is_leader(&self) -> bool {
         self.member.is_leader()

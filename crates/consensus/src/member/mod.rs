@@ -63,6 +63,7 @@ pub(crate) struct LocalMember {
     pub votes_from: Instant,
     pub election_gate: rollback::ElectionGate,
     pub marks: Arc<rollback::Marks>,
+    pub rollback: parking_lot::Mutex<Option<rollback::Rollback>>,
     /// The index after the last applied entry.
     pub applied_end: watch::Receiver<u64>,
     /// Signalled when a follower requests a read index, to send pending commit notifications.

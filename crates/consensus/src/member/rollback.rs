@@ -5,6 +5,9 @@
 //! store it. A log never ends before a committed entry again, so a member that finds a later mark has been rolled back.
 //!
 //! A starting member neither votes nor campaigns until another has answered, which any election needs anyway.
+//!
+//! A rolled-back member does vote for a candidate that has the newest log of all voters, or a group in which most were
+//! rolled back would never have a leader. Reaching the mark is not enough: the member acknowledged later entries too.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use runtime::{Files, OnError, blocking};
 use types::{NodeId, encoding};
@@ -20,13 +24,24 @@ use types::{NodeId, encoding};
 use super::LocalMember;
 use super::route::ReadMode;
 use crate::log::LogStore;
-use crate::net::message::{Message, Response, decode_response, encode_message};
+use crate::net::message::{MarkResponse, Message, Response, decode_response, encode_message};
+use crate::raft::VoteRequest;
+use crate::raft::position::Position;
 use crate::{ConsensusError, LogError, MessageKind};
 
 /// How often a member announces its mark. A copy that is younger may go unnoticed.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Far more than the voters of a group. Beyond it, the lowest mark is forgotten.
 const MARKS_MAX: usize = 256;
+
+/// The progress of a member that has found its directory to be an older copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollback {
+    /// It may still lack entries that it had acknowledged.
+    CatchingUp,
+    /// It has caught up with a leader.
+    CaughtUp,
+}
 
 /// Whether this member may take part in elections. Clones share the value.
 #[derive(Clone, Default)]
@@ -86,6 +101,12 @@ fn decode(bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
     (crc32fast::hash(body) == u32::from_le_bytes(*crc)).then(|| encoding::decode(body).ok())?
 }
 
+/// Returns whether a log that ends at `candidate` has every committed entry that `voter` has or knows of. A voter that
+/// names other `voters` rules it out, since those have not been asked.
+fn is_covered(voter: &MarkResponse, candidate: Option<Position>, voters: &[u64]) -> bool {
+    voter.voters == voters && candidate >= voter.last_log && candidate.is_some_and(|last| last.index >= voter.mark)
+}
+
 impl LocalMember {
     /// Starts the task that opens the election gate and then announces marks. `log_end` is the last index at startup.
     pub(super) fn watch_for_rollback(self: &Arc<Self>, log: LogStore, log_end: u64) {
@@ -100,6 +121,24 @@ impl LocalMember {
         });
     }
 
+    /// Returns whether the election gate allows a vote for this candidate.
+    pub(super) async fn may_vote_for(&self, request: &VoteRequest) -> bool {
+        if self.election_gate.is_open() {
+            return true;
+        }
+        if self.rollback.lock().is_none() {
+            return false;
+        }
+        let voters = self.voter_ids();
+        let candidate = request.last_log_id.map(Position::from);
+        let responses = self.exchange_marks(0).await;
+        responses.iter().all(|response| response.as_ref().is_some_and(|voter| is_covered(voter, candidate, &voters)))
+    }
+
+    fn voter_ids(&self) -> Vec<u64> {
+        self.status().voters().map(NodeId::get).collect()
+    }
+
     /// Stores a member's mark, and returns the one that was known.
     pub(super) async fn handle_mark(&self, node: u64, mark: u64) -> Result<Response, ConsensusError> {
         let known = self.marks.of(node);
@@ -107,7 +146,10 @@ impl LocalMember {
             let marks = Arc::clone(&self.marks);
             blocking(move || marks.raise(node, mark)).await?;
         }
-        Ok(Response::Mark(known))
+        // Both are empty until the core has started, and the voters are published last.
+        let voters = self.voter_ids();
+        let last_log = self.raft.data_metrics().borrow_watched().last_log.map(Position::from);
+        Ok(Response::Mark(MarkResponse { mark: known, last_log, voters }))
     }
 
     /// Asks the other voters for this member's mark until it has caught up with a leader.
@@ -119,12 +161,13 @@ impl LocalMember {
         let find_later_mark = async {
             loop {
                 let marks = self.exchange_marks(0).await;
-                if let Some(mark) = marks.iter().flatten().find(|mark| **mark > log_end) {
+                if let Some(mark) = marks.iter().flatten().map(|voter| voter.mark).find(|mark| *mark > log_end) {
                     self.election_gate.set(false);
+                    *self.rollback.lock() = Some(Rollback::CatchingUp);
                     tracing::error!(
                         log_end,
                         mark,
-                        "the data directory is an older copy; this node does not vote until it has caught up with a leader"
+                        "the data directory is an older copy; until it has caught up, this node votes only if all voters respond"
                     );
                     return;
                 }
@@ -148,6 +191,9 @@ impl LocalMember {
             } => {}
         }
         self.election_gate.set(true);
+        if let Some(rollback) = self.rollback.lock().as_mut() {
+            *rollback = Rollback::CaughtUp;
+        }
     }
 
     /// Waits until this member has everything that the group has committed.
@@ -176,8 +222,8 @@ impl LocalMember {
         }
     }
 
-    /// Sends a mark to each other voter, and returns the marks that they knew.
-    async fn exchange_marks(&self, mark: u64) -> Vec<Option<u64>> {
+    /// Sends a mark to each other voter, and returns their responses.
+    async fn exchange_marks(&self, mark: u64) -> Vec<Option<MarkResponse>> {
         let node = self.options.node;
         let send = async |to: NodeId, address: &str| {
             let message = encode_message(to, &Message::Mark { node: node.get(), mark });
@@ -189,5 +235,20 @@ impl LocalMember {
         let members = self.status().members;
         let others = members.iter().filter(|member| member.node != node && member.vote == crate::Vote::Voter);
         join_all(others.map(|member| send(member.node, &member.address))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidate_must_reach_the_log_and_the_mark_under_the_same_voters() {
+        let at = |term, index| Some(Position { term, leader: 1, index });
+        let voter = MarkResponse { mark: 10, last_log: at(2, 8), voters: vec![1, 2, 3] };
+        assert!(is_covered(&voter, at(2, 10), &[1, 2, 3]));
+        assert!(!is_covered(&voter, at(2, 9), &[1, 2, 3]), "it ends before the mark");
+        assert!(!is_covered(&voter, at(1, 20), &[1, 2, 3]), "it is longer, but older");
+        assert!(!is_covered(&voter, at(2, 10), &[1, 2, 4]), "the third voter has not been asked");
     }
 }

@@ -28,7 +28,7 @@ impl LocalMember {
             Message::Append(request) => {
                 Response::Append(self.raft.append_entries(request).await.map_err(core_stopped)?)
             }
-            Message::Vote(request) | Message::PreVote(request) if self.must_withhold_vote(&request) => {
+            Message::Vote(request) | Message::PreVote(request) if self.must_withhold_vote(&request).await => {
                 Response::Vote(VoteResponse::new(self.raft.metrics().borrow_watched().vote, None, false))
             }
             Message::Vote(request) => Response::Vote(self.raft.vote(request).await.map_err(core_stopped)?),
@@ -106,9 +106,9 @@ impl LocalMember {
     }
 
     /// Returns whether a leader's lease may still rely on this node from before its restart (see [`crate::read`]). A
-    /// leadership transfer gives up that lease. A node that may have been rolled back withholds its vote too.
-    fn must_withhold_vote(&self, request: &VoteRequest) -> bool {
-        !self.election_gate.is_open() || (!request.leadership_transfer && self.clock.now() < self.votes_from)
+    /// leadership transfer gives up that lease. A node that may have been rolled back usually withholds its vote too.
+    async fn must_withhold_vote(&self, request: &VoteRequest) -> bool {
+        (!request.leadership_transfer && self.clock.now() < self.votes_from) || !self.may_vote_for(request).await
     }
 
     async fn forwarded(&self, request: &LeaderRequest) -> Result<Result<LeaderResponse, Rejection>, ConsensusError> {

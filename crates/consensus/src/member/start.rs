@@ -163,6 +163,7 @@ pub(crate) async fn start_with_flush(
     let member = Arc::new(LocalMember {
         election_gate,
         marks,
+        rollback: parking_lot::Mutex::default(),
         votes_from: clock.now() + timing.election_min,
         options,
         clock,

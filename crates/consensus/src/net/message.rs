@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, encoding};
 
 use crate::ConsensusError;
+use crate::raft::position::Position;
 use crate::raft::{
     AppendRequest, AppendResponse, Change, Rejection, Reply, TransferRequest, TransferResponse, Vote, VoteRequest,
     VoteResponse,
@@ -94,8 +95,18 @@ pub(crate) enum Response {
     Changed(Result<(), Rejection>),
     /// One reply per [`Part`].
     ProposedAll(Vec<Reply>),
-    /// The highest mark that the sender had announced before.
-    Mark(u64),
+    Mark(MarkResponse),
+}
+
+/// What a member needs to know from another if it may have been rolled back.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MarkResponse {
+    /// The highest mark that the sender of [`Message::Mark`] had announced before.
+    pub mark: u64,
+    /// The end of the responder's log.
+    pub last_log: Option<Position>,
+    /// The voters according to the responder, ordered by id.
+    pub voters: Vec<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
