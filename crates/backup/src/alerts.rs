@@ -91,10 +91,6 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
 /// Reports the files outside the paths of all policies. Those that a policy excludes were left out on purpose.
 fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
     let roots: Vec<_> = view.policies()?.into_iter().flat_map(|policy| policy.spec.definition.paths).collect();
-    if roots.is_empty() {
-        let summary = format!("No backup policies: {} bytes are in no policy.", view.usage().bytes);
-        return Ok(Some(AlertCode::NoPolicy.alert("", summary)));
-    }
     let is_root = |path: &str| roots.iter().any(|root| root.trim_end_matches('/') == path);
     let mut pending = VecDeque::from_iter((!is_root("")).then(|| (Lin::ROOT, String::new())));
     let mut budget = ENTRIES_MAX;
@@ -123,12 +119,25 @@ fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
     }
     let bound = if budget == 0 { "at least " } else { "" };
     let summary = match (example, pending.back()) {
+        (None, None) => return Ok(None),
+        _ if roots.is_empty() => format!("No backup policies: {} in no policy.", rounded_bytes(view.usage().bytes)),
         (Some(example), _) => {
-            format!("Files in no policy: {bound}{files}, with {bound}{bytes} bytes, such as {example}.")
+            format!("Files in no policy: {bound}{files}, with {bound}{}, such as {example}.", rounded_bytes(bytes))
         }
         // The directories that were not read may contain files.
         (None, Some((_, example))) => format!("Directories in no policy: at least {directories}, such as {example}."),
-        (None, None) => return Ok(None),
     };
     Ok(Some(AlertCode::NoPolicy.alert("", summary)))
+}
+
+/// Formats a byte count with a binary unit: `1.50 GiB`.
+fn rounded_bytes(count: u64) -> String {
+    let units = [(50, "PiB"), (40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|&(shift, _): &(u32, &str)| count >> shift > 0) {
+        Some((shift, unit)) => {
+            let hundredths = (u128::from(count) * 100) >> shift;
+            format!("{}.{:02} {unit}", hundredths / 100, hundredths % 100)
+        }
+        None => format!("{count} B"),
+    }
 }

@@ -19,6 +19,9 @@ pub enum CliError {
     /// A request to the cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// None of the selected endpoints accepts a connection.
+    #[error("{source}; {advice}")]
+    Unreachable { source: Box<ClientError>, advice: &'static str },
     /// An error prefixed with the path or resource that it concerns.
     #[error("{path}: {}", without_action(source))]
     At { path: String, source: Box<CliError> },
@@ -175,6 +178,7 @@ impl CliError {
     fn classify(&self) -> (Exit, &str) {
         match self {
             Self::Client(error) => (error.kind().into(), error.code()),
+            Self::Unreachable { source, .. } => (source.kind().into(), source.code()),
             Self::At { source, .. } => source.classify(),
             Self::File(error) => (exit_of(error.io_kind()), "file"),
             Self::Local { source, .. } => (exit_of(source.kind()), "file"),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::{Client, Options, Session};
+use client::{Client, ClientError, Options, Session};
 use runtime::Tasks;
 use rustix::process::{getegid, geteuid, getgroups};
 use types::Credentials;
-use wire::Requester;
+use wire::{ConnectError, Endpoint, Requester};
 
 use crate::config::ClusterOptions;
 use crate::error::CliError;
@@ -72,7 +72,18 @@ impl Invocation {
 
     /// Like [`Self::connect`], with other endpoints or timeouts.
     pub async fn connect_with(&self, options: Options) -> Result<Client, CliError> {
-        let client = Client::connect(options).await?;
+        let advice = if matches!(options.endpoints.first(), Some(Endpoint::Unix(_))) {
+            "check that holdfastd is running, and that you may use its socket"
+        } else {
+            "no node of the context answers: start one, add the address of a running node to `endpoints` in the \
+             configuration file, or use --socket on a node"
+        };
+        let client = Client::connect(options).await.map_err(|source| match source {
+            ClientError::Connect { source: ConnectError::Unreachable { .. } } => {
+                CliError::Unreachable { source: Box::new(source), advice }
+            }
+            source => source.into(),
+        })?;
         if let Some(requester) = &self.requester {
             client.attach(requester.clone()).await?;
         }

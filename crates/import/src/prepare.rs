@@ -31,6 +31,13 @@ pub async fn run(
     job.sources = choose_sources(&repository, job.scope.until())?;
     read_configuration(&repository, &job.sources).await?;
     if job.scope.adopts() {
+        // A kit that was exported before the checksum was chosen lacks it, and so does a plain URL.
+        let latest = read_configuration(&repository, &choose_sources(&repository, None)?).await?;
+        let saved = latest.sites.into_iter().find(|saved| saved.repository == job.site.repository);
+        if let Some(checksum) = saved.and_then(|saved| saved.settings.checksum) {
+            inherit_checksum(&mut job.site, Some(checksum));
+            repository = grant.open(job, &context.clock).await?;
+        }
         let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
         let adopted = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await;
         job.site.generation = adopted.map_err(adoption_error)?;
@@ -66,6 +73,24 @@ pub async fn run(
     let before = context.reserve_lins(job, configuration.revision.0.saturating_add(spare)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
     Ok(())
+}
+
+/// Gives an S3 site that has no upload checksum of its own an earlier one.
+pub fn inherit_checksum(site: &mut types::Site, earlier: Option<String>) {
+    let provider = site.url.parse().ok().as_ref().and_then(site::Location::provider);
+    if site.settings.checksum.is_none() && provider == Some(site::Provider::S3) {
+        site.settings.checksum = earlier;
+    }
+}
+
+/// Ends the job if the site rejects a request of the adoption as invalid, which it would do again.
+pub fn end_if_misconfigured(error: ImportError) -> ImportError {
+    match error {
+        ImportError::Repository(RepoError::Site(error)) if error.kind() == ErrorKind::InvalidRequest => {
+            ImportError::rejected(ErrorKind::InvalidRequest, format!("cannot adopt the repository: {error}"))
+        }
+        error => error,
+    }
 }
 
 /// Ends the job if its credentials cannot write. The cluster is still empty, so another job can follow.

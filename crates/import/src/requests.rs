@@ -61,7 +61,9 @@ impl ImportContext {
             }
             Some(equal) => {
                 let relocate = |equal: &mut Job| {
+                    let checksum = equal.site.settings.checksum.take();
                     (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
+                    prepare::inherit_checksum(&mut equal.site, checksum);
                 };
                 self.update(equal.id, relocate).await?.0
             }

@@ -180,9 +180,13 @@ impl Runner {
         let grant = self.grant().await?;
         let repository = grant.open(job, &context.clock).await?;
         match job.stage {
-            Stage::Prepare => Box::pin(prepare::run(context, &self.scratch, job, &grant, repository)).await,
+            Stage::Prepare => Box::pin(prepare::run(context, &self.scratch, job, &grant, repository))
+                .await
+                .map_err(prepare::end_if_misconfigured),
             Stage::Adopt => {
-                prepare::upload_adoption(job, &repository).await?;
+                prepare::upload_adoption(job, &repository)
+                    .await
+                    .map_err(|error| prepare::end_if_misconfigured(error.into()))?;
                 Box::pin(configure::attach_early(context, job, &grant)).await
             }
             Stage::Compare => {

@@ -96,11 +96,16 @@ pub fn read_certificates(path: &Path) -> Result<Vec<String>, SiteError> {
     Ok(certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect())
 }
 
-/// The URL in a recovery kit: the site's, with what a reader needs as a query, such as
+/// The URL in a recovery kit: the site's, with what its requests need as a query, such as
 /// `s3://bucket/prefix?endpoint=https://host&region=eu`. Valid settings need no escaping. The proxy is left out,
 /// because it belongs to the cluster's network.
 pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
-    let named = [("endpoint", &settings.endpoint), ("region", &settings.region), ("account", &settings.account)];
+    let named = [
+        ("endpoint", &settings.endpoint),
+        ("region", &settings.region),
+        ("account", &settings.account),
+        ("checksum", &settings.checksum),
+    ];
     let named = named.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
     let query: Vec<_> = named.chain(settings.ca_certificates.iter().map(|ca| format!("ca={ca}"))).collect();
     if query.is_empty() { url.to_owned() } else { format!("{url}?{}", query.join("&")) }
@@ -115,8 +120,13 @@ pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings), SiteError> {
             Some(("endpoint", value)) => settings.endpoint = Some(value.to_owned()),
             Some(("region", value)) => settings.region = Some(value.to_owned()),
             Some(("account", value)) => settings.account = Some(value.to_owned()),
+            Some(("checksum", value)) => settings.checksum = Some(value.to_owned()),
             Some(("ca", value)) => settings.ca_certificates.push(value.to_owned()),
-            _ => return Err(SiteError::config("a repository URL takes only endpoint, region, account and ca")),
+            _ => {
+                return Err(SiteError::config(
+                    "a repository URL takes only endpoint, region, account, checksum and ca",
+                ));
+            }
         }
     }
     settings.allow_http = settings.endpoint.as_ref().is_some_and(|url| url.to_lowercase().starts_with("http:"));

@@ -102,6 +102,10 @@ pub(crate) fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
     tls.any(|error| matches!(error, rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)))
 }
 
+/// Why a client refuses a cluster that has replaced its own. The transport passes on only the text.
+pub const CLUSTER_RECOVERED: &str =
+    "the cluster has been recovered from a backup since this client connected: mount it again, or repeat the command";
+
 /// The standard verification, followed by a check of the [`Pin`]. A recovered cluster reuses the IDs of sessions, blocks
 /// and the newest inodes, so a client that has any of them in memory would act on the wrong ones.
 #[derive(Debug)]
@@ -121,9 +125,7 @@ impl ServerCertVerifier for PinningVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verified = self.standard.verify_server_cert(leaf, chain, name, ocsp_response, now)?;
         if chain.last().is_some_and(|last| self.pin.get_or_init(|| last.clone().into_owned()) != last) {
-            let reason = "the cluster has been recovered from a backup since this client connected: mount it again, \
-                          or repeat the command";
-            return Err(rustls::Error::General(reason.to_owned()));
+            return Err(rustls::Error::General(CLUSTER_RECOVERED.to_owned()));
         }
         Ok(verified)
     }

@@ -329,7 +329,7 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
 fn locked_bucket_that_accepts_only_content_md5() {
     let Some(store) = ObjectStore::minio() else { return };
     store.mc("mb --with-lock store/locked");
-    let fixture = Fixture::new(1, &store);
+    let mut fixture = Fixture::new(1, &store);
     let proxy = FaultProxy::start(&store.endpoint);
     // MinIO verifies the digest and the signature.
     proxy.set(|request| {
@@ -351,6 +351,19 @@ fn locked_bucket_that_accepts_only_content_md5() {
     assert!(!uploads.is_empty() && uploads.iter().all(|put| put.header("x-amz-storage-class") == "REDUCED_REDUNDANCY"));
     fixture.cli.ok("repo prune cloud --grace 0s");
     fixture.restores("--kit DIR/kit");
+    assert!(fs::read_to_string(fixture.cluster.path("kit")).unwrap().contains("checksum=md5"));
+
+    fixture.cluster.destroy().unwrap();
+    let replacement = Cluster::formed(1).unwrap();
+    let cli = replacement.cli(1).with_variables(&store.variables).in_dir(fixture.cluster.dir());
+    cli.fails("cluster recover --kit DIR/kit --checksum sha256", "try --checksum md5");
+    // Without the kit's setting, the saved configuration supplies it.
+    cli.ok("cluster recover --kit DIR/kit --checksum=");
+    cli.ok("fs put DIR/passphrase /tree/new");
+    proxy.take_requests();
+    cli.ok("backup run daily");
+    let uploads: Vec<_> = proxy.take_requests().into_iter().filter(is_data_upload).collect();
+    assert!(uploads.iter().all(|put| put.header("x-amz-storage-class") == "REDUCED_REDUNDANCY"));
 }
 
 #[test]

@@ -153,7 +153,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "site remove cloud", &["name", "url"]),
     (1, "audit --since 1h", &["action", "error", "node", "principal", "resource", "revision", "time"]),
     (1, "fsck", &["complete", "errors", "inodes", "node", "revision"]),
-    (1, "cluster accept-time 2026-01-02T03:04:05Z", &["state_time"]),
+    (1, "cluster accept-time 2126-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
     (1, "node show n2", &["health", "mode", "name"]),

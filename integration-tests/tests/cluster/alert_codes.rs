@@ -46,8 +46,9 @@ fn problems_of_backups_are_sent() {
     let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
     let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
     let webhook = Webhook::subscribe(&cli, "hook");
+    assert!(!cli.run_json("status").text().contains("no_policy"), "there are no files");
     put(&cli, "slow", MIB);
-    wait_for_info(&cli, "no_policy", "No backup policies: 1048576 bytes");
+    wait_for_info(&cli, "no_policy", "No backup policies: 1.00 MiB");
     ["near", "far"].into_iter().for_each(|site| add_site(&cli, site));
     // Its first run takes hours, and is overdue after half a minute.
     let create = "policy create slow /slow --site far --bandwidth-limit 100 --schedule".split(' ');
@@ -116,7 +117,7 @@ fn search_for_uncovered_files_stops(cli: &Cli) {
     cli.ok("fs put -r DIR/wide /wide");
     wait_for_info(cli, "no_policy", "Directories in no policy: at least");
     cli.ok("fs put DIR/wide/0/file /file");
-    wait_for_info(cli, "no_policy", "Files in no policy: at least 1, with at least 11 bytes");
+    wait_for_info(cli, "no_policy", "Files in no policy: at least 1, with at least 11 B,");
 }
 
 #[test]

@@ -2,10 +2,12 @@
 //! (docs/protocols.md#forced-new-cluster).
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::process::Stdio;
 use std::time::Duration;
 
 use testkit::SmallDisk;
@@ -127,13 +129,20 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     [2, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
     corrupt_replica(&cluster, "damaged");
 
+    context.exits(6, "fs ls /").assert_stderr("`endpoints`").assert_stderr("--socket");
     set_options(&mut cluster, 1, "");
     start(&mut cluster, &[1]);
     survivor.fails("fs ls /", "--force-new-cluster");
+    context.fails("fs ls /", "--force-new-cluster");
     stop(&mut cluster, &[1]);
 
+    let mut waiting =
+        context.command("cluster status --wait").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notices = BufReader::new(waiting.stderr.take().unwrap()).lines();
+    assert!(notices.next().unwrap().unwrap().contains("waiting for a node"));
     set_options(&mut cluster, 1, option);
     start(&mut cluster, &[1]);
+    assert!(waiting.wait().unwrap().success());
     assert_stored(&survivor, "intact");
     survivor.exits(7, "fs cat /damaged");
     put(&survivor, "alone");
@@ -251,7 +260,7 @@ fn full_site_is_reported_and_pruned_without_any_free_space() {
     assert!(webhook.wait_for("firing", "site_nearly_full cloud")["summary"].as_str().unwrap().contains("91% full"));
 
     store("e");
-    cli.fails("backup run daily", "is full");
+    assert!(!cli.fails("backup run daily", "is full").stderr.contains("check the mount"));
     webhook.wait_for("firing", "site_full cloud");
     disk.fill_until_free(0);
     shell(&context, &look);
@@ -351,6 +360,8 @@ fn wrong_clock_expires_nothing_and_cluster_time_is_set_back() {
     set_clocks(0);
     webhook.wait_for("firing", "cluster_time_ahead");
     cli.exits(1, "status").assert_stderr("cluster_time_ahead");
+
+    cli.fails(&format!("cluster accept-time {}", time(0)), "--rewind");
 
     put(&cli, "last");
     run(&rewind);

@@ -89,7 +89,7 @@ fn sync_copies_only_what_changed() {
     let [chmod, _] = identity(&cluster, "/tree/t/chmod");
     revisions(&cluster, "dry", || {
         let plan = cli.ok("fs sync --delete --dry-run DIR/tree /tree");
-        for line in ["- t/gone", "+ t/many/6a", "M t/chmod", "M t/link"] {
+        for line in ["- t/gone", "- t/to-file", "+ t/to-file", "+ t/many/6a", "M t/chmod", "M t/link"] {
             assert!(plan.lines().any(|planned| planned == line), "{line}: {plan}");
         }
     });
@@ -105,6 +105,11 @@ fn sync_copies_only_what_changed() {
     cli.ok("fs sync --delete DIR/tree /tree");
     assert_tree(&cluster, "tree", "third");
     assert_idle("third");
+
+    shell(&cluster, "mkdir -p small/name; touch small/name/file");
+    cli.ok("fs sync DIR/small /small");
+    shell(&cluster, "rm -r small/name; touch small/name");
+    assert_eq!(cli.json("fs sync --delete DIR/small /small")["deleted"], 1);
 }
 
 #[test]
@@ -274,7 +279,7 @@ fn rollback_handles_single_files_missing_parents_and_the_root() {
         assert!(cli.bytes("fs cat /tree/a/file") == original, "{damage}");
     }
     cli.exits(3, "fs stat /moved");
-    cli.exits(3, "snapshot rollback monday /missing");
+    cli.exits(3, "snapshot rollback monday /missing").assert_stderr("/missing in snapshot monday");
     cli.all_ok(&["fs mv /tree /moved", "fs ln -s /moved /tree"]);
     cli.fails("snapshot rollback monday /tree/a", "/tree is no longer a directory");
 }
@@ -324,6 +329,7 @@ fn restore_of_a_path_chooses_the_only_policy_that_covers_it() {
     for (name, content) in [("home", "one\n"), ("homework", "two\n")] {
         cli.ok(&format!("restore --kit DIR/kit --path /tree/{name} DIR/back/{name}"));
         assert_eq!(fs::read_to_string(cluster.path(&format!("back/{name}/file"))).unwrap(), content);
+        assert_eq!(cli.ok(&format!("repo ls --kit DIR/kit /tree/{name}")).trim(), "file");
     }
     cli.exits(2, "restore --kit DIR/kit --path /tree DIR/both").assert_stderr("--policy");
 }
@@ -465,7 +471,8 @@ fn overwrite_replaces_only_what_differs_and_can_be_undone() {
     assert_eq!(snapshots(&cli, "before-"), [] as [String; 0]);
     assert_tree(&cluster, "tree", "after-dry-run");
     // No directory is removed to make room for a file.
-    let done = cli.run(OVERWRITE).assert_code(1).assert_stderr("/tree/t/to-directory").text();
+    let done =
+        cli.run(OVERWRITE).assert_code(1).assert_stderr("/tree/t/to-directory: a directory has this name").text();
     cli.ok("fs rm -r /tree/t/to-directory");
     let rest = cli.json("restore --kit DIR/kit --to-cluster --overwrite /");
     assert_eq!(rest["files"], 1, "{rest}");

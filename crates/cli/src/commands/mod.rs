@@ -76,7 +76,7 @@ pub enum Command {
     /// The link works once. The browser then acts as you, until it signs out or for 12 hours.
     #[command(after_help = examples(&["holdfast console", "holdfast console --role viewer"]))]
     Console(console::Arguments),
-    /// Create or update the sites, policies and snapshot schedules declared in a file
+    /// Create or update sites, policies, snapshot schedules, exports, users, quotas and notifications from a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
     /// Create, join or recover a cluster

@@ -293,6 +293,7 @@ impl Router {
             backoff: BACKOFF_MIN,
             number: 0,
             lease_waits: 0,
+            answer: None,
         }
     }
 
@@ -449,6 +450,8 @@ pub struct Retries<'a> {
     backoff: Duration,
     number: u32,
     lease_waits: u32,
+    /// The last transient error that a node answered with, and the number of that attempt.
+    answer: Option<(u32, ClientError)>,
 }
 
 impl Retries<'_> {
@@ -480,16 +483,22 @@ impl Retries<'_> {
     /// Fails over and backs off, whatever the error.
     ///
     /// # Errors
-    /// Returns `error` if the retry timeout has expired, unless a node hung and others have not been tried yet.
+    /// Returns `error` if the retry timeout has expired, unless a node hung and others have not been tried yet. In place
+    /// of a transport error, returns what another node answered in the last round.
     pub async fn retry_after(&mut self, error: ClientError) -> Result<(), ClientError> {
         let router = self.router;
         let expired = router.clock.now() + self.backoff >= self.deadline;
         let others_left = (self.number as usize + 1) < router.endpoints().len();
         let timed_out = matches!(error, ClientError::Timeout { .. });
         if expired && !(timed_out && others_left) {
-            return Err(error);
+            let is_recent = |number: u32| ((self.number - number) as usize) < router.endpoints().len();
+            let answer = self.answer.take().filter(|(number, _)| error.is_unanswered() && is_recent(*number));
+            return Err(answer.map_or(error, |(_, answer)| answer));
         }
         debug!(action = self.action, %error, "retrying");
+        if error.is_transient() && !error.is_unanswered() {
+            self.answer = Some((self.number, error));
+        }
         router.fail_over(self.failovers);
         router.clock.sleep(router.jittered(self.backoff)).await;
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
@@ -635,6 +644,34 @@ mod tests {
         };
         let error = router.call("replace the node", rejected).await.unwrap_err();
         assert_eq!((error.kind(), sent.into_inner()), (ErrorKind::Conflict, 1));
+    }
+
+    #[tokio::test]
+    async fn answer_of_a_live_node_outranks_transport_errors() {
+        let router = Hung::new(&[]).router(&["a", "b", "c"], Duration::from_secs(3600));
+        let dead = || ClientError::from(ConnectError::Unreachable { address: "b".into(), reason: "refused".into() });
+        // After three transport errors, the node that answered has failed too.
+        for (failures, expected) in [(1, "busy"), (2, "busy"), (3, wire::code::TRANSPORT)] {
+            let mut retries = router.retries("query");
+            let failure = Failure::new(ErrorKind::Unavailable, "busy", "busy");
+            retries.retry_if_transient(ClientError::Rejected { action: "query", failure }).await.unwrap();
+            for _ in 1..failures {
+                retries.retry_if_transient(dead()).await.unwrap();
+            }
+            retries.deadline = router.clock.now();
+            assert_eq!(retries.retry_if_transient(dead()).await.unwrap_err().code(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn recovered_cluster_is_not_retried() {
+        let router = Hung::new(&[]).router(&["a"], LIMITS.retry_timeout);
+        let reason = format!("unexpected error: {}", wire::CLUSTER_RECOVERED);
+        let on_reconnect = ClientError::Rejected { action: "query", failure: Status::unavailable(&reason).into() };
+        let on_connect = ConnectError::Unreachable { address: "a".into(), reason }.into();
+        for error in [on_reconnect, on_connect] {
+            router.retries("query").retry_if_transient(error).await.unwrap_err();
+        }
     }
 
     #[tokio::test]

@@ -139,12 +139,18 @@ impl ClientError {
     /// Returns whether a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
+            _ if self.is_unanswered() && self.to_string().contains(wire::CLUSTER_RECOVERED) => false,
             Self::Connect { source } => source.kind() == ErrorKind::Unavailable,
             // The node has already retried a site that is down.
             Self::Rejected { failure, .. } => failure.is_transient() && failure.code != "site",
             Self::NoPlacement | Self::Timeout { .. } => true,
             _ => false,
         }
+    }
+
+    /// Returns whether the error is of the transport, and not a node's answer.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Timeout { .. }) || self.code() == code::TRANSPORT
     }
 
     /// Converts timeouts and lost connections into [`Self::OutcomeUnknown`], for requests that are not safe to retry.

@@ -116,6 +116,7 @@ impl Configurer<'_> {
         if let Some(saved) = saved {
             (site.organization, site.location) = (saved.organization.clone(), saved.location.clone());
             let SiteSettings { storage_class, checksum, upload_concurrency, .. } = (*saved.settings).clone();
+            let checksum = site.settings.checksum.clone().or(checksum);
             let tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
             // They do not apply if the repository has moved to another kind of store.
             if site.url.parse().is_ok_and(|url| site::settings::validate(&url, &tuned).is_ok()) {

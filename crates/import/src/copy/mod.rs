@@ -301,7 +301,14 @@ impl Copier<'_> {
 }
 
 fn rejected(error: &types::OperationError) -> PathFailure {
-    PathFailure::Rejected(error.kind(), error.to_string())
+    let reason = match error {
+        types::OperationError::IsDirectory { .. } => {
+            "a directory has this name now: move it away or remove it with `holdfast fs rm -r`, and restore again"
+                .to_owned()
+        }
+        error => error.to_string(),
+    };
+    PathFailure::Rejected(error.kind(), reason)
 }
 
 /// Returns the key that places the block at `offset` of a file of `size` bytes in the directory `parent`.

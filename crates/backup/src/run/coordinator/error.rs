@@ -98,7 +98,10 @@ impl From<StoreError> for CoordinatorError {
 
 impl CoordinatorError {
     pub(crate) fn site_unusable(site: &types::Site, problems: Vec<SiteProblem>) -> Self {
-        let advice = if site.url.starts_with("file:") {
+        // Other nodes report only the text of their problem.
+        let advice = if problems.iter().all(|problem| problem.reason.contains(" is full: ")) {
+            "make room"
+        } else if site.url.starts_with("file:") {
             "check the mount there"
         } else {
             "see `holdfast site update`, or move the policy with `holdfast policy update --site`"

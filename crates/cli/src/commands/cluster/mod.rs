@@ -31,11 +31,13 @@ use crate::commands::examples;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::Format;
+use crate::ui::output::{Format, notify};
 use crate::ui::text;
 
 /// Polling interval of `cluster status --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long `cluster status --wait` waits for a node to accept connections.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Cluster commands.
 #[derive(Debug, Subcommand)]
@@ -67,7 +69,7 @@ pub enum Command {
     /// Also updates the node addresses stored in the context.
     #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
     Status {
-        /// Wait until the cluster accepts writes
+        /// Wait until the cluster accepts writes, and up to two minutes for a node that is starting
         #[arg(long)]
         wait: bool,
         /// Exit with 1 if the cluster is degraded or unavailable
@@ -117,7 +119,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
         Command::Join { token, labels } => join(token, labels, invocation).await,
         Command::Status { wait, check } => {
-            let client = invocation.connect().await?;
+            let client = if wait { wait_for_node(invocation).await? } else { invocation.connect().await? };
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
             if wait {
                 invocation.update_context(&client).await;
@@ -198,6 +200,25 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
     let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
+}
+
+/// Connects to a node that may still be starting.
+async fn wait_for_node(invocation: &Invocation) -> Result<Client, CliError> {
+    let clock = Clock::real();
+    let deadline = clock.now() + START_TIMEOUT;
+    let mut has_notified = false;
+    loop {
+        match invocation.connect().await {
+            Err(CliError::Unreachable { source, .. }) if clock.now() < deadline => {
+                if !has_notified {
+                    notify(invocation.output.format(), &format!("{source}; waiting for a node to start"));
+                    has_notified = true;
+                }
+                clock.sleep(POLL_INTERVAL).await;
+            }
+            connected => return connected,
+        }
+    }
 }
 
 /// Polls until the cluster is ready.

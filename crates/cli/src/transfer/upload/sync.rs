@@ -203,6 +203,7 @@ impl<'a> TreeSync<'a> {
         };
         let parent = directory.lin;
         let is_directory = found.inode.kind == FileKind::Directory;
+        let mut symbol = if current.is_some() { 'M' } else { '+' };
         match current {
             Some(current) if current.attributes.kind == FileKind::Directory => {
                 if is_directory {
@@ -211,12 +212,17 @@ impl<'a> TreeSync<'a> {
                 if !self.make_room(&path, parent, &name, current, &found).await? {
                     return Ok(true);
                 }
+                if current.attributes.size > 0 {
+                    self.announce('-', &path)?;
+                    self.report.deleted += 1;
+                    symbol = '+';
+                }
             }
             Some(current) if is_directory => self.remove(&path, parent, &name, current).await?,
             Some(current) if self.keep_file(&path, current, &found)? => return Ok(false),
             _ => {}
         }
-        self.announce(if current.is_some() { 'M' } else { '+' }, &path)?;
+        self.announce(symbol, &path)?;
         self.make_writable(parent).await?;
         if is_directory {
             self.missing.push(NewDirectory { path, parent, name, inode: found.inode });

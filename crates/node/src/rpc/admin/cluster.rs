@@ -46,6 +46,19 @@ impl Cluster for AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let shown = wire::time("shown", request.into_inner().shown)?;
+        let is_far_ahead = move |view: namespace::View| {
+            let ahead = view.state_time().seconds_after(shown);
+            Ok::<_, ClusterError>(
+                (view.time_jump().is_none() && ahead > namespace::TIME_SLACK.as_secs()).then_some(ahead),
+            )
+        };
+        if let Some(ahead) = member.state.read(is_far_ahead).await? {
+            let reason = format!(
+                "there is no clock jump to accept, and cluster time is {ahead} s ahead of the given time: if that is \
+                 the current time, set cluster time back with --rewind"
+            );
+            return Err(Failure::new(ErrorKind::Conflict, "time_ahead", reason).into());
+        }
         member.state.propose_for(principal, Operation::AcceptTime { shown }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
         Ok(Response::new(v1::AcceptTimeResponse { state_time: Some(state_time.into()) }))

@@ -60,7 +60,7 @@ pub struct SiteOptions {
     pub location: Option<String>,
 }
 
-/// The [`SiteOptions`] that matter for reading a repository.
+/// The [`SiteOptions`] that matter for using a repository without a cluster.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AccessOptions {
     /// Use this URL of a compatible or private service [default: from the kit]
@@ -88,6 +88,9 @@ pub struct AccessOptions {
     /// Use this AWS profile [default: AWS_PROFILE]
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "NAME")]
     profile: Option<String>,
+    /// Send this S3 upload checksum: crc64nvme, sha256, md5 or none [default: from the kit]
+    #[arg(long, help_heading = ACCESS_HEADING, value_name = "KIND")]
+    checksum: Option<String>,
     /// Read a versioned S3 bucket as it was at this time, ignoring later overwrites and delete markers
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "TIME", value_parser = crate::ui::text::parse_local_time)]
     pub version_at: Option<types::Timestamp>,
@@ -103,10 +106,31 @@ impl AccessOptions {
 
 impl From<AccessOptions> for SiteOptions {
     fn from(options: AccessOptions) -> Self {
-        let AccessOptions { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, .. } =
-            options;
+        let AccessOptions {
+            endpoint,
+            allow_http,
+            region,
+            account,
+            ca_file,
+            proxy,
+            credentials_file,
+            profile,
+            checksum,
+            ..
+        } = options;
         let credentials_file = credentials_file.into_iter().next();
-        Self { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, ..Self::default() }
+        Self {
+            endpoint,
+            allow_http,
+            region,
+            account,
+            ca_file,
+            proxy,
+            credentials_file,
+            profile,
+            checksum,
+            ..Self::default()
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use client::{FilePath, printable};
+use client::{ClientError, FilePath, PathError, printable};
 use serde_json::{Value, json};
 use wire::v1::{InPlaceChanges, Job, RollbackJob};
 
@@ -33,7 +33,13 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let path = FilePath::new(arguments.path.as_bytes().to_vec())?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&arguments.name).await?.id;
-    let started = Box::pin(client.start_rollback(snapshot, &path, arguments.dry_run)).await?;
+    let started =
+        Box::pin(client.start_rollback(snapshot, &path, arguments.dry_run)).await.map_err(|error| match error {
+            ClientError::Path(PathError::NotFound { path, .. }) => CliError::NoMatch {
+                what: format!("{path} in snapshot {}: see `holdfast snapshot list`", arguments.name),
+            },
+            error => error.into(),
+        })?;
     Box::pin(job::follow(&started, arguments.detach, &client, &mut invocation.output)).await
 }
 

@@ -37,7 +37,8 @@ struct Lister<'a> {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (_, backup) = self.source.open(&invocation.output).await?;
+        let (_, backup) =
+            self.source.for_path(self.paths.first().map(|path| path.as_bytes())).open(&invocation.output).await?;
         let style = if self.long { Style::Long } else { Style::Short };
         let mut lister = Lister { backup, output: &mut invocation.output, style };
         if self.paths.is_empty() {
