@@ -50,7 +50,7 @@ pub fn batch() -> Batch {
         Operation::Quota(QuotaOperation::Set { account: Account::User(7), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Set { account: Account::Directory(DIRECTORY), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Count { entries_max: 1 }),
-        Operation::Quota(QuotaOperation::Exempt { session: SessionId(1) }),
+        Operation::Quota(QuotaOperation::Exempt { session: SESSION }),
         Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".to_owned() }),
         Operation::Tick { after: 0 },
         Operation::CountTime { after: TIME, length_ms: 1000 },

@@ -75,7 +75,13 @@ impl Shared {
         let mut index = self.applied.lock();
         *index += 1;
         let proposed_at = Timestamp { seconds: 1_700_000_000 + index.cast_signed(), nanoseconds: 0 };
-        let batch = Some(Batch { proposed_at, requests: vec![Request { key: None, author: None, operation }] });
+        let mut requests = vec![Request { key: None, author: None, operation }];
+        // Like a leader, which confirms the time. Otherwise it would seem to jump, and dates would be uncertain.
+        if index.is_multiple_of(100) {
+            let operation = Operation::CountTime { after: self.store.view().unwrap().confirmed_time(), length_ms: 0 };
+            requests.push(Request { key: None, author: None, operation });
+        }
+        let batch = Some(Batch { proposed_at, requests });
         let entry = Entry { index: *index, position: Bytes::new(), membership: None, batch };
         self.store.apply(&[entry]).unwrap().remove(0).remove(0)
     }
