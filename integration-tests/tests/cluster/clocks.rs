@@ -38,6 +38,24 @@ fn schedules_catch_up_once_after_downtime_and_survive_clock_jumps() {
     assert!(status(&cluster)["time_jump"].is_object());
 }
 
+#[test]
+fn run_that_catches_up_after_an_outage_has_the_right_date() {
+    let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
+    let cli = cluster.cli(1);
+    cli.ok(&["snapshot", "schedule", "create", "daily", "--schedule", "@every 24h"]);
+    cli.ok(&["snapshot", "create", "before"]);
+    (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
+    clocks.iter().for_each(|clock| clock.set_offset(48));
+    (1..=3).for_each(|node| cluster.node(node).start().unwrap());
+    eventually("the missed run", || snapshots(&cli, "daily-").len() == 1);
+
+    let created = |name: &str| -> jiff::Timestamp {
+        cli.json(&["snapshot", "show", name])["created"].as_str().unwrap().parse().unwrap()
+    };
+    let hours = created(&snapshots(&cli, "daily-")[0]).duration_since(created("before")).as_hours();
+    assert_eq!(hours, 48);
+}
+
 fn status(cluster: &Cluster) -> Value {
     cluster.cli(1).json("cluster status")
 }

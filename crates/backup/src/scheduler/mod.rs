@@ -14,6 +14,7 @@ use control::{State, StateError, Task, TaskRunner, wall_time};
 use namespace::View;
 use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
+use tokio::time::Instant;
 use types::{
     Circumstances, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation, ScheduledRun, ScheduledTask,
     TargetId, Timestamp,
@@ -27,6 +28,8 @@ use crate::continuous::stranded_policies;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two attempts at a backup that a journal waits for.
 const RESTART_PAUSE: Duration = Duration::from_mins(10);
+/// How long a new leader waits for the voters to confirm an outage. Until then, a run would get the date of the shutdown.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(30);
 /// How often metrics are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,7 +48,7 @@ pub struct Scheduler {
 
 /// One of the scheduler's loops. They are independent, so that slow metrics delay no run.
 enum Duty {
-    Runs,
+    Runs { leading_since: Option<Instant> },
     Metrics(ScheduleMetrics),
 }
 
@@ -57,7 +60,14 @@ impl Task for SchedulerTask {
     async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
         let Self(scheduler, duty) = self;
         match duty {
-            Duty::Runs => return scheduler.start_due_runs().await.map(|()| POLL_INTERVAL),
+            Duty::Runs { leading_since } => {
+                let now = scheduler.clock.now();
+                *leading_since = scheduler.state.is_leader().then(|| leading_since.unwrap_or(now));
+                if let Some(since) = *leading_since {
+                    scheduler.start_due_runs(now < since + CONFIRMATION_WAIT).await?;
+                }
+                return Ok(POLL_INTERVAL);
+            }
             Duty::Metrics(metrics) => metrics.set(&scheduler.read(ScheduleStatus::all).await?),
         }
         Ok(REPORT_INTERVAL)
@@ -67,12 +77,12 @@ impl Task for SchedulerTask {
 impl Scheduler {
     /// Starts scheduling and metrics.
     pub fn spawn(self, runner: &TaskRunner, metrics: &Metrics) {
-        runner.spawn("scheduler", SchedulerTask(self.clone(), Duty::Runs));
+        runner.spawn("scheduler", SchedulerTask(self.clone(), Duty::Runs { leading_since: None }));
         runner.spawn("schedule metrics", SchedulerTask(self, Duty::Metrics(ScheduleMetrics::new(metrics))));
     }
 
-    async fn start_due_runs(&self) -> Result<(), StateError> {
-        if !self.state.is_leader() {
+    async fn start_due_runs(&self, is_new_leader: bool) -> Result<(), StateError> {
+        if is_new_leader && self.read(|view, now| Ok(view.may_be_outage(now))).await? {
             return Ok(());
         }
         let this = self.clone();

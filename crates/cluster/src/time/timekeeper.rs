@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use control::Task;
+use control::{Task, wall_time};
 use namespace::{TimeJump, View};
 use runtime::Clock;
 use tokio::time::Instant;
@@ -25,8 +25,6 @@ use crate::{ClusterError, ReplicatedState};
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the voters are asked to confirm a jump.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest jump that needs no administrator. Clocks that were all wrong at boot look just like an outage.
-const OUTAGE_MAX: Duration = Duration::from_hours(7 * 24);
 /// Bounds the time that each count misses.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -60,10 +58,16 @@ impl Task for Timekeeper {
             self.stopwatch = Stopwatch::default();
             return Ok(POLL_INTERVAL);
         }
-        let read = |view: View| Ok::<_, ClusterError>((view.confirmed_time(), view.time_jump()));
-        let (after, jump) = self.state.read_local(read).await?;
-        if let Some(jump) = jump
-            && jump.leader_clock <= after.plus(OUTAGE_MAX)
+        let view = self.state.read_local(Ok::<View, ClusterError>).await?;
+        let after = view.confirmed_time();
+        let jump = view.time_jump();
+        let may_be_outage = view.may_be_outage(jump.map_or_else(|| wall_time(clock), |jump| jump.leader_clock));
+        drop(view);
+        if may_be_outage && jump.is_none() {
+            // Any operation records the jump. Scheduled runs are waiting for its confirmation.
+            self.state.propose(Operation::CountTime { after, length_ms: 0 }).await?;
+        } else if let Some(jump) = jump
+            && may_be_outage
             && self.stopwatch.is_survey_due(clock.now())
             && self.is_confirmed(jump).await?
         {

@@ -24,6 +24,8 @@ use types::{OperationError, Revision, Timestamp};
 pub const TIME_SLACK: Duration = Duration::from_secs(600);
 /// How far clocks may differ before one counts as wrong. Far more than NTP leaves.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+/// The longest jump that needs no administrator. Clocks that were all wrong at boot look just like an outage.
+const OUTAGE_MAX: Duration = Duration::from_hours(7 * 24);
 /// The number of accepted jumps that are remembered separately.
 const SKIPS: usize = 32;
 
@@ -131,6 +133,12 @@ impl StateTime {
             }
         }
         Timestamp { seconds, ..self.now }
+    }
+
+    /// Returns whether the reading `leader_clock` is a jump that the voters may confirm as an outage.
+    pub fn may_be_outage(mut self, leader_clock: Timestamp) -> bool {
+        self.observe(leader_clock);
+        self.jump.is_some() && leader_clock <= self.confirmed.plus(OUTAGE_MAX)
     }
 
     /// Returns the date of something that is created at the reading `leader_clock`, and whether it may be wrong.

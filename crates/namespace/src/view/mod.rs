@@ -114,6 +114,11 @@ impl View {
         self.progress.time.date(leader_clock)
     }
 
+    /// Returns whether the reading `leader_clock` is a jump that the voters may confirm as an outage.
+    pub fn may_be_outage(&self, leader_clock: Timestamp) -> bool {
+        self.progress.time.may_be_outage(leader_clock)
+    }
+
     /// Returns whether state time has been set back since a snapshot was taken.
     pub fn is_rewound_since(&self, snapshot: SnapshotId) -> bool {
         self.progress.time.rewound.0 > snapshot.0
