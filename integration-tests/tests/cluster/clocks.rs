@@ -44,6 +44,8 @@ fn run_that_catches_up_after_an_outage_has_the_right_date() {
     let cli = cluster.cli(1);
     cli.ok(&["snapshot", "schedule", "create", "daily", "--schedule", "@every 24h"]);
     cli.ok(&["snapshot", "create", "before"]);
+    let is_recorded = |node| cluster.path(&format!("n{node}/data/clock.toml")).exists();
+    eventually("the nodes to record that their clocks agree", || (1..=3).all(is_recorded));
     (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
     clocks.iter().for_each(|clock| clock.set_offset(48));
     (1..=3).for_each(|node| cluster.node(node).start().unwrap());
