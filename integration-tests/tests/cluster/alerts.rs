@@ -187,7 +187,7 @@ fn failed_job_is_delivered_after_the_receiver_recovers() {
     ]);
     assert_eq!(alert(&cli, "no_policy"), None);
     cli.ok(&format!("fs put {passphrase} /scratch/file"));
-    cli.exits(0, "status").assert_stdout("Files in no policy: 1, with 28 bytes, such as /scratch/file.");
+    cli.exits(0, "status").assert_stdout("Files in no policy: 1, with 28 B, such as /scratch/file.");
 
     webhook.answer_with(503);
     ["commits", "mirror/commits"].iter().for_each(|dir| fs::remove_dir_all(format!("{vault}/{dir}")).unwrap());

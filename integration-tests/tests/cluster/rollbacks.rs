@@ -1,5 +1,6 @@
 //! Nodes whose disks are put back to an older copy (docs/protocols.md#rolled-back-nodes).
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -21,6 +22,13 @@ fn copy(cluster: &Cluster, from: &str, to: &str) {
 fn put(cli: &Cli, name: &str) {
     write_random(&cli.dir().join(name), FILE_BYTES);
     cli.ok(&format!("fs put {name} /{name}"));
+}
+
+/// Returns the mark of `node` that `keeper` has stored. The file also changes when other nodes announce theirs.
+fn stored_mark(cluster: &Cluster, keeper: u64, node: u64) -> Option<u64> {
+    let bytes = fs::read(cluster.path(&format!("n{keeper}/data/raft/marks"))).ok()?;
+    let (marks, _crc) = bytes.split_last_chunk::<4>().unwrap();
+    types::encoding::decode::<BTreeMap<u64, u64>>(marks).unwrap().get(&node).copied()
 }
 
 fn is_third_node_checking(status: &Value) -> bool {
@@ -69,11 +77,10 @@ fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
     let cli = cluster.cli(1);
     let webhook = Webhook::subscribe(&cli, "hook");
     // The third node announces its progress when it has caught up after a start.
-    let marks = cluster.path("n2/data/raft/marks");
     cluster.node(3).terminate(DEADLINE).unwrap();
-    let known = fs::read(&marks).ok();
+    let known = stored_mark(&cluster, 2, 3);
     cluster.node(3).start().unwrap();
-    eventually("an announcement", || fs::read(&marks).ok() != known);
+    eventually("an announcement", || stored_mark(&cluster, 2, 3) > known);
 
     cluster.node(2).terminate(DEADLINE).unwrap();
     cli.ok("fs mkdir /acknowledged");
@@ -124,16 +131,15 @@ fn check_after_an_ordinary_start_is_no_error_and_holds_up_no_restart() {
 fn copies_of_different_ages_elect_the_newest() {
     let mut cluster = Cluster::formed(3).unwrap();
     let cli = cluster.cli(1);
-    let marks = cluster.path("n1/data/raft/marks");
     for node in [3, 2] {
         let are_voters = |status: &Value| (0..3).all(|index| status["nodes"][index]["role"] == "voter");
         eventually("three voters", || cluster.cli(node).run_json("cluster status").rows().iter().any(are_voters));
         cluster.node(node).terminate(DEADLINE).unwrap();
         copy(&cluster, &format!("n{node}/data"), &format!("old-{node}"));
         cli.ok(&format!("fs mkdir /without-{node}"));
-        let known = fs::read(&marks).ok();
+        let known = stored_mark(&cluster, 1, node as u64);
         cluster.node(node).start().unwrap();
-        eventually("an announcement", || fs::read(&marks).ok() != known);
+        eventually("an announcement", || stored_mark(&cluster, 1, node as u64) > known);
     }
     cli.ok("fs mkdir /newest");
     cli.ok("fs stat /newest");

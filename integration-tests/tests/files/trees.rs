@@ -419,6 +419,7 @@ fn rollback_moves_renamed_directories_back() {
 
     // The quota follows its directory, so the check must too.
     cli.all_ok(&["fs rm /tree/new/limited/file", "quota set /tree/new/limited --bytes 7"]);
+    eventually("the quota to be counted", || cli.json("quota list")["state"] == "enforced");
     cli.exits(12, "snapshot rollback monday /tree").assert_stderr("/tree/new/limited to 8 bytes");
     cli.all_ok(&["quota set /tree/new/limited --bytes 8", "fs sync DIR/renamed /tree"]);
     let planned = cli.ok("snapshot rollback monday /tree --dry-run");
