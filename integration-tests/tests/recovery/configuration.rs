@@ -143,6 +143,7 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
     // No file has changed, and this coordinator does not vote, so it lacks the CA key.
     assert_eq!(lost.cli(2).json("backup run p")["inodes_changed"], 0);
     old.ok("user create late --role viewer --output DIR/late");
+    eventually("the quota to be counted", || old.json("quota list")["state"] == "enforced");
     let expected = listings(&old);
     let invoices = old.json("billing invoice")["invoices"].clone();
     let running = laptop_endpoint(&dir, cluster_id(&old), port);
