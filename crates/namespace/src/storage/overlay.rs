@@ -142,12 +142,10 @@ impl Rows for Overlay<'_> {
         }
         let mut cache = self.cache.borrow_mut();
         if let Some(value) = cache.get(family, key) {
-            return Ok(Some(value.clone()));
+            return Ok(value.clone());
         }
         let value = self.base.get(family, key)?;
-        if let Some(value) = &value {
-            cache.fill(family, key, value);
-        }
+        cache.fill(family, key, value.as_deref());
         Ok(value)
     }
 
