@@ -152,6 +152,11 @@ impl LogStore {
         *self.shared.committed.borrow()
     }
 
+    /// Returns a receiver of [`Self::committed`].
+    pub fn watch_committed(&self) -> watch::Receiver<Option<Position>> {
+        self.shared.committed.subscribe()
+    }
+
     /// Returns a committed index that is synced, or 0 if none has become so since the log was opened.
     pub fn synced_committed(&self) -> u64 {
         self.shared.hinted.load(Ordering::Relaxed)

@@ -122,7 +122,7 @@ pub(crate) async fn start_with_flush(
     let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
     let applied_end = machine.applied_end.subscribe();
     let (read_requested, read_requests) = watch::channel(());
-    let network = Network::new(&transport, timing, &clock, &metrics, read_requests, &lagging);
+    let network = Network::new(&transport, timing, &clock, &metrics, read_requests, log.watch_committed(), &lagging);
     let election_gate = network.election_gate.clone();
     let log_end = log.last().map_or(0, |last| last.index).max(applied_end.borrow().saturating_sub(1));
     let marks_path = options.dir.join("marks");

@@ -22,6 +22,7 @@ use crate::metrics::Metrics;
 use crate::net::message::{Message, Response, decode_response, encode_message};
 use crate::net::pipeline::{self, CommitDelay};
 use crate::options::Timing;
+use crate::raft::position::Position;
 use crate::raft::{
     AppendRequest, AppendResponse, RpcError, StreamAppendResult, StreamingError, TransferRequest, TransferResponse,
     TypeConfig, Unreachable, Vote, VoteRequest, VoteResponse, heartbeat,
@@ -45,6 +46,7 @@ pub(crate) struct Network {
     metrics: Metrics,
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
+    committed: watch::Receiver<Option<Position>>,
     lagging: LaggingMembers,
     /// Closed at first.
     pub election_gate: ElectionGate,
@@ -78,6 +80,7 @@ impl Network {
         clock: &Clock,
         metrics: &Metrics,
         read_requested: watch::Receiver<()>,
+        committed: watch::Receiver<Option<Position>>,
         lagging: &LaggingMembers,
     ) -> Self {
         let transport = Arc::clone(transport);
@@ -88,6 +91,7 @@ impl Network {
             clock: clock.clone(),
             metrics: metrics.clone(),
             read_requested,
+            committed,
             lagging,
             election_gate: ElectionGate::default(),
         }
@@ -253,7 +257,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
-        let delay = CommitDelay::new(self.network.clock.clone(), self.network.read_requested.clone());
+        let Network { clock, read_requested, committed, .. } = &self.network;
+        let delay = CommitDelay::new(clock.clone(), read_requested.clone(), committed.clone());
         let responses = pipeline::responses(input, delay, move |request| {
             let option = option.clone();
             async move { peer.append(request, &option).await }.boxed()

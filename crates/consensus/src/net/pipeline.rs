@@ -8,6 +8,10 @@
 //! Requests with entries likewise announce a new commit index only once in that time. A follower then applies the entries of
 //! a single writer in batches, which takes half the CPU time.
 //!
+//! A follower that acknowledges entries after they were committed was not needed for the quorum. It gets the next entries
+//! together, once per [`COMMIT_WAIT`], as in thrifty Paxos, which saves it and the leader most messages and syncs. If a
+//! follower of the quorum slows down or fails, this one acknowledges first after that time, and takes its place.
+//!
 //! Entries do not wait for the response to an empty request: reordering is harmless, since a follower never moves its
 //! log or commit index back for one. Requests with entries are sent one at a time, to keep them in order. At most
 //! [`COMMITS_MAX`] requests are in flight.
@@ -24,6 +28,7 @@ use openraft::entry::RaftEntry;
 use runtime::Clock;
 use tokio::sync::watch;
 
+use crate::raft::position::Position;
 use crate::raft::{AppendRequest, AppendResponse, LogId, RpcError, StreamAppendResult};
 
 /// Maximum requests in flight, so that they do not pile up for an unresponsive follower.
@@ -35,7 +40,8 @@ const COMMIT_WAIT: Duration = Duration::from_millis(5);
 struct Completion {
     /// The value of `accepted` when the request was sent.
     number: u64,
-    carried_entries: bool,
+    /// The index of the request's last entry, if it had any.
+    last_entry: Option<u64>,
     result: Result<StreamAppendResult, RpcError>,
     /// Whether later requests are still valid.
     can_continue: bool,
@@ -53,21 +59,33 @@ struct Pipeline<'s, S, F> {
     /// The commit index of the latest request.
     announced: Option<LogId>,
     entries_in_flight: bool,
+    /// Whether further entries wait for the delay, because the follower is outside the quorum.
+    is_batching: bool,
     ended: bool,
 }
 
-/// Decides when a delayed commit notification must be sent.
+/// Decides when a delayed request must be sent.
 pub(crate) struct CommitDelay {
     clock: Clock,
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
+    /// The leader's commit position.
+    committed: watch::Receiver<Option<Position>>,
     /// Not reset until it fires, to avoid registering a timer for every entry.
     timer: Option<BoxFuture<'static, ()>>,
 }
 
 impl CommitDelay {
-    pub fn new(clock: Clock, read_requested: watch::Receiver<()>) -> Self {
-        Self { clock, read_requested, timer: None }
+    pub fn new(
+        clock: Clock,
+        read_requested: watch::Receiver<()>,
+        committed: watch::Receiver<Option<Position>>,
+    ) -> Self {
+        Self { clock, read_requested, committed, timer: None }
+    }
+
+    fn is_committed(&self, index: u64) -> bool {
+        self.committed.borrow().is_some_and(|committed| index <= committed.index)
     }
 
     fn has_elapsed(&mut self) -> bool {
@@ -113,6 +131,7 @@ where
         delay,
         announced: None,
         entries_in_flight: false,
+        is_batching: false,
         ended: false,
     };
     stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next().await?, pipeline)) })
@@ -125,7 +144,8 @@ where
 {
     async fn next(&mut self) -> Option<Result<StreamAppendResult, RpcError>> {
         loop {
-            let can_send = !self.ended && !self.entries_in_flight && self.calls.len() < COMMITS_MAX;
+            let can_send =
+                !self.ended && !self.entries_in_flight && !self.is_batching && self.calls.len() < COMMITS_MAX;
             tokio::select! {
                 biased;
                 Some(completion) = self.calls.next(), if !self.calls.is_empty() => {
@@ -134,7 +154,7 @@ where
                     }
                 }
                 request = self.input.next(), if can_send => self.accept(request),
-                () = self.delay.elapsed(), if self.held.is_some() => self.send_held(),
+                () = self.delay.elapsed(), if self.held.is_some() || self.is_batching => self.end_delay(),
                 else => return None,
             }
         }
@@ -161,6 +181,14 @@ where
         }
     }
 
+    fn end_delay(&mut self) {
+        if std::mem::take(&mut self.is_batching) {
+            // The next request announces the commit index.
+            self.announced = None;
+        }
+        self.send_held();
+    }
+
     fn send_held(&mut self) {
         if let Some(commit) = self.held.take() {
             self.send(commit);
@@ -170,8 +198,8 @@ where
     fn send(&mut self, request: AppendRequest) {
         self.announced = request.leader_commit;
         let number = self.accepted;
-        let carried_entries = !request.entries.is_empty();
-        self.entries_in_flight |= carried_entries;
+        let last_entry = request.entries.last().map(RaftEntry::index);
+        self.entries_in_flight |= last_entry.is_some();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
         let sent = (self.send)(request);
@@ -181,14 +209,9 @@ where
                     let fully_matched =
                         !matches!(&response, AppendResponse::PartialSuccess(reached) if *reached != last);
                     let result = response.into_stream_result(previous, last);
-                    Completion {
-                        number,
-                        carried_entries,
-                        can_continue: fully_matched && result.is_ok(),
-                        result: Ok(result),
-                    }
+                    Completion { number, last_entry, can_continue: fully_matched && result.is_ok(), result: Ok(result) }
                 }
-                Err(error) => Completion { number, carried_entries, can_continue: false, result: Err(error) },
+                Err(error) => Completion { number, last_entry, can_continue: false, result: Err(error) },
             }
         }));
     }
@@ -197,13 +220,15 @@ where
     /// request that ends at the same index, and leases and reads depend on that time
     /// (docs/protocols.md#linearizable-reads).
     fn complete(&mut self, completion: Completion) -> Option<Result<StreamAppendResult, RpcError>> {
-        self.entries_in_flight &= !completion.carried_entries;
+        self.entries_in_flight &= completion.last_entry.is_none();
         if !completion.can_continue {
             self.ended = true;
             self.held = None;
+            self.is_batching = false;
             self.calls.clear();
             return Some(completion.result);
         }
+        self.is_batching |= completion.last_entry.is_some_and(|index| self.delay.is_committed(index));
         (completion.number == self.accepted).then_some(completion.result)
     }
 }
@@ -217,7 +242,6 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
-    use crate::raft::position::Position;
     use crate::raft::{Entry, EntryPayload, LeaderId, Unreachable, Vote};
 
     fn id(index: u64) -> LogId {
@@ -237,7 +261,7 @@ mod tests {
 
     fn delay() -> (watch::Sender<()>, CommitDelay) {
         let (read_requests, read_requested) = watch::channel(());
-        (read_requests, CommitDelay::new(Clock::real(), read_requested))
+        (read_requests, CommitDelay::new(Clock::real(), read_requested, watch::channel(None).1))
     }
 
     async fn collect(responses: impl Stream<Item = Result<StreamAppendResult, RpcError>>) -> Vec<Option<u64>> {
@@ -274,6 +298,25 @@ mod tests {
         });
         collect(responses).await;
         assert_eq!(*announced.lock(), [7, 7, 7, 10, 12]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_outside_the_quorum_waits_until_it_acknowledges_first() {
+        let clock = Clock::real();
+        let (_read_requests, read_requested) = watch::channel(());
+        let (_commits, committed) = watch::channel(Some(Position::from(id(9))));
+        let delay = CommitDelay::new(clock.clone(), read_requested, committed);
+        let sent = parking_lot::Mutex::new(Vec::new());
+        let requests = stream::iter([append(7, 1), append(8, 1), append(9, 1), append(10, 1), append(11, 1)]);
+        let responses = responses(requests, delay, |request| {
+            sent.lock().push((clock.now(), request.leader_commit.unwrap().index));
+            async { Ok(AppendResponse::Success) }.boxed()
+        });
+        collect(responses).await;
+        let sent = sent.into_inner();
+        let waited: Vec<_> = sent.windows(2).map(|pair| pair[1].0 > pair[0].0).collect();
+        assert_eq!(waited, [true, true, false, false]);
+        assert_eq!(sent.iter().map(|(_, commit)| *commit).collect::<Vec<_>>(), [7, 8, 9, 9, 9]);
     }
 
     /// Measures the delay of a commit notification that no entries follow.
