@@ -41,13 +41,23 @@ def prepare_namespaces():
 
 
 @contextmanager
-def holdfast(work):
+def holdfast(work, role="admin"):
     cluster = Cluster(work)
     try:
         cluster.bootstrap()
-        yield ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet", "mount"]
+        program = ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+        if role == "client":
+            cluster.cli("export", "create", "bench", "/", "--no-root-squash")
+            cluster.cli("user", "create", "bench", "--role", "client", "--export", "bench", "--output", str(work / "bench"))
+            program += ["--config", work / "bench/config.toml"]
+        yield [*program, "mount"]
     finally:
         cluster.stop()
+
+
+def holdfast_client(work):
+    """Mounts in the client role, whose blocks and permissions the nodes verify."""
+    return holdfast(work, role="client")
 
 
 @contextmanager

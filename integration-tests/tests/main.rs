@@ -23,4 +23,6 @@ mod recovery;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]
+mod security;
+#[cfg(test)]
 mod support;

@@ -233,8 +233,9 @@ impl BlockSource for BackupHost {
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
         let pg = extent.pg;
         let block = extent.block;
+        let reader = self.reader.expecting(extent.digest);
         async move {
-            let read = self.reader.read(pg, block.into()).await;
+            let read = reader.read(pg, block.into()).await;
             let failed = |error: ClusterError| BlockReadError { block, kind: error.kind(), reason: error.to_string() };
             Ok(read.map_err(failed)?.stored)
         }

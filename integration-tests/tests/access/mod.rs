@@ -14,14 +14,14 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const DENIED: Option<i32> = Some(5);
 
 /// The files that `user create --output` wrote.
-struct Certificate {
+pub struct Certificate {
     dir: PathBuf,
     server_name: String,
     addresses: Vec<String>,
 }
 
 impl Certificate {
-    fn create(cluster: &Cluster, name: &str, options: &str) -> Self {
+    pub fn create(cluster: &Cluster, name: &str, options: &str) -> Self {
         wire::install_crypto_provider();
         let output = cluster.path(&format!("user-{name}"));
         cluster.cli_without_cluster().ok(&format!("user create {name} {options} --output {}", output.display()));
@@ -36,7 +36,7 @@ impl Certificate {
         fs::read_to_string(self.dir.join(file)).unwrap()
     }
 
-    fn endpoint(&self, index: usize) -> Endpoint {
+    pub fn endpoint(&self, index: usize) -> Endpoint {
         let identity = Some(Identity::new(self.read("user.pem"), self.read("user.key").into()));
         let authority = Authority(self.read("authority.pem"));
         let tls = ClientTls { server_name: self.server_name.clone(), authority, identity };

@@ -16,6 +16,10 @@ use super::{Item, Piece, Pieces, PlanError};
 
 /// Approximate memory limit of the scope cache, in bytes.
 const CACHE_BYTES_MAX: usize = 32 << 20;
+/// The first name of an inode is cached if it has at least this many.
+const CACHED_LINKS_MIN: u32 = 64;
+/// Maximum inodes whose first name is cached: about 20 MiB.
+const FIRST_LINKS_MAX: usize = 1 << 16;
 /// File name and header from the Cache Directory Tagging Specification, <https://bford.info/cachedir/>.
 const TAG_NAME: &[u8] = b"CACHEDIR.TAG";
 const TAG_SIGNATURE: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55";
@@ -30,6 +34,7 @@ pub struct Membership {
     excludes: Excludes,
     cache: HashMap<Lin, Scope>,
     cache_bytes: usize,
+    first_links: HashMap<Lin, Option<(Lin, Name)>>,
 }
 
 /// Everything about a directory that affects which of its entries are in the set. While scope and definition stay the
@@ -82,6 +87,7 @@ impl Membership {
             excludes: Excludes::new(&definition.excludes, &definition.paths)?,
             cache: HashMap::new(),
             cache_bytes: 0,
+            first_links: HashMap::new(),
         })
     }
 
@@ -109,6 +115,21 @@ impl Membership {
         }
         inside.sort_unstable();
         Ok(inside)
+    }
+
+    /// Returns the first of [`Self::links`]. A walk asks for it at every name, which must not take quadratic time.
+    pub(crate) fn first_link(&mut self, lin: Lin) -> Result<Option<(Lin, Name)>, Failure> {
+        if let Some(first) = self.first_links.get(&lin) {
+            return Ok(first.clone());
+        }
+        let first = self.links(lin)?.into_iter().next();
+        if optional(self.view.attributes(lin))?.is_some_and(|inode| inode.nlink >= CACHED_LINKS_MIN) {
+            if self.first_links.len() >= FIRST_LINKS_MAX {
+                self.first_links.clear();
+            }
+            self.first_links.insert(lin, first.clone());
+        }
+        Ok(first)
     }
 
     /// Returns whether an existing directory entry for `lin` is in the set.

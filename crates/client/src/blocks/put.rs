@@ -13,18 +13,20 @@ use futures::future::try_join_all;
 use placement::Group;
 use runtime::blocking;
 use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
-use wire::{InvalidMessage, v1};
+use wire::{InvalidMessage, code, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::connection::placement::is_stale_placement;
 use crate::connection::router::TimeoutClass;
-use crate::session::block_ids::Reserved;
+use crate::session::block_ids::{ReportMark, Reserved};
 use crate::{ClientError, PlacementKey, Session};
 
 /// The number of placement groups to try before reporting that the cluster is full.
 const GROUPS_TRIED: u32 = 4;
 /// A request is closed once it holds this many stored bytes.
 const REQUEST_LENGTH: usize = 8 << 20;
+/// Or this many uncompressed bytes, which the node must verify.
+const REQUEST_PLAIN_LENGTH: u32 = 64 << 20;
 /// The maximum number of blocks per request. Sparse files can produce many tiny blocks.
 const REQUEST_BLOCKS: usize = 1024;
 
@@ -115,7 +117,13 @@ impl Session {
                 Err(error) if matches!(&error, ClientError::Rejected { failure, .. } if is_stale_placement(failure)) => {
                     retries.retry_after(error).await?;
                 }
-                Err(error) => retries.retry_if_transient(error).await?,
+                Err(error) => {
+                    // Abandoned blocks count towards the limit on unpublished ones until the cluster knows about them.
+                    if error.code() == code::SESSION_FULL {
+                        self.raise_block_mark(ReportMark::Now).await;
+                    }
+                    retries.retry_if_transient(error).await?;
+                }
             }
         }
     }
@@ -199,12 +207,15 @@ fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)
     let mut requests = Vec::new();
     let mut request = Vec::new();
     let mut length = 0;
+    let mut plain_length = 0;
     for (index, block) in blocks {
         length += block.stored.len();
+        plain_length += block.length;
         request.push((index, block));
-        if length >= REQUEST_LENGTH || request.len() >= REQUEST_BLOCKS {
+        if length >= REQUEST_LENGTH || plain_length >= REQUEST_PLAIN_LENGTH || request.len() >= REQUEST_BLOCKS {
             requests.push(mem::take(&mut request));
             length = 0;
+            plain_length = 0;
         }
     }
     if !request.is_empty() {

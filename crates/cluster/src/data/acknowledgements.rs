@@ -1,5 +1,5 @@
-//! Verifies what an untrusted client claims about the replicas of the blocks that it publishes
-//! (docs/protocols.md#write-quorum).
+//! Verifies what an untrusted client claims about the digests, lengths and replicas of the blocks that it publishes
+//! (docs/protocols.md#untrusted-blocks). A replica counts only if it has the block with the claimed digest and length.
 //!
 //! A node remembers the acknowledgements that it has passed on. For other blocks, for example after the client has failed
 //! over, it asks the replicas. It does not reject a false claim but corrects it: the state machine then either finds too few
@@ -11,17 +11,17 @@ use std::sync::Arc;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
-use types::{BlockId, NewExtent, PgId, PgVersion, ReplicaSet};
+use types::{Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 
-use super::BlockReader;
+use super::{BlockReader, VerifiedBlock};
 use crate::{ClusterError, ReplicatedState};
 
-/// The number of unpublished blocks to remember, at about 64 bytes each.
+/// The number of unpublished blocks to remember, at about 128 bytes each.
 const BLOCKS_MAX: usize = 65_536;
 const PROBES_IN_FLIGHT: usize = 16;
 
 /// A block, and the version of the placement group that replica indices refer to.
-type Placement = (BlockId, PgId, PgVersion);
+type Placement = (VerifiedBlock, PgId, PgVersion);
 
 /// The replicas that are known to have each block. Clones share the cache.
 #[derive(Clone, Default)]
@@ -29,7 +29,7 @@ pub struct Acknowledgements(Arc<Mutex<BTreeMap<Placement, ReplicaSet>>>);
 
 impl Acknowledgements {
     /// Remembers the result of a quorum write.
-    pub fn record(&self, blocks: &[BlockId], pg: PgId, version: PgVersion, replicas: ReplicaSet) {
+    pub fn record(&self, blocks: &[VerifiedBlock], pg: PgId, version: PgVersion, replicas: ReplicaSet) {
         let mut known = self.0.lock();
         known.extend(blocks.iter().map(|block| ((*block, pg, version), replicas)));
         while known.len() > BLOCKS_MAX {
@@ -44,7 +44,10 @@ impl Acknowledgements {
         state: &ReplicatedState,
         reader: &BlockReader,
     ) -> Result<(), ClusterError> {
-        let placement = |new: &NewExtent| (new.extent.block, new.extent.pg, new.pg_version);
+        let placement = |new: &NewExtent| {
+            let Extent { block: id, digest, block_length: length, pg, .. } = new.extent;
+            (VerifiedBlock { id, digest, length }, pg, new.pg_version)
+        };
         let mut found: BTreeMap<Placement, Option<ReplicaSet>> =
             extents.iter().map(|new| (placement(new), None)).collect();
         found.iter_mut().for_each(|(placement, replicas)| *replicas = self.0.lock().remove(placement));

@@ -4,10 +4,12 @@ mod acknowledgements;
 mod in_flight;
 mod mover;
 mod read;
+mod uploads;
 mod write;
 
 pub use acknowledgements::Acknowledgements;
 pub use mover::BlockMover;
 pub(crate) use read::SearchScope;
 pub use read::{BlockReader, CloudSource, to_message};
+pub use uploads::{Uploads, VerifiedBlock, verify_blocks};
 pub use write::{BlockWriter, Put, StoredBlock};

@@ -3,10 +3,13 @@
 //! Each batch is read, stored under new IDs of a session, and then relocated in one operation. A crash or a lost race
 //! leaves only orphans of that session.
 
+use std::collections::BTreeMap;
+
 use futures::stream::{self, StreamExt as _};
 use namespace::View;
 use types::{
-    BlockId, BlockLocation, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId, Relocation, SessionId,
+    BlockId, BlockLocation, Digest, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId, Relocation,
+    SessionId,
 };
 use wire::Failure;
 
@@ -45,7 +48,8 @@ impl BlockMover {
     ///
     /// # Errors
     /// The group has no write quorum, or a block is unreadable. The readable ones have moved in that case.
-    pub async fn move_to(&self, pg: PgId, blocks: &[BlockId]) -> Result<u64, ClusterError> {
+    pub async fn move_to(&self, pg: PgId, blocks: &[(BlockId, Digest)]) -> Result<u64, ClusterError> {
+        let blocks = blocks.iter().map(|&(id, digest)| (id, Some(digest))).collect();
         Box::pin(self.relocate(pg, blocks, move |from| from.pg().is_some_and(|from| from != pg))).await
     }
 
@@ -54,22 +58,21 @@ impl BlockMover {
     /// # Errors
     /// Same as [`BlockMover::move_to`].
     pub async fn recall(&self, pg: PgId, blocks: &[BlockId]) -> Result<u64, ClusterError> {
+        let blocks = blocks.iter().map(|&id| (id, None)).collect();
         Box::pin(self.relocate(pg, blocks, |from| from.cloud().is_some())).await
     }
 
+    /// Takes each block with its digest, unless it is tiered: a site has only verified blocks.
     async fn relocate(
         &self,
         pg: PgId,
-        blocks: &[BlockId],
+        blocks: BTreeMap<BlockId, Option<Digest>>,
         is_wanted: impl Fn(&BlockLocation) -> bool + Send + 'static,
     ) -> Result<u64, ClusterError> {
-        let mut blocks = blocks.to_vec();
-        blocks.sort_unstable();
-        blocks.dedup();
         let locate = move |view: View| {
             let mut wanted = Vec::new();
-            for block in blocks {
-                wanted.extend(view.block_location(block)?.filter(&is_wanted).map(|from| (block, from)));
+            for (block, digest) in blocks {
+                wanted.extend(view.block_location(block)?.filter(&is_wanted).map(|from| (block, digest, from)));
             }
             Ok::<_, ClusterError>(wanted)
         };
@@ -92,9 +95,10 @@ impl BlockMover {
         &self,
         session: SessionId,
         pg: PgId,
-        blocks: Vec<(BlockId, BlockLocation)>,
+        blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
     ) -> Result<u64, ClusterError> {
-        let loads: Vec<_> = blocks.into_iter().map(|(block, from)| self.load(pg, block, from)).collect();
+        let loads: Vec<_> =
+            blocks.into_iter().map(|(block, digest, from)| self.load(pg, block, digest, from)).collect();
         let mut loads = stream::iter(loads).buffered(READS_MAX);
         let mut next = BlockId { session, sequence: 0 };
         let mut moved = 0;
@@ -122,8 +126,15 @@ impl BlockMover {
         unreadable.map_or(Ok(moved), Err)
     }
 
-    async fn load(&self, pg: PgId, id: BlockId, from: BlockLocation) -> Result<Loaded, ClusterError> {
-        let block = StoredBlock::try_from(self.reader.read(from.pg().unwrap_or(pg), id.into()).await?)?;
+    async fn load(
+        &self,
+        pg: PgId,
+        id: BlockId,
+        digest: Option<Digest>,
+        from: BlockLocation,
+    ) -> Result<Loaded, ClusterError> {
+        let reader = digest.map_or_else(|| self.reader.clone(), |digest| self.reader.expecting(digest));
+        let block = StoredBlock::try_from(reader.read(from.pg().unwrap_or(pg), id.into()).await?)?;
         let corrupt = |error| Failure::new(ErrorKind::Corrupt, "corrupt_block", format!("block {id}: {error}"));
         let length = block::plain_length(&block.stored).map_err(corrupt)?;
         Ok(Loaded { from, block, length })

@@ -24,10 +24,12 @@ use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
 use types::{
-    BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, ErrorKind, NodeId, OperationError, PgId, PlacementGroup,
+    BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
+    PlacementGroup,
 };
 use wire::{Failure, code, peer, v1};
 
+use super::VerifiedBlock;
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState};
 
@@ -65,18 +67,31 @@ pub struct BlockReader {
     volumes: Arc<Volumes>,
     clock: Clock,
     cloud: Option<Arc<dyn CloudSource>>,
+    /// Replicas with another digest count as absent.
+    digest: Option<Digest>,
 }
 
 impl BlockReader {
     /// Creates a reader.
     pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, clock: Clock) -> Self {
-        Self { state, peers, volumes, clock, cloud: None }
+        Self { state, peers, volumes, clock, cloud: None, digest: None }
     }
 
     /// Returns a reader that also reads tiered blocks.
     #[must_use]
     pub fn with_cloud(self, cloud: Arc<dyn CloudSource>) -> Self {
         Self { cloud: Some(cloud), ..self }
+    }
+
+    /// Returns a reader that skips the replicas with another digest. A client can send different blocks under one ID to
+    /// different nodes, although it can publish only one (docs/protocols.md#untrusted-blocks).
+    #[must_use]
+    pub fn expecting(&self, digest: Digest) -> Self {
+        Self { digest: Some(digest), ..self.clone() }
+    }
+
+    fn is_expected(&self, block: &v1::StoredBlock) -> bool {
+        self.digest.is_none_or(|digest| block.digest[..] == digest.0)
     }
 
     /// Reads a block or part of it from wherever it is now, preferring the local volumes. `pg` is needed only for a block
@@ -138,7 +153,7 @@ impl BlockReader {
         failure: &mut Option<ClusterError>,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         match self.volumes.get(part).await {
-            Ok(found) => Ok(found.map(|block| to_message(part.id, block))),
+            Ok(found) => Ok(found.map(|block| to_message(part.id, block)).filter(|block| self.is_expected(block))),
             Err(error) if error.kind() == ErrorKind::InvalidRequest => Err(error.into()),
             Err(error) => {
                 // Failed and hung volumes are reported elsewhere, and may never have held the block.
@@ -182,13 +197,19 @@ impl BlockReader {
         self.search(group, id.into(), scope).await?.ok_or_else(|| not_found(id, group.id).into())
     }
 
-    /// Returns whether a node is online and can read the start of a block.
-    pub(super) async fn is_stored_on(&self, node: NodeId, id: BlockId) -> bool {
-        let part = BlockPart { id, range: Some(BlockRange { offset: 0, length: 1 }) };
-        if node == self.state.node {
-            return matches!(self.volumes.get(part).await, Ok(Some(_)));
-        }
-        self.peers.is_online(node) && matches!(self.read_from(node, part, FETCH_TIMEOUT).await, Ok(Some(_)))
+    /// Returns whether a node is online and can read the start of a block with this digest and length.
+    pub(super) async fn is_stored_on(&self, node: NodeId, block: VerifiedBlock) -> bool {
+        let part = BlockPart { id: block.id, range: Some(BlockRange { offset: 0, length: 1 }) };
+        let found = if node == self.state.node {
+            self.volumes.get(part).await.ok().flatten().map(|found| to_message(block.id, found))
+        } else if self.peers.is_online(node) {
+            self.read_from(node, part, FETCH_TIMEOUT).await.ok().flatten()
+        } else {
+            None
+        };
+        found.is_some_and(|found| {
+            found.digest[..] == block.digest.0 && block::plain_length(&found.stored).ok() == Some(block.length)
+        })
     }
 
     async fn search(
@@ -232,7 +253,7 @@ impl BlockReader {
         let transfer = self.peers.links.start_read(node);
         let response = self.peers.call(node, timeout, connection.call(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
-        Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
+        Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into()) && self.is_expected(block)))
     }
 }
 

@@ -13,7 +13,7 @@ use placement::{PlacementKey, PlacementMap};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{
-    BlockId, Condition, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
+    BlockId, Condition, Digest, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
     PoolOperation, RecordUpdate, Stored,
 };
 use wire::Failure;
@@ -110,7 +110,7 @@ impl RuleEnforcer {
     async fn move_blocks(
         &self,
         target: Option<PgId>,
-        blocks: Vec<(BlockId, u32)>,
+        blocks: Vec<(BlockId, Digest, u32)>,
         clock: &Clock,
     ) -> Result<(), ClusterError> {
         let unwritable =
@@ -118,8 +118,8 @@ impl RuleEnforcer {
         let pg = target.ok_or_else(unwritable)?;
         let mut result = Ok(());
         for batch in blocks.chunks(BATCH_BLOCKS) {
-            let ids: Vec<BlockId> = batch.iter().map(|(block, _)| *block).collect();
-            let bytes: u64 = batch.iter().map(|(_, length)| u64::from(*length)).sum();
+            let ids: Vec<_> = batch.iter().map(|&(block, digest, _)| (block, digest)).collect();
+            let bytes: u64 = batch.iter().map(|(.., length)| u64::from(*length)).sum();
             let earliest_end = clock.now() + transfer_time(bytes, self.bytes_per_second);
             match self.mover.move_to(pg, &ids).await {
                 Ok(_) => {}
@@ -167,16 +167,16 @@ impl Task for RuleEnforcer {
     }
 }
 
-/// Groups blocks, with their lengths, by the placement group to which they should move.
+/// Groups blocks, with their digests and lengths, by the placement group to which they should move.
 fn by_target(
     misplaced: Vec<MisplacedBlock>,
     map: &PlacementMap,
     attempt: u32,
-) -> BTreeMap<Option<PgId>, BTreeSet<(BlockId, u32)>> {
+) -> BTreeMap<Option<PgId>, BTreeSet<(BlockId, Digest, u32)>> {
     let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
-    for MisplacedBlock { lin, offset, block, length, pool } in misplaced {
+    for MisplacedBlock { lin, offset, block, digest, length, pool } in misplaced {
         let target = map.choose(pool, PlacementKey::of_file(lin, offset), attempt).map(|group| group.id);
-        targets.entry(target).or_default().insert((block, length));
+        targets.entry(target).or_default().insert((block, digest, length));
     }
     targets
 }

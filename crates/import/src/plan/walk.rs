@@ -19,8 +19,6 @@ use crate::job::Scope;
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
-/// Ends the walk of a forged backup that has a cycle.
-const DEPTH_MAX: usize = 1 << 16;
 
 /// A name of an inode in the backup.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,6 +26,8 @@ struct Link {
     source: Lin,
     /// The directory in the plan and the name; `None` for the root directory.
     entry: Option<(Lin, Name)>,
+    /// The last ancestor whose depth is a power of two. A cycle in a forged backup returns to it (Brent's algorithm).
+    ancestor: Option<Lin>,
     /// That of the directory, if this is a subdirectory and there are newer backups.
     origin: Option<Box<Origin>>,
     /// Its path in the cluster, in an overwrite.
@@ -84,7 +84,10 @@ impl Walk {
             (link, FileKind::Directory) => level.push(link).await?,
             (link, _) => self.files.push(link).await?,
         }
-        for _ in 0..DEPTH_MAX {
+        // Users can nest directories to any depth, by moving them.
+        let mut depth = 0_u64;
+        loop {
+            depth += 1;
             if level.is_empty() {
                 self.units.end_directories()?;
                 self.plan_files().await?;
@@ -93,19 +96,27 @@ impl Walk {
             }
             let directories = std::mem::replace(&mut level, Sorter::new(&self.spill, SORT_BYTES)).finish();
             let mut reader = directories.read().await?;
-            while let Some(link) = reader.next().await? {
+            while let Some(mut link) = reader.next().await? {
                 if reader.peek().is_some_and(|next| next.source == link.source) {
                     return Err(self.damaged("a directory has two names"));
+                }
+                if link.ancestor == Some(link.source) {
+                    return Err(self.damaged("its directories form a cycle"));
+                }
+                if depth.is_power_of_two() {
+                    link.ancestor = Some(link.source);
                 }
                 self.plan_directory(link, &mut level).await?;
             }
         }
-        Err(self.damaged("its directories form a cycle"))
     }
 
     async fn top(&mut self) -> Result<(Link, FileKind), ImportError> {
         let Scope::Path { path, names, .. } = &self.scope else {
-            return Ok((Link { source: Lin::ROOT, entry: None, origin: None, place: None }, FileKind::Directory));
+            return Ok((
+                Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None },
+                FileKind::Directory,
+            ));
         };
         let entry = self.backup.lookup(components(path)).await?.ok_or_else(|| self.damaged("the path has vanished"))?;
         if names.is_empty() && entry.kind != FileKind::Directory {
@@ -113,11 +124,11 @@ impl Walk {
         }
         let place = self.existing.as_mut().map(|existing| existing.destination(names)).transpose()?.map(Box::new);
         let name = names.last().map(|name| (Item::DESTINATION, name.clone()));
-        Ok((Link { source: entry.lin, entry: name, origin: None, place }, entry.kind))
+        Ok((Link { source: entry.lin, entry: name, ancestor: None, origin: None, place }, entry.kind))
     }
 
     async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), ImportError> {
-        let source = link.source;
+        let Link { source, ancestor, .. } = link;
         let (lin, origin, is_new) = match self.target(&link).await? {
             Target::Nowhere => return Ok(()),
             Target::Existing(lin, origin) => (lin, Some(origin), false),
@@ -143,7 +154,7 @@ impl Walk {
             }
             let existing = self.existing.as_ref().zip(overwritten.as_ref());
             let place = existing.map(|(existing, parent)| existing.entry(parent, &row.name)).transpose()?.map(Box::new);
-            let link = Link { source: entry.lin, entry: Some((parent, row.name)), origin: None, place };
+            let link = Link { source: entry.lin, entry: Some((parent, row.name)), ancestor, origin: None, place };
             match entry.kind {
                 FileKind::Directory => next_level.push(Link { origin: origin.clone().map(Box::new), ..link }).await?,
                 _ => self.files.push(link).await?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use types::{Change, Create, Operation, Outcome, Registration, ReplicaOperation, SessionId, Subject};
+use types::{Change, Create, Operation, Outcome, Principal, Registration, ReplicaOperation, SessionId, Subject};
 
 use crate::access::authorize_change;
 use crate::backup::{job, policy, schedule, site};
@@ -80,6 +80,7 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
     let Some(subject) = subject else { return perform_change(tx, change) };
     tx.is_unprivileged = !subject.credentials.is_root();
     let change = authorize_change(tx, subject, change)?;
+    tx.is_untrusted = matches!(subject.principal, Some(Principal::Client(_)));
     let outcome = perform_change(tx, &change)?;
     let opens = matches!(change, Change::OpenHandle { .. } | Change::Create(Create { open: true, .. }));
     if let (true, Outcome::Inode(opened)) = (opens, &outcome) {

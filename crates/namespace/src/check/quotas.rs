@@ -28,9 +28,6 @@ impl<R: Rows> Checker<'_, R> {
     pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
         let used = inode.charge().used();
         self.add(Account::User(inode.uid), used);
-        if inode.nlink == 0 {
-            return self.unlinked(lin);
-        }
         let mut above = BTreeSet::new();
         let mut next = self.rows.row::<Scopes>(&lin)?;
         while let Some(scope) = next {
@@ -41,7 +38,9 @@ impl<R: Rows> Checker<'_, R> {
             self.add(Account::Directory(scope), used);
             next = self.rows.row::<Scopes>(&scope)?;
         }
-        if let Some(reason) = self.scope_error(lin)? {
+        if inode.nlink > 0
+            && let Some(reason) = self.scope_error(lin)?
+        {
             self.report(Family::Scope, &lin.encode(), reason);
         }
         Ok(())
@@ -50,14 +49,6 @@ impl<R: Rows> Checker<'_, R> {
     fn add(&mut self, account: Account, used: AccountUsage) {
         let sum = self.sums.entry(account).or_default();
         *sum = sum.plus(used);
-    }
-
-    /// Checks that an unlinked inode has no scope. The exception is a removed directory that is still charged for
-    /// entries moved out of it.
-    fn unlinked(&mut self, lin: Lin) -> Result<(), StoreError> {
-        let counts = self.rows.row::<Scopes>(&lin)?.is_some() && !self.has_usage(lin)?;
-        self.expect(!counts, Family::Scope, &lin.encode(), WRONG_SCOPE);
-        Ok(())
     }
 
     /// Returns the error, if any, in an inode's scope. The scope must match one of its parent directories, unless a
@@ -101,11 +92,12 @@ impl<R: Rows> Checker<'_, R> {
     /// directories.
     pub fn accounts(&mut self) -> Result<(), StoreError> {
         let mut sums = std::mem::take(&mut self.sums);
-        let is_counting = meta::progress(self.rows)?.quotas.recounts > 0;
+        let counts = meta::progress(self.rows)?.quotas;
+        let has_stale_scopes = counts.recounts > 0 || counts.unlinked > 0;
         for row in self.rows.rows::<Usages>(KeyRange::all()) {
             let (account, used) = row?;
             let is_user = matches!(account, Account::User(_));
-            let is_needed = is_counting || is_user || self.rows.row::<Quotas>(&account)?.is_some();
+            let is_needed = has_stale_scopes || is_user || self.rows.row::<Quotas>(&account)?.is_some();
             self.expect(is_needed, Family::Usage, &account.encode(), "usage row without a quota or a pending recount");
             let is_nonzero = used != AccountUsage::default();
             self.expect(is_nonzero, Family::Usage, &account.encode(), "usage row is zero");
@@ -116,13 +108,16 @@ impl<R: Rows> Checker<'_, R> {
         for account in sums.into_keys() {
             self.report(Family::Usage, &account.encode(), format!("{account} has no usage row"));
         }
+        let mut unlinked = 0;
         for row in self.rows.rows::<Scopes>(KeyRange::all()) {
             let (lin, scope) = row?;
-            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?.is_some() || self.has_usage(lin)?;
+            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+            unlinked += u64::from(inode.as_ref().is_some_and(|inode| inode.row.nlink == 0));
+            let exists = inode.is_some() || self.has_usage(lin)?;
             let exists = exists && (self.is_linked_directory(scope)? || self.has_usage(scope)?);
             self.expect(exists, Family::Scope, &lin.encode(), "inode or scope directory does not exist");
         }
-        self.counts()
+        self.counts(unlinked)
     }
 
     /// Returns whether a directory, possibly removed, still has usage charged to it.
@@ -130,9 +125,9 @@ impl<R: Rows> Checker<'_, R> {
         Ok(self.rows.row::<Usages>(&Account::Directory(lin))?.is_some())
     }
 
-    fn counts(&mut self) -> Result<(), StoreError> {
+    fn counts(&mut self, unlinked: u64) -> Result<(), StoreError> {
         let ProgressRow { revision: last, quotas: recorded, .. } = meta::progress(self.rows)?;
-        let mut found = QuotaCounts { recounting_since: recorded.recounting_since, ..QuotaCounts::default() };
+        let mut found = QuotaCounts { recounting_since: recorded.recounting_since, unlinked, ..QuotaCounts::default() };
         for row in self.rows.rows::<Quotas>(KeyRange::all()) {
             let (account, quota) = row?;
             let is_set = quota.since <= last;

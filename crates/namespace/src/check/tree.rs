@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::fs::truncate::{Truncations, XATTRS};
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
-use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow};
+use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow, xattr_length};
 use crate::schema::tables::{Changes, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
 use crate::storage::database::Rows;
@@ -52,16 +52,22 @@ impl<R: Rows> Checker<'_, R> {
         }
         let referenced = links > 0 || lin == Lin::ROOT || is_open(self.rows, lin)?;
         self.expect(referenced, Family::Inode, &key, "inode has no links and no open handles");
-        if inode.kind == FileKind::File {
-            self.usage.bytes = self.usage.bytes.wrapping_add(inode.size);
+        self.usage.bytes = self.usage.bytes.wrapping_add(inode.charge().bytes);
+        let mut xattrs = 0;
+        let mut length = 0;
+        for xattr in tree::xattrs(self.rows, ReadPoint::Head, lin) {
+            let (name, value) = xattr?;
+            xattrs += 1;
+            length += xattr_length(&name, &value);
         }
-        let xattrs = count(tree::xattrs(self.rows, ReadPoint::Head, lin))?;
         self.expect(
             xattrs == u64::from(inode.xattrs),
             Family::Inode,
             &key,
             format!("xattr count is wrong: found {xattrs}"),
         );
+        let reason = format!("xattr length is wrong: found {length}");
+        self.expect(length == inode.xattrs_length, Family::Inode, &key, reason);
         if let Some(reason) = validate(inode) {
             self.report(Family::Inode, &key, reason);
         }

@@ -1,6 +1,6 @@
 //! Creates inodes of all kinds.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::{
@@ -13,7 +13,7 @@ use crate::blocks::publish::check_length;
 use crate::error::{Failure, out_of_range};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::schema::keys::{ContentKey, EntryKey, XattrKey};
-use crate::schema::rows::{Body, EntryRow, InodeRow};
+use crate::schema::rows::{Body, EntryRow, InodeRow, xattr_length};
 use crate::schema::tables::Xattrs;
 use crate::schema::validate::check_times;
 use crate::storage::genesis::GENESIS;
@@ -60,8 +60,9 @@ pub fn store_content(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, body: B
             return Err(OperationError::OutOfRange { what: Quantity::ContentEnd, value: end, limit: size }.into());
         }
     }
-    let xattrs = put_xattrs(tx, lin, &new.xattrs)?;
-    Ok(InodeRow { xattrs, ..row(tx, new, body, size) })
+    let mut row = row(tx, new, body, size);
+    put_xattrs(tx, lin, &mut row, &new.xattrs)?;
+    Ok(row)
 }
 
 /// Unlinks the existing entry if the request allows replacing it.
@@ -84,6 +85,7 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         nlink: if new.kind == FileKind::Directory { 2 } else { 1 },
         size,
         xattrs: 0,
+        xattrs_length: 0,
         atime: new.atime.unwrap_or(tx.file_time()),
         mtime: new.mtime.unwrap_or(tx.file_time()),
         ctime: tx.file_time(),
@@ -128,8 +130,13 @@ fn size(new: &NewInode, body: &Body) -> Result<u64, OperationError> {
     }
 }
 
-/// Stores the extended attributes and returns their count. For duplicate names the last value wins.
-fn put_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> Result<u32, Failure> {
+/// Stores the extended attributes and counts them in `row`. For duplicate names the last value wins.
+fn put_xattrs(
+    tx: &mut Transaction<'_>,
+    lin: Lin,
+    row: &mut InodeRow,
+    xattrs: &[(Bytes, Bytes)],
+) -> Result<(), Failure> {
     if xattrs.len() > XATTRS_MAX {
         return Err(out_of_range(Quantity::Xattrs, xattrs.len(), XATTRS_MAX).into());
     }
@@ -137,6 +144,8 @@ fn put_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> 
         check_xattr(name, value)?;
         tx.put_version::<Xattrs>(&XattrKey { lin, name: name.clone() }, value.clone())?;
     }
-    let names: BTreeSet<&Bytes> = xattrs.iter().map(|(name, _)| name).collect();
-    Ok(u32::try_from(names.len()).unwrap_or(u32::MAX))
+    let lengths: BTreeMap<&Bytes, u64> = xattrs.iter().map(|(name, value)| (name, xattr_length(name, value))).collect();
+    row.xattrs = u32::try_from(lengths.len()).unwrap_or(u32::MAX);
+    row.xattrs_length = lengths.values().sum();
+    Ok(())
 }

@@ -18,7 +18,7 @@ use crate::error::{Failure, StoreError};
 use crate::quota::enforcement::Enforcement;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, LinkKey, RecordKey, XattrKey};
-use crate::schema::rows::{EntryRow, InodeRow, Present};
+use crate::schema::rows::{EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Entries, Inodes, Links, Records, Xattrs};
 use crate::schema::validate::check_times;
 use crate::storage::history::{ReadPoint, version};
@@ -168,6 +168,7 @@ fn add_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> 
         let key = XattrKey { lin, name: name.clone() };
         if version::<Xattrs>(tx, ReadPoint::Head, &key)?.is_none() {
             inode.row.xattrs = increment_count(inode.row.xattrs)?;
+            inode.row.xattrs_length += xattr_length(name, value);
             tx.put_version::<Xattrs>(&key, value.clone())?;
         }
     }

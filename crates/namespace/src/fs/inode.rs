@@ -6,7 +6,7 @@ use types::{Attributes, FileKind, Lin, Name, OperationError, Timestamp, XATTR_CA
 use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
-use crate::schema::rows::{Body, EntryRow, InodeRow, Present};
+use crate::schema::rows::{Body, EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
 use crate::storage::history::{ReadPoint, version};
@@ -52,11 +52,11 @@ impl Transaction<'_> {
             inode.row.mode = types::without_set_id(inode.row.mode);
         }
         let key = XattrKey { lin: inode.lin, name: Bytes::from_static(XATTR_CAPABILITY.as_bytes()) };
-        if inode.row.xattrs == 0 || version::<Xattrs>(self, ReadPoint::Head, &key)?.is_none() {
-            return Ok(ChangeFlags::ATTRIBUTES);
-        }
+        let capability = if inode.row.xattrs == 0 { None } else { version::<Xattrs>(self, ReadPoint::Head, &key)? };
+        let Some(capability) = capability else { return Ok(ChangeFlags::ATTRIBUTES) };
         self.delete_version::<Xattrs>(&key)?;
         inode.row.xattrs -= 1;
+        inode.row.xattrs_length -= xattr_length(&key.name, &capability.row);
         Ok(ChangeFlags::ATTRIBUTES | ChangeFlags::XATTRS)
     }
 
@@ -98,10 +98,7 @@ impl Transaction<'_> {
         self.progress.usage.inodes = self.progress.usage.inodes.saturating_sub(1);
         self.adjust_total_bytes(inode.charged.bytes, 0);
         self.credit_user(inode.charged.uid, inode.charged.used())?;
-        // An inode unlinked earlier has already left its directory quotas.
-        if inode.row.nlink > 0 {
-            self.leave_directories(lin, inode.charged)?;
-        }
+        self.leave_directories(inode)?;
         self.index_removal(lin, inode.row.changed)
     }
 

@@ -38,7 +38,12 @@ pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, F
         return Err(changed.into());
     }
     tx.publish(content, &unchanged)?;
-    Ok(Outcome::Inode(tx.save_without_ctime(inode, ChangeFlags::CONTENT)?))
+    // Nothing verifies that the bytes are the same, so a client's rewrite must show as a change.
+    let attributes = match tx.is_untrusted {
+        true => tx.save(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)?,
+        false => tx.save_without_ctime(inode, ChangeFlags::CONTENT)?,
+    };
+    Ok(Outcome::Inode(attributes))
 }
 
 /// Returns the extents whose ranges are unchanged. Those that continue each other within a block become one, so a client

@@ -9,6 +9,7 @@ use types::{
 use crate::error::{Failure, out_of_range};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::XattrKey;
+use crate::schema::rows::xattr_length;
 use crate::schema::tables::Xattrs;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::transaction::Transaction;
@@ -28,8 +29,9 @@ pub fn set(
         (Some(_), XattrMode::Create) => return Err(OperationError::XattrExists { lin, name: printable(name) }.into()),
         (None, XattrMode::Replace) => return Err(no_xattr(lin, name).into()),
         (None, _) => inode.row.xattrs = increment_count(inode.row.xattrs)?,
-        (Some(_), _) => {}
+        (Some(old), _) => inode.row.xattrs_length -= xattr_length(name, &old.row),
     }
+    inode.row.xattrs_length += xattr_length(name, value);
     tx.put_version::<Xattrs>(&key, value.clone())?;
     tx.save(inode, ChangeFlags::XATTRS)?;
     Ok(Outcome::Done)
@@ -40,9 +42,10 @@ pub fn remove(tx: &mut Transaction<'_>, lin: Lin, name: &Bytes) -> Result<Outcom
     check_name(name)?;
     let mut inode = tx.inode(lin)?;
     let key = XattrKey { lin, name: name.clone() };
-    version::<Xattrs>(tx, ReadPoint::Head, &key)?.ok_or_else(|| no_xattr(lin, name))?;
+    let old = version::<Xattrs>(tx, ReadPoint::Head, &key)?.ok_or_else(|| no_xattr(lin, name))?;
     tx.delete_version::<Xattrs>(&key)?;
     inode.row.xattrs = inode.row.xattrs.saturating_sub(1);
+    inode.row.xattrs_length -= xattr_length(name, &old.row);
     tx.save(inode, ChangeFlags::XATTRS)?;
     Ok(Outcome::Done)
 }

@@ -1,7 +1,7 @@
 //! Usage accounting for users and directories.
 //!
 //! Usage is tracked for every user, so a new user quota takes effect immediately. A directory has a usage row only
-//! while it has a quota, or while the recount after the quota's removal is in progress. Operations accumulate their
+//! while it has a quota, or while inodes still have it as their scope after the quota's removal. Operations accumulate their
 //! charges in the transaction; [`super::enforcement`] checks and writes them when the operation completes.
 
 use types::{Account, Lin};

@@ -7,7 +7,7 @@
 use types::{Account, OperationError, Resource};
 
 use crate::error::Failure;
-use crate::schema::rows::AccountUsage;
+use crate::schema::rows::{AccountUsage, inodes_max};
 use crate::schema::tables::{Quotas, Usages};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::{PendingUsage, Transaction};
@@ -66,7 +66,7 @@ impl Transaction<'_> {
         }
         check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
         let inodes = (before.inodes.into(), now.inodes.into());
-        Ok(check_limit(account, Resource::Inodes, quota.limits.inodes, inodes)?)
+        Ok(check_limit(account, Resource::Inodes, inodes_max(quota.limits), inodes)?)
     }
 }
 

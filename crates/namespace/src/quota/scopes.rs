@@ -9,6 +9,9 @@
 //! each entry's scope and queue the subdirectories whose scope changed. At all times an entry either has the correct
 //! scope or lies ahead of its directory's cursor. A new quota is enforced only after the recount.
 //!
+//! **Unlinked inodes.** An inode that is open when it loses its last link keeps its scope until it is deleted. No recount
+//! reaches it, so that directory keeps its usage and scope rows even if it loses its quota, or is removed.
+//!
 //! **Moves.** A move between scopes is allowed only if its usage can be transferred in one step: a file with one link,
 //! an empty directory, or a directory with its own quota. Anything else fails with `EXDEV`, as between XFS projects.
 //!
@@ -23,7 +26,7 @@ use types::{Account, FileKind, Lin, OperationError};
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange};
-use crate::schema::rows::{AccountUsage, Charge, InodeRow, RecountRow};
+use crate::schema::rows::{AccountUsage, Charge, RecountRow};
 use crate::schema::tables::{Entries, Inodes, Quotas, Recounts, Scopes};
 use crate::storage::history::{ReadPoint, version, versions};
 use crate::storage::inode::Inode;
@@ -79,29 +82,35 @@ impl Transaction<'_> {
         self.charge_directories(&above, charge.used())
     }
 
-    /// Removes an inode that lost its last link from all directory quotas.
-    pub fn leave_directories(&mut self, lin: Lin, charge: Charge) -> Result<(), StoreError> {
+    /// Removes a deleted inode from all directory quotas.
+    pub fn leave_directories(&mut self, inode: &Inode) -> Result<(), StoreError> {
         if !self.tracks_scopes() {
             return Ok(());
         }
+        let lin = inode.lin;
         let above = self.scope_chain(self.scope(lin)?)?;
-        self.credit_directories(&above, charge.used())?;
-        if !above.is_empty() && !self.has_stale_usage(lin)? {
-            self.delete::<Scopes>(&lin);
+        self.credit_directories(&above, inode.charged.used())?;
+        if !above.is_empty() {
+            if !self.has_stale_usage(inode)? {
+                self.delete::<Scopes>(&lin);
+            }
+            self.progress.quotas.unlinked -= u64::from(inode.row.nlink == 0);
         }
         self.end_recount(lin)
     }
 
-    /// Returns whether a removed directory is still charged for entries that were moved out and await a recount.
-    fn has_stale_usage(&self, lin: Lin) -> Result<bool, StoreError> {
-        Ok(self.progress.quotas.recounts > 0 && self.used(Account::Directory(lin))? != AccountUsage::default())
+    /// Returns whether a removed directory is still charged for unlinked inodes, or for entries that were moved out and
+    /// await a recount.
+    fn has_stale_usage(&self, inode: &Inode) -> Result<bool, StoreError> {
+        Ok(inode.row.kind == FileKind::Directory
+            && self.used(Account::Directory(inode.lin))? != AccountUsage::default())
     }
 
     /// Deletes a removed directory's scope row once its usage reaches zero.
     pub fn drop_stale_scope(&mut self, account: Account) -> Result<(), StoreError> {
         if let Account::Directory(lin) = account
             && self.row::<Scopes>(&lin)?.is_some()
-            && version::<Inodes>(self, ReadPoint::Head, &lin)?.is_none_or(|inode| inode.row.nlink == 0)
+            && version::<Inodes>(self, ReadPoint::Head, &lin)?.is_none()
         {
             self.delete::<Scopes>(&lin);
         }
@@ -128,7 +137,7 @@ impl Transaction<'_> {
         if is_directory {
             self.move_quotas(lin, from, to)?;
         }
-        Ok(self.rescope(lin, &inode.row, new, Arrival::Enforced)?)
+        Ok(self.rescope(&inode, new, Arrival::Enforced)?)
     }
 
     /// Returns whether a directory or an ancestor has a scope that is not one of its ancestors. The walk is bounded
@@ -163,7 +172,10 @@ impl Transaction<'_> {
 
     /// Charges an inode that gets its first link to the quotas of that directory.
     pub fn enter_directory(&mut self, inode: &Inode, parent: Lin) -> Result<(), StoreError> {
-        self.rescope(inode.lin, &inode.row, self.scope_in(parent)?, Arrival::Enforced)
+        let had_scope = self.scope(inode.lin)?.is_some();
+        self.rescope(inode, self.scope_in(parent)?, Arrival::Enforced)?;
+        self.progress.quotas.unlinked -= u64::from(had_scope);
+        Ok(())
     }
 
     /// Rejects a hard link across quota scopes.
@@ -177,7 +189,7 @@ impl Transaction<'_> {
             _ => self.scope(inode.lin)?,
         };
         if old == new || self.encloses_unenforced(old, new)? {
-            return Ok(self.rescope(inode.lin, &inode.row, new, Arrival::Enforced)?);
+            return Ok(self.rescope(inode, new, Arrival::Enforced)?);
         }
         // Keep the scope of the existing links.
         if self.encloses_unenforced(new, old)? {
@@ -204,27 +216,28 @@ impl Transaction<'_> {
         Ok(outer.is_none())
     }
 
-    /// Moves a file that lost a link to the scope of its first remaining link. Without links it counts only toward its
-    /// owner.
+    /// Moves a file that lost a link to the scope of its first remaining link. Without links it keeps its scope.
     pub fn unlink_scope(&mut self, inode: &Inode) -> Result<(), StoreError> {
         if !self.tracks_scopes() {
             return Ok(());
         }
         let Some(parent) = tree::parent(self, ReadPoint::Head, inode.lin)? else {
-            return self.leave_directories(inode.lin, inode.row.charge());
+            self.progress.quotas.unlinked += u64::from(self.scope(inode.lin)?.is_some());
+            return self.end_recount(inode.lin);
         };
         let scope = self.scope_in(parent)?;
-        self.rescope(inode.lin, &inode.row, scope, Arrival::Exempt)
+        self.rescope(inode, scope, Arrival::Exempt)
     }
 
     /// Transfers an inode, and all usage charged to it, to another scope. The entries of a directory without a quota
     /// follow by recount.
-    fn rescope(&mut self, lin: Lin, row: &InodeRow, scope: Option<Lin>, arrival: Arrival) -> Result<(), StoreError> {
+    fn rescope(&mut self, inode: &Inode, scope: Option<Lin>, arrival: Arrival) -> Result<(), StoreError> {
+        let &Inode { lin, ref row, charged, .. } = inode;
         let before = self.scope(lin)?;
         if before == scope {
             return Ok(());
         }
-        let mut total = row.charge().used();
+        let mut total = charged.used();
         if row.kind == FileKind::Directory {
             total = total.plus(self.used(Account::Directory(lin))?);
         }
@@ -289,7 +302,7 @@ impl Transaction<'_> {
             versions::<Entries>(self, ReadPoint::Head, range).take(limit).collect::<Result<_, _>>()?;
         for (_, entry) in &entries {
             let inode = self.inode(entry.row.lin)?;
-            self.rescope(inode.lin, &inode.row, scope, Arrival::Enforced)?;
+            self.rescope(&inode, scope, Arrival::Enforced)?;
         }
         match entries.last() {
             Some((last, _)) if entries.len() == limit => {
@@ -302,7 +315,8 @@ impl Transaction<'_> {
 
     /// Returns whether any inode can have a scope.
     const fn tracks_scopes(&self) -> bool {
-        self.progress.quotas.directories > 0 || self.progress.quotas.recounts > 0
+        let counts = &self.progress.quotas;
+        counts.directories > 0 || counts.recounts > 0 || counts.unlinked > 0
     }
 }
 

@@ -46,6 +46,7 @@ const fn root() -> InodeRow {
         nlink: 2,
         size: 0,
         xattrs: 0,
+        xattrs_length: 0,
         atime: epoch,
         mtime: epoch,
         ctime: epoch,

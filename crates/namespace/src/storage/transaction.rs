@@ -82,6 +82,8 @@ pub struct Transaction<'a> {
     pub caller: Option<SessionId>,
     /// Whether an export confines the caller, and it is not the superuser.
     pub is_unprivileged: bool,
+    /// Whether the caller has the client role.
+    pub is_untrusted: bool,
     /// The client's time, if the operation is a logged change.
     pub client_time: Option<Timestamp>,
     /// The operation's quota charges, until they are settled.
@@ -118,6 +120,7 @@ impl<'a> Transaction<'a> {
             imported: BTreeMap::new(),
             caller: None,
             is_unprivileged: false,
+            is_untrusted: false,
             client_time: None,
             accounts: BTreeMap::new(),
             consistency_check: None,
@@ -147,6 +150,7 @@ impl<'a> Transaction<'a> {
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
         self.is_unprivileged = false;
+        self.is_untrusted = false;
         self.client_time = None;
         self.imported.clear();
         self.budget.begin();

@@ -27,9 +27,14 @@ impl View {
 
     /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.
     pub fn may_be_published(&self, block: BlockId) -> Result<bool, StoreError> {
-        let has_ended = matches!(self.publishable(block.session)?, Publishable::None);
-        let session = self.rows.row::<Sessions>(&block.session)?;
-        Ok(!has_ended && session.is_none_or(|session| !session.has_claimed(block.sequence)))
+        Ok(self.publishable_in(block.session)?(block.sequence))
+    }
+
+    /// Returns [`Self::may_be_published`] as a function of the sequence number, to test many blocks of one session.
+    pub fn publishable_in(&self, session: SessionId) -> Result<impl Fn(u64) -> bool + use<>, StoreError> {
+        let has_ended = matches!(self.publishable(session)?, Publishable::None);
+        let session = self.rows.row::<Sessions>(&session)?;
+        Ok(move |sequence| !has_ended && session.as_ref().is_none_or(|session| !session.has_claimed(sequence)))
     }
 
     /// Returns the given blocks that are unused and can never be published, because their session has ended or its

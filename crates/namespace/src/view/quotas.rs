@@ -7,7 +7,7 @@ use crate::error::{Failure, StoreError};
 use crate::quota::enforcement::saturated;
 use crate::quota::no_quota;
 use crate::schema::keys::KeyRange;
-use crate::schema::rows::{AccountUsage, QuotaRow};
+use crate::schema::rows::{AccountUsage, QuotaRow, inodes_max};
 use crate::schema::tables::{Quotas, Scopes, Usages};
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
@@ -49,7 +49,7 @@ impl View {
         if quotas.iter().any(|quota| quota.state == QuotaState::Counting) {
             return Ok(Headroom::default());
         }
-        let free_inodes = |quota: &Quota| Some(quota.limits.inodes?.saturating_sub(quota.used_inodes));
+        let free_inodes = |quota: &Quota| Some(inodes_max(quota.limits)?.saturating_sub(quota.used_inodes));
         Ok(Headroom {
             bytes: quotas.iter().filter_map(Quota::free_bytes).min().unwrap_or(u64::MAX),
             inodes: quotas.iter().filter_map(free_inodes).min().unwrap_or(u64::MAX),

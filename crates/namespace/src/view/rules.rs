@@ -1,6 +1,6 @@
 //! Queries for placement rules, and the search for blocks that violate them.
 
-use types::{BlockId, FileKind, Lin, PgId, PoolId};
+use types::{BlockId, Digest, FileKind, Lin, PgId, PoolId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded};
@@ -32,6 +32,8 @@ pub struct MisplacedBlock {
     pub offset: u64,
     /// The block.
     pub block: BlockId,
+    /// Its digest.
+    pub digest: Digest,
     /// Its uncompressed length, in bytes.
     pub length: u32,
     /// The pool in which it belongs.
@@ -135,7 +137,7 @@ impl View {
                 let offset = mapping.start;
                 let block = row.block;
                 let length = row.block_length;
-                misplaced.push(MisplacedBlock { lin, offset, block, length, pool });
+                misplaced.push(MisplacedBlock { lin, offset, block, digest: row.digest, length, pool });
             }
         }
         Ok(misplaced)

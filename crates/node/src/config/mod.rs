@@ -174,6 +174,8 @@ pub struct MetadataConfig {
 pub struct SessionsConfig {
     /// Seconds of inactivity after which a session expires. The leader's value applies.
     pub lease_seconds: u32,
+    /// The blocks that a client may have uploaded through this node without publishing them, in MiB.
+    pub unpublished_mib: u32,
 }
 
 /// Backup settings.
@@ -253,7 +255,7 @@ impl Default for MetadataConfig {
 
 impl Default for SessionsConfig {
     fn default() -> Self {
-        Self { lease_seconds: 3600 }
+        Self { lease_seconds: 3600, unpublished_mib: 65_536 }
     }
 }
 

@@ -50,6 +50,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
+    require(config.sessions.unpublished_mib > 0, "sessions.unpublished_mib", || "must be at least 1".to_owned())?;
     require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
     require_in(OBJECT_MIB, "backup.object_mib", config.backup.object_mib)
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use auth::{Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
-use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
+use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
@@ -53,6 +53,7 @@ pub struct Member {
     pub cloud: Arc<tiering::CloudTier>,
     pub reads: Arc<tiering::Reads>,
     pub acknowledgements: Acknowledgements,
+    pub uploads: Uploads,
     pub activity: cluster::repair::Activity,
 
     /// File access for NFS, share links and the `Files` service.

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
-use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
+use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
 use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
@@ -99,6 +99,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
         losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),
         acknowledgements: Acknowledgements::default(),
+        uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
         activity,
         revocations,
         file_servers: gateway.tasks().child("file servers"),

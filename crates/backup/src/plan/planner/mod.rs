@@ -139,7 +139,7 @@ impl<'a> Planner<'a> {
         }
         let attributes = self.now.view().attributes(found.lin)?;
         let is_hard_linked = found.kind != FileKind::Directory && attributes.nlink > 1;
-        if !is_hard_linked || self.now.links(found.lin)?.first() == found.link.as_ref() {
+        if !is_hard_linked || self.now.first_link(found.lin)? == found.link {
             self.totals.count_move(false, true);
             self.push(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
         }

@@ -57,7 +57,7 @@ pub struct Differ {
     retries: HashSet<(Lin, u64)>,
 }
 
-/// An inode of the set, with its names in the set.
+/// An inode of the set, with its sorted names in the set.
 struct Member {
     record: InodeRecord,
     links: Vec<(Lin, Name)>,
@@ -89,9 +89,9 @@ impl Differ {
         emit: &mut impl FnMut(Difference) -> Result<(), E>,
     ) -> Result<(), E> {
         let lin = item.lin;
-        let now = member(&mut self.now, lin)?;
+        let now = member(&mut self.now, item)?;
         let before = match &mut self.base {
-            Some(base) => member(base, lin)?,
+            Some(base) => member(base, item)?,
             None => None,
         };
         if item.has_metadata() {
@@ -124,13 +124,13 @@ impl Differ {
         }
         let links_before = links(before);
         let links_now = links(now);
-        for (parent, name) in links_before.iter().filter(|link| !links_now.contains(link)) {
+        for (parent, name) in links_before.iter().filter(|link| links_now.binary_search(link).is_err()) {
             if !self.is_reused(*parent, name)? {
                 emit(Difference::Entry { parent: *parent, name: name.clone(), record: None })?;
             }
         }
         let Some(kind) = record_now.map(|record| record.kind) else { return Ok(()) };
-        for (parent, name) in links_now.iter().filter(|link| !links_before.contains(link)) {
+        for (parent, name) in links_now.iter().filter(|link| links_before.binary_search(link).is_err()) {
             emit(Difference::Entry { parent: *parent, name: name.clone(), record: Some(EntryRecord { lin, kind }) })?;
         }
         Ok(())
@@ -151,8 +151,10 @@ fn links(member: Option<&Member>) -> &[(Lin, Name)] {
     member.map_or(&[], |member| &member.links)
 }
 
-fn member(set: &mut Membership, lin: Lin) -> Result<Option<Member>, Failure> {
-    let links = set.links(lin)?;
+/// A file may have thousands of items, so those without its metadata get one name and no extended attributes.
+fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
+    let lin = item.lin;
+    let links = if item.has_metadata() { set.links(lin)? } else { Vec::from_iter(set.first_link(lin)?) };
     if links.is_empty() && lin != Lin::ROOT {
         return Ok(None);
     }
@@ -180,7 +182,7 @@ fn member(set: &mut Membership, lin: Lin) -> Result<Option<Member>, Failure> {
         mtime: attributes.mtime,
         ctime: attributes.ctime,
         target,
-        xattrs: set.view().xattrs(lin)?,
+        xattrs: if item.has_metadata() { set.view().xattrs(lin)? } else { Vec::new() },
     };
     Ok(Some(Member { record, links }))
 }

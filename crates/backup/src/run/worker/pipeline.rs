@@ -158,8 +158,8 @@ fn find_resumed(
     Ok(batch)
 }
 
-/// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
-/// it, so a false claim would replace their content (docs/protocols.md#deduplication).
+/// Verifies the digest and length of a block, which nothing has done yet if an admin wrote it. Other files will be
+/// deduplicated against it, so a false claim would replace their content (docs/protocols.md#deduplication).
 pub(super) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
     let reason = match block::decode_shared(&stored, &extent.digest) {
         Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
@@ -183,6 +183,9 @@ pub(crate) fn find(
             bytes += match &difference {
                 Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.block_length),
                 Difference::Piece { piece: Piece::Inline { bytes, .. }, .. } => bytes.len() as u64,
+                Difference::Inode { record: Some(record), .. } => {
+                    record.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
+                }
                 _ => 0,
             };
             batch.push(difference);

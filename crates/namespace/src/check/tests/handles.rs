@@ -20,7 +20,7 @@ fn detects_leaked_or_scoped_unlinked_inode() {
         };
         fixture.assert_detects(lost, Family::Inode, "inode has no links and no open handles");
         let scope = |rows: &mut Rows<'_>| rows.put::<Scopes>(&lin, &fixture.directory);
-        fixture.assert_detects(scope, Family::Scope, "scope does not match the inode's location");
+        fixture.assert_detects(scope, Family::Meta, "unlinked: 1");
     }
 }
 

@@ -6,7 +6,7 @@ mod lease;
 mod quota;
 
 pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
-pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow};
+pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -17,6 +17,7 @@ use types::{
     Timestamp, encoding,
 };
 
+use self::quota::{INODE_ALLOWANCE, NAME_CHARGE};
 use crate::schema::time::StateTime;
 
 /// The first byte of every row.
@@ -90,6 +91,9 @@ pub struct InodeRow {
     /// The revision of this LIN's change index row.
     pub changed: Revision,
     pub body: Body,
+    /// The total [`xattr_length`] of its extended attributes.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub xattrs_length: u64,
 }
 
 /// The kind-specific content of an inode.
@@ -112,7 +116,11 @@ pub enum Body {
 impl InodeRow {
     /// Returns the inode's contribution to usage.
     pub const fn charge(&self) -> Charge {
-        Charge { uid: self.uid, bytes: if matches!(self.kind, FileKind::File) { self.size } else { 0 } }
+        let data = if matches!(self.kind, FileKind::File) { self.size } else { 0 };
+        let target = if matches!(self.kind, FileKind::Symlink) { self.size } else { 0 };
+        let further_names = if matches!(self.kind, FileKind::Directory) { 0 } else { self.nlink.saturating_sub(1) };
+        let metadata = self.xattrs_length + target + further_names as u64 * NAME_CHARGE;
+        Charge { uid: self.uid, bytes: data + metadata.saturating_sub(INODE_ALLOWANCE) }
     }
 
     /// Returns the inode if it is a regular file.
@@ -435,7 +443,7 @@ pub struct LockRow {
 pub struct Usage {
     /// Inodes of all kinds.
     pub inodes: u64,
-    /// Total file size in bytes, holes included, modulo 2⁶⁴.
+    /// Total bytes that they are charged, holes included, modulo 2⁶⁴.
     pub bytes: u64,
 }
 

@@ -3,6 +3,25 @@
 use serde::{Deserialize, Serialize};
 use types::{Limits, Name, Revision};
 
+/// The bytes of an inode's metadata that count as the inode, and not as bytes (docs/protocols.md#quotas).
+pub const INODE_ALLOWANCE: u64 = 4096;
+/// The charge for each name of an inode but the first, in bytes.
+pub const NAME_CHARGE: u64 = 256;
+/// The charge for the row of an extended attribute, in bytes.
+const XATTR_CHARGE: u64 = 32;
+/// The inodes that even the smallest limit on bytes allows.
+const INODES_MIN: u64 = 1024;
+
+/// Returns the bytes that an extended attribute adds to its inode's metadata.
+pub const fn xattr_length(name: &[u8], value: &[u8]) -> u64 {
+    XATTR_CHARGE + (name.len() + value.len()) as u64
+}
+
+/// Returns a quota's limit on inodes. One on bytes implies it, or empty files could take any amount of space.
+pub fn inodes_max(limits: Limits) -> Option<u64> {
+    limits.inodes.or_else(|| Some(INODES_MIN + limits.bytes? / INODE_ALLOWANCE))
+}
+
 /// A quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaRow {
@@ -29,6 +48,9 @@ pub struct QuotaCounts {
     pub recounts: u64,
     /// The revision since which `recounts` has been nonzero.
     pub recounting_since: Revision,
+    /// Inodes without links that still have a scope.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub unlinked: u64,
 }
 
 /// The usage of one account.
@@ -36,7 +58,7 @@ pub struct QuotaCounts {
 pub struct AccountUsage {
     /// Inodes of all kinds.
     pub inodes: u64,
-    /// Total file size, holes included. Two sparse files can overflow 64 bits.
+    /// Total of the inodes' [`Charge::bytes`]. Two sparse files can overflow 64 bits.
     pub bytes: u128,
 }
 
@@ -54,7 +76,7 @@ impl AccountUsage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charge {
     pub uid: u32,
-    /// The size of a regular file; 0 for other kinds.
+    /// The size of a regular file, plus the metadata beyond [`INODE_ALLOWANCE`].
     pub bytes: u64,
 }
 

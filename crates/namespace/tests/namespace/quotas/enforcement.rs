@@ -88,6 +88,34 @@ fn appends_are_charged() {
 }
 
 #[test]
+fn metadata_beyond_the_allowance_is_charged() {
+    let mut fixture = Fixture::new();
+    let top = fixture.directory(Lin::ROOT, "top");
+    let account = Account::Directory(top);
+    set(&mut fixture, account, bytes(10_000));
+    let lin = fixture.file(top, "a");
+    let xattr = |length| Change::SetXattr {
+        lin,
+        name: "user.a".into(),
+        value: vec![1; length].into(),
+        mode: types::XattrMode::Any,
+    };
+    for (length, charged) in [(4058, 0), (14_058, 10_000), (4059, 1)] {
+        fixture.change(xattr(length)).unwrap();
+        assert_eq!(used(&fixture.view(), account).0, charged);
+    }
+    assert_eq!(over(&fixture.change(xattr(14_059))).1, Resource::Bytes);
+    fixture.change(Change::Link { lin, parent: top, name: name("b") }).unwrap();
+    assert_eq!(used(&fixture.view(), account).0, 257);
+    fixture.check();
+    fixture.remove(top, "a").unwrap();
+    assert_eq!(used(&fixture.view(), account).0, 1);
+    fixture.change(Change::RemoveXattr { lin, name: "user.a".into() }).unwrap();
+    assert_eq!(used(&fixture.view(), account).0, 0);
+    fixture.check();
+}
+
+#[test]
 fn user_quota_rejection_reports_usage() {
     let mut fixture = Fixture::new();
     let user = Account::User(OWNER);

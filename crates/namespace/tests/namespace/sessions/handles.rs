@@ -329,15 +329,47 @@ fn unlinked_file_counts_only_toward_user_quota() {
     clients.fixture.remove(directory, "a").unwrap();
     clients.fixture.check();
     let used = |clients: &Clients, account| clients.fixture.view().quota(account).unwrap().used_bytes;
-    assert_eq!((used(&clients, directory_account), used(&clients, owner)), (0, 60));
+    assert_eq!((used(&clients, directory_account), used(&clients, owner)), (60, 60));
     let other = clients.fixture.file(directory, "b");
     let rejected = clients.fixture.write(other, content);
-    assert!(matches!(rejected, Err(OperationError::OverQuota { account, .. }) if account == owner), "{rejected:?}");
+    assert!(
+        matches!(rejected, Err(OperationError::OverQuota { account, .. }) if account == directory_account),
+        "{rejected:?}"
+    );
     clients.fixture.remove(directory, "b").unwrap();
     clients.fixture.remove_directory(Lin::ROOT, "d").unwrap();
+    clients.fixture.check();
     clients.fixture.run(Operation::CloseSession { session }).unwrap();
     assert_eq!(used(&clients, owner), 0);
     clients.fixture.check();
+}
+
+#[test]
+fn unlinked_inodes_stay_charged_to_outer_quota_without_their_directories() {
+    let (mut clients, session) = Clients::new();
+    let outer = clients.fixture.directory(Lin::ROOT, "outer");
+    let inner = clients.fixture.directory(outer, "inner");
+    for account in [outer, inner].map(Account::Directory) {
+        clients.fixture.run(Operation::Quota(QuotaOperation::Set { account, limits: Limits::default() })).unwrap();
+    }
+    clients.fixture.run(Operation::Quota(QuotaOperation::Count { entries_max: 100 })).unwrap();
+    let lin = clients.fixture.file(inner, "a");
+    clients.fixture.write(lin, Content::Inline(Bytes::from_static(&[1; 60]))).unwrap();
+    let used = |clients: &Clients| {
+        clients.fixture.check();
+        let quota = clients.fixture.view().quota(Account::Directory(outer)).unwrap();
+        (quota.used_bytes, quota.used_inodes)
+    };
+    for held in [lin, inner] {
+        clients.hold(session, held).unwrap();
+    }
+    clients.fixture.remove(inner, "a").unwrap();
+    clients.fixture.remove_directory(outer, "inner").unwrap();
+    assert_eq!(used(&clients), (60, 2));
+    clients.call(session, Change::CloseHandle { lin: inner }).unwrap();
+    assert_eq!(used(&clients), (60, 1));
+    clients.call(session, Change::CloseHandle { lin }).unwrap();
+    assert_eq!(used(&clients), (0, 0));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use cluster::data::{Put, StoredBlock};
+use cluster::data::{Put, StoredBlock, verify_blocks};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use namespace::{Need, View};
 use tonic::{Request, Response};
@@ -35,11 +35,17 @@ impl Blocks for BlocksService {
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
-        let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.id).collect();
-        let is_client = admission.client.is_some();
-        if is_client {
-            let ids = Arc::clone(&ids);
-            check(member, move |view| check_writable(view, &admission, &ids)).await?;
+        let mut verified = Vec::new();
+        if let Some(user) = admission.client.as_ref().map(|user| user.name.clone()) {
+            let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.id).collect();
+            let lengths: Arc<[_]> = blocks.iter().map(|block| (block.id, block.stored.len())).collect();
+            let uploads = member.uploads.clone();
+            let admit = move |view: &View| {
+                check_writable(view, &admission, &ids)?;
+                uploads.reserve(view, &user, &lengths)
+            };
+            check(member, admit).await?;
+            verified = verify_blocks(&blocks).await?;
         }
         let put = Put { group, blocks };
         #[cfg(debug_assertions)]
@@ -47,9 +53,7 @@ impl Blocks for BlocksService {
             return Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: claimed.0.into() }));
         }
         let acknowledged = member.writer.replicate(put).await?;
-        if is_client {
-            member.acknowledgements.record(&ids, PgId(pg), PgVersion(pg_version), acknowledged);
-        }
+        member.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), acknowledged);
         Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
     }
 

@@ -7,7 +7,9 @@ use futures::stream::BoxStream;
 use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Change, Lin, Lock, Name, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject};
+use types::{
+    Change, Lin, Lock, Name, NewExtent, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject,
+};
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
 use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
@@ -351,7 +353,7 @@ fn keyed_requests(
     request.changes.into_iter().map(keyed).collect()
 }
 
-/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted client claims about replicas,
+/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted client claims about blocks,
 /// and refuses growth while metadata space is low.
 pub async fn check_changes(
     member: &Member,
@@ -360,19 +362,35 @@ pub async fn check_changes(
     requests: &mut [types::Request],
 ) -> Result<(), ClusterError> {
     if admission.client.is_some() {
-        Box::pin(member.acknowledgements.verify(own_extents(requests, session), &member.state, &member.reader)).await?;
+        let mut extents = Vec::new();
+        for change in client_changes(requests) {
+            let new = change.new_extents();
+            check_mapped(new)?;
+            // The state machine rejects the blocks of other sessions.
+            extents.extend(new.iter_mut().filter(|new| new.extent.block.session == session));
+        }
+        Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
     }
     check_space(member, member.metadata_space.check(requests))
 }
 
-/// Returns the new extents whose blocks belong to `session`. The state machine rejects all others.
-fn own_extents(requests: &mut [types::Request], session: SessionId) -> Vec<&mut types::NewExtent> {
-    let changes = requests.iter_mut().filter_map(|request| match &mut request.operation {
+fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {
+    requests.iter_mut().filter_map(|request| match &mut request.operation {
         Operation::ChangeAs { change, .. } => Some(change),
         Operation::Logged(logged) => Some(&mut logged.change),
         _ => None,
-    });
-    changes.flat_map(Change::new_extents).filter(|new| new.extent.block.session == session).collect()
+    })
+}
+
+/// Rejects a block that is longer than the ranges that it is published for, since quotas count only those.
+fn check_mapped(extents: &[NewExtent]) -> Result<(), InvalidMessage> {
+    for uses in extents.chunk_by(|new, next| new.extent.block == next.extent.block) {
+        let mapped: u64 = uses.iter().map(|new| u64::from(new.extent.length)).sum();
+        if let Some(new) = uses.iter().find(|new| u64::from(new.extent.block_length) > mapped) {
+            return Err(InvalidMessage::Range { field: "block_length", value: new.extent.block_length.into() });
+        }
+    }
+    Ok(())
 }
 
 fn names_of(field: &'static str, names: Vec<bytes::Bytes>) -> Result<Vec<Name>, InvalidMessage> {
