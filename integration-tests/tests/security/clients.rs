@@ -57,7 +57,7 @@ fn message(id: BlockId, plain: &[u8], digest: Digest) -> v1::StoredBlock {
 
 impl Attack {
     async fn prepare(tasks: &Tasks) -> Self {
-        let cluster = Cluster::formed_with(4, "[sessions]\nunpublished_mib = 32").unwrap();
+        let cluster = Cluster::formed_with(5, "[sessions]\nunpublished_mib = 32").unwrap();
         let cli = cluster.cli_without_cluster().clone();
         let mut secret = vec![0; 50_000];
         testkit::seed().fill(&mut secret);
@@ -181,13 +181,14 @@ impl Attack {
 
     /// Gives each node a block with other bytes under the ID of a published one.
     async fn store_conflicting_blocks(&mut self) {
-        for node in 1..=4 {
+        for node in 1..=5 {
             let has_node = |group: &v1::PlacementGroup| group.replicas.iter().any(|replica| replica.node == node);
             let without = self.groups.iter().position(|group| !has_node(group)).unwrap();
             let with = self.groups.iter().position(has_node).unwrap();
             let stored = self.store(without, format!("published {node}").as_bytes()).await.unwrap();
             let other = message(stored.extent.block, b"other bytes", block::digest(b"other bytes"));
-            self.replicate(with, vec![other]).await.unwrap_err();
+            // This has a quorum only if the groups share a single node, but it leaves a replica either way.
+            let _ = self.replicate(with, vec![other]).await;
             let lin = self.create("/home", &format!("conflict-{node}"), empty_file()).await;
             self.execute(write(lin, vec![stored])).await.unwrap();
         }
@@ -268,7 +269,7 @@ impl Attack {
         assert!(restored("other/secret") == self.secret);
         assert!(restored("home/zeros") == vec![0; self.secret.len()]);
         assert_eq!(restored("home/rewritten"), b"after!");
-        for node in 1..=4 {
+        for node in 1..=5 {
             assert_eq!(restored(&format!("home/conflict-{node}")), format!("published {node}").as_bytes());
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{FileKind, INLINE_LENGTH_MAX, Lin};
 
-use super::{Checker, INODE_NOT_UPDATED, count};
+use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
 use crate::fs::truncate::{Truncations, XATTRS};
 use crate::schema::family::Family;
