@@ -57,6 +57,10 @@ struct History {
     session: SessionId,
     sequence: u64,
     quotas: BTreeMap<Account, Limits>,
+    /// The scope that each inode had when it lost its last link.
+    last_scopes: BTreeMap<Lin, Option<Lin>>,
+    /// Those for which the model cannot know it.
+    uncertain_scopes: BTreeSet<Lin>,
     rejected: BTreeMap<&'static str, u64>,
 }
 
@@ -74,6 +78,8 @@ impl History {
             session,
             sequence: 0,
             quotas: BTreeMap::new(),
+            last_scopes: BTreeMap::new(),
+            uncertain_scopes: BTreeSet::new(),
             rejected: BTreeMap::new(),
         }
     }
@@ -162,13 +168,14 @@ impl History {
     /// Applies a random change and checks the result against the usage before and after.
     fn change(&mut self) {
         let change = self.random_change();
-        let is_certain = !self.fixture.view().has_pending_recount() && !self.has_spanning_file();
+        let is_certain = self.is_certain();
         let before = self.model.head.clone();
         let holds = self.model.handles.clone();
         let sums = self.sums();
         let operation = Operation::Change(change.clone());
         let key = self.key();
         let mut expected = self.expect(Some(key), &operation);
+        self.record_last_scopes(&before, is_certain);
         if expected.is_ok() && is_certain {
             expected = match self.rejection(&before, &change, &sums) {
                 Some(rejected) => Err(rejected),
@@ -190,6 +197,30 @@ impl History {
         // Removing a directory removes its quota.
         let head = &self.model.head;
         self.quotas.retain(|account, _| !matches!(account, Account::Directory(lin) if !head.is_named(*lin)));
+    }
+
+    fn record_last_scopes(&mut self, before: &Tree, is_certain: bool) {
+        for (&parent, directory) in &before.0 {
+            for &lin in directory.entries.values().filter(|lin| !self.model.head.is_named(**lin)) {
+                self.last_scopes.insert(lin, self.scope_in(before, parent));
+                self.uncertain_scopes.extend((!is_certain).then_some(lin));
+            }
+        }
+    }
+
+    /// Returns for each unlinked inode a chain of itself and the directories that it counts toward if they have quotas.
+    fn unlinked_chains(&self, tree: &Tree) -> Vec<Vec<Lin>> {
+        let above = |lin: &Lin| {
+            tree.links(*lin).pop_first().map(|(parent, _)| parent).or_else(|| *self.last_scopes.get(lin)?)
+        };
+        let unlinked = tree.0.keys().filter(|lin| !tree.is_named(**lin));
+        unlinked.map(|lin| std::iter::successors(Some(*lin), above).collect()).collect()
+    }
+
+    fn is_certain(&self) -> bool {
+        !self.fixture.view().has_pending_recount()
+            && !self.has_spanning_file()
+            && !self.unlinked_chains(&self.model.head).concat().iter().any(|lin| self.uncertain_scopes.contains(lin))
     }
 
     fn key(&mut self) -> RequestKey {
@@ -233,7 +264,10 @@ impl History {
         let moves = |lin: Lin, from, to| {
             let inode = &before.0[&lin];
             let transferable = match inode.kind {
-                FileKind::Directory => inode.entries.is_empty() || self.quotas.contains_key(&Account::Directory(lin)),
+                FileKind::Directory => {
+                    let is_unused = inode.entries.is_empty() && !self.unlinked_chains(before).concat().contains(&lin);
+                    is_unused || self.quotas.contains_key(&Account::Directory(lin))
+                }
                 _ => before.links(lin).len() == 1,
             };
             self.scope_in(before, from) == self.scope_in(before, to) || transferable
@@ -298,13 +332,16 @@ impl History {
                 below(head, *lin).into_iter().for_each(|lin| add(*account, &head.0[&lin]));
             }
         }
+        for chain in self.unlinked_chains(head) {
+            chain[1..].iter().for_each(|lin| add(Account::Directory(*lin), &head.0[&chain[0]]));
+        }
         sums
     }
 
     fn compare(&mut self) {
         let view = self.fixture.view();
         let sums = self.sums();
-        let is_certain = !view.has_pending_recount() && !self.has_spanning_file();
+        let is_certain = self.is_certain();
         for uid in 0..4 {
             let owned = view.owned_by(uid).unwrap();
             assert_eq!(owned, sums.get(&Account::User(uid)).copied().unwrap_or_default(), "user {uid}");
@@ -324,7 +361,7 @@ impl History {
         assert_eq!(self.follower.view().unwrap().digest(), view.digest());
     }
 
-    /// Removes all quotas and asserts that no quota rows remain.
+    /// Removes all quotas and handles, and asserts that no quota rows remain.
     fn end(&mut self) {
         while self.count() > 0 {}
         self.compare();
@@ -332,6 +369,13 @@ impl History {
             self.quota_operation(QuotaOperation::Remove { account }).unwrap();
         }
         while self.count() > 0 {}
+        self.compare();
+        for (_, lin) in self.model.handles.clone() {
+            let close = Operation::Change(Change::CloseHandle { lin });
+            let key = self.key();
+            let expected = self.expect(Some(key), &close);
+            assert_eq!(self.apply_in(Some(key), close), expected);
+        }
         self.compare();
         let rows = self.fixture.view().row_counts().unwrap();
         let of_quotas = |family: &str| ["quota", "quota_ancestor", "scope", "recount"].contains(&family);

@@ -211,12 +211,12 @@ fn entries_moved_out_of_removed_open_directory_count_once() {
     clients.hold(session, inner).unwrap();
     clients.fixture.remove_directory(outer, "inner").unwrap();
     let used = |clients: &Clients| clients.fixture.view().quota(Account::Directory(outer)).unwrap().used_inodes;
-    assert_eq!(used(&clients), 2);
+    assert_eq!(used(&clients), 3);
     clients.fixture.check();
     while quota(&mut clients, QuotaOperation::Count { entries_max: 1 }) != Outcome::Remaining(0) {
         clients.fixture.check();
     }
-    assert_eq!(used(&clients), 2);
+    assert_eq!(used(&clients), 3);
     clients.fixture.check();
     clients.release(session, inner);
     assert_eq!(used(&clients), 2);
@@ -313,7 +313,7 @@ fn snapshot_retains_unlinked_file() {
 }
 
 #[test]
-fn unlinked_file_counts_only_toward_user_quota() {
+fn unlinked_file_counts_toward_its_quotas() {
     let (mut clients, session) = Clients::new();
     let directory = clients.fixture.directory(Lin::ROOT, "d");
     let directory_account = Account::Directory(directory);
