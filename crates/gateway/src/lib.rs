@@ -10,7 +10,7 @@
 mod access;
 mod open_files;
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,10 +88,10 @@ impl Gateway {
         Ok(Access::new(self.state.clone(), Arc::clone(files), caller))
     }
 
-    /// Returns whether some export admits an address. This needs no quorum unless the answer is no.
-    pub async fn admits(&self, address: IpAddr) -> bool {
+    /// Returns whether some export admits an NFS client. This needs no quorum unless the answer is no.
+    pub async fn admits(&self, client: SocketAddr) -> bool {
         let admits = move |view: namespace::View| {
-            Ok::<_, ClusterError>(view.records::<Export>()?.iter().any(|export| export.value.admits(address)))
+            Ok::<_, ClusterError>(view.records::<Export>()?.iter().any(|export| export.value.check_nfs(client).is_ok()))
         };
         self.state.read_local(admits).await.unwrap_or(false) || self.state.read_leased(admits).await.unwrap_or(false)
     }

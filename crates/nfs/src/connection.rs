@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Connection {
     server: Arc<Server>,
-    client: IpAddr,
+    client: SocketAddr,
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
@@ -62,7 +62,7 @@ pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
                 continue;
             }
         };
-        let (connection, reader) = Connection::new(Arc::clone(&server), stream, peer.ip(), shutdown.child());
+        let (connection, reader) = Connection::new(Arc::clone(&server), stream, peer, shutdown.child());
         register(&mut connections.lock(), id, Arc::clone(&connection));
         let connections = Arc::clone(&connections);
         let budget = budget.clone();
@@ -86,7 +86,7 @@ fn register(connections: &mut HashMap<u64, Arc<Connection>>, id: u64, connection
 }
 
 impl Connection {
-    fn new(server: Arc<Server>, stream: TcpStream, client: IpAddr, closed: Shutdown) -> (Arc<Self>, Reader) {
+    fn new(server: Arc<Server>, stream: TcpStream, client: SocketAddr, closed: Shutdown) -> (Arc<Self>, Reader) {
         // Only latency suffers if this fails.
         let _ = stream.set_nodelay(true);
         let (reader, writer) = stream.into_split();

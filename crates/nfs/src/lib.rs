@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `connection` | record marking, and the limits on connections, memory and time |
 //! | `rpc`, `call` | decoding of untrusted calls |
+//! | `refusals` | the log of clients that an export does not admit |
 //! | `duplicates` | the duplicate request cache |
 //! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
 //! | `mount`, `procedures` | the two protocols, translated into calls on a [`Gateway`] |
@@ -25,9 +26,10 @@ pub mod fuzzing;
 mod handle;
 mod mount;
 mod procedures;
+mod refusals;
 mod rpc;
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +50,7 @@ use self::duplicates::DuplicateCache;
 use self::fifo_cache::FifoCache;
 use self::handle::Handles;
 use self::procedures::Context;
+use self::refusals::RefusalLog;
 use self::rpc::{Request, encode};
 
 /// The largest `READ` or `WRITE`, in bytes.
@@ -67,6 +70,7 @@ pub struct Server {
     duplicates: DuplicateCache,
     /// The names of exports by the ID in their handles.
     export_names: Mutex<FifoCache<u64, String>>,
+    refusals: RefusalLog,
     calls: Counter,
     malformed: Counter,
 }
@@ -81,6 +85,7 @@ impl Server {
             cookies: Cookies::new(secret),
             duplicates: DuplicateCache::new(clock.clone(), metrics),
             export_names: Mutex::new(FifoCache::new(EXPORT_NAMES_MAX)),
+            refusals: RefusalLog::new(clock.clone()),
             calls: metrics.counter("nfs_calls", "NFS and MOUNT calls received"),
             malformed: metrics.counter("nfs_malformed_calls", "NFS and MOUNT calls that could not be decoded"),
             clock,
@@ -88,7 +93,7 @@ impl Server {
     }
 
     /// Executes a call, and returns its encoded results.
-    async fn execute(&self, client: IpAddr, request: Request) -> Bytes {
+    async fn execute(&self, client: SocketAddr, request: Request) -> Bytes {
         let Request { xid, credentials, call, encoded_call } = request;
         match call {
             Call::Null => Bytes::new(),
@@ -99,7 +104,7 @@ impl Server {
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key =
-                    (!procedure.is_idempotent()).then(|| duplicates::key(client, xid, &credentials, &encoded_call));
+                    (!procedure.is_idempotent()).then(|| duplicates::key(client.ip(), xid, &credentials, &encoded_call));
                 let result = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key)).await;
                 result.unwrap_or_else(|status| status.encode_failure(absent_attributes))
             }
@@ -108,7 +113,7 @@ impl Server {
 
     async fn execute_nfs(
         &self,
-        client: IpAddr,
+        client: SocketAddr,
         credentials: Credentials,
         handle: &[u8],
         procedure: Procedure,
@@ -116,7 +121,8 @@ impl Server {
     ) -> Result<Bytes> {
         let (export_id, node) = self.handles.decode(handle)?;
         let export = self.find_export(export_id).await?;
-        if !export.admits(client) {
+        if let Err(refusal) = export.check_nfs(client) {
+            self.refusals.record(client, &export, refusal);
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         }
         let context = Context { server: self, export_id, access: self.gateway.access(&export, credentials).await? };
@@ -142,10 +148,5 @@ impl Server {
         let export = export.ok_or(Status::STALE)?;
         self.export_names.lock().get_or_insert_with(id, || export.name.clone());
         Ok(export)
-    }
-
-    /// Returns the exports that a client may mount.
-    async fn exports_for(&self, client: IpAddr) -> Result<Vec<Export>> {
-        Ok(self.gateway.exports().await?.into_iter().filter(|export| export.admits(client)).collect())
     }
 }

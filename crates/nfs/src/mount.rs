@@ -1,6 +1,6 @@
 //! The MOUNT protocol (RFC 1813, appendix I).
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use nfs3_types::mount::{self, MNTPATHLEN, dirpath, export_node, fhandle3, mountres3, mountres3_ok, mountstat3};
@@ -15,7 +15,7 @@ use crate::rpc::encode;
 
 impl Server {
     /// `MNT`: returns the handle of an export, or of a directory inside one.
-    pub(crate) async fn mount(&self, client: IpAddr, credentials: Credentials, path: &[u8]) -> Bytes {
+    pub(crate) async fn mount(&self, client: SocketAddr, credentials: Credentials, path: &[u8]) -> Bytes {
         encode(&match Box::pin(self.resolve(client, credentials, path)).await {
             Ok(handle) => mountres3::Ok(mountres3_ok {
                 fhandle: fhandle3(handle.into()),
@@ -36,17 +36,25 @@ impl Server {
     }
 
     /// Resolves a path in the innermost export that admits the client.
-    async fn resolve(&self, client: IpAddr, credentials: Credentials, path: &[u8]) -> Result<Vec<u8>> {
+    async fn resolve(&self, client: SocketAddr, credentials: Credentials, path: &[u8]) -> Result<Vec<u8>> {
         if path.len() > MNTPATHLEN {
             return Err(Status(nfsstat3::NFS3ERR_NAMETOOLONG));
         }
-        let exports = self.exports_for(client).await?;
+        let exports = self.gateway.exports().await?;
         let names: Vec<_> = path_components(path).collect();
         let containing = exports.iter().filter_map(|export| {
             let root: Vec<_> = path_components(export.path.as_bytes()).collect();
             Some((export, names.strip_prefix(root.as_slice())?.join(&b'/')))
         });
-        let (export, rest) = containing.min_by_key(|(_, rest)| rest.len()).ok_or(Status(nfsstat3::NFS3ERR_ACCES))?;
+        let innermost = containing.min_by_key(|(export, rest)| (export.check_nfs(client).is_err(), rest.len()));
+        let Some((export, rest)) = innermost else {
+            self.refusals.record_unknown_path(client, path);
+            return Err(Status(nfsstat3::NFS3ERR_ACCES));
+        };
+        if let Err(refusal) = export.check_nfs(client) {
+            self.refusals.record(client, export, refusal);
+            return Err(Status(nfsstat3::NFS3ERR_ACCES));
+        }
         let stat = self.gateway.access(export, credentials).await?.resolve(&rest).await?;
         if stat.attributes.kind != FileKind::Directory {
             return Err(Status(nfsstat3::NFS3ERR_NOTDIR));
@@ -55,13 +63,14 @@ impl Server {
     }
 
     /// `EXPORT`: lists the exports that the client may mount. The protocol has no way to report an error.
-    pub(crate) async fn list_exports(&self, client: IpAddr) -> Bytes {
+    pub(crate) async fn list_exports(&self, client: SocketAddr) -> Bytes {
         let text = |text: String| Opaque::owned(text.into_bytes());
         let describe = |export: Export| export_node {
             ex_groups: List(export.clients.iter().map(|network| mount::name(text(network.to_string()))).collect()),
             ex_dir: dirpath(text(export.path)),
         };
-        encode(&List(self.exports_for(client).await.unwrap_or_default().into_iter().map(describe).collect()))
+        let exports = self.gateway.exports().await.unwrap_or_default();
+        encode(&List(exports.into_iter().filter(|export| export.check_nfs(client).is_ok()).map(describe).collect()))
     }
 }
 

@@ -19,7 +19,7 @@ mod time;
 
 pub use access::acl::Acl;
 pub use access::credentials::{Credentials, ParseCredentialsError};
-pub use access::export::{Export, Subject};
+pub use access::export::{Export, NfsRefusal, Subject};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
 pub use access::user::{Issuance, ParseRoleError, User, UserRole};

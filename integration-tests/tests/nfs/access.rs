@@ -124,6 +124,6 @@ fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_
     fixture.cluster.cli(1).ok("export update home --clients 192.0.2.0/24");
     assert_eq!((alice.read(secret), alice.mount("/home")), (Err(NFS3ERR_ACCES), Err("MNT3ERR_ACCES".to_owned())));
     fixture.cluster.cli(1).ok("export delete home");
-    fixture.cluster.cli(1).ok("export create home /home --clients 127.0.0.1/32");
+    fixture.cluster.cli(1).ok("export create home /home --nfs --insecure --clients 127.0.0.1/32");
     assert_eq!(alice.read(secret), Err(NFS3ERR_STALE), "a new export does not revive old handles");
 }

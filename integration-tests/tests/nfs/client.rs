@@ -22,7 +22,10 @@ pub struct Client {
 impl Client {
     /// Connects as a user whose group ID is the same number.
     pub fn connect(port: u16, uid: u32) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        Self::over(TcpStream::connect(("127.0.0.1", port)).unwrap(), uid)
+    }
+
+    pub fn over(stream: TcpStream, uid: u32) -> Self {
         stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         stream.set_nodelay(true).unwrap();
         Self { stream, uid }

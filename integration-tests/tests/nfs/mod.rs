@@ -1,7 +1,7 @@
 //! The NFS server, through a protocol-level client and libnfs. `scripts/conformance --nfs` uses the Linux client.
 
 mod access;
-mod client;
+pub mod client;
 mod nodes;
 mod protocol;
 mod recovery;
@@ -15,13 +15,13 @@ use testkit::cluster::{Cluster, free_ports, wait_for};
 
 use self::client::{Client, mode};
 
-struct Fixture {
-    cluster: Cluster,
-    ports: Vec<u16>,
+pub struct Fixture {
+    pub cluster: Cluster,
+    pub ports: Vec<u16>,
 }
 
 impl Fixture {
-    fn new(nodes: usize) -> Self {
+    pub fn new(nodes: usize) -> Self {
         let ports = free_ports(nodes).unwrap();
         let cluster = Cluster::start_prepared(nodes, |node| {
             node.configure(&format!("[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node.number() - 1])).unwrap();
@@ -31,7 +31,7 @@ impl Fixture {
         Self { cluster, ports }
     }
 
-    fn client(&self, node: usize, uid: u32) -> Client {
+    pub fn client(&self, node: usize, uid: u32) -> Client {
         Client::connect(self.ports[node - 1], uid)
     }
 
@@ -43,9 +43,9 @@ impl Fixture {
     }
 
     /// Exports a new, world-writable `/NAME` without root squashing, and returns its handle.
-    fn export(&self, name: &str) -> nfs_fh3 {
+    pub fn export(&self, name: &str) -> nfs_fh3 {
         self.cluster.cli(1).ok(&format!("fs mkdir /{name}"));
-        self.cluster.cli(1).ok(&format!("export create {name} /{name} --clients 127.0.0.0/8 --no-root-squash"));
+        self.cluster.cli(1).ok(&format!("export create {name} /{name} --nfs --insecure --clients 127.0.0.0/8 --no-root-squash"));
         let root = self.client(1, 0);
         let handle = root.mount(&format!("/{name}")).unwrap();
         root.set_attributes(&handle, mode(0o777)).unwrap();

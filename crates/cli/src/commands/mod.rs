@@ -113,7 +113,7 @@ pub enum Command {
     },
     /// Manage exports: the directories that NFS clients and users in the client role may access
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast export create home /home --clients 192.0.2.0/24"]))]
+    #[command(after_help = examples(&["holdfast export create home /home --nfs --clients 192.0.2.0/24"]))]
     Export(export::Command),
     /// Publish files and directories by link, and manage their sponsor slots
     #[command(subcommand)]

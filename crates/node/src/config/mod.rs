@@ -110,7 +110,7 @@ pub struct LabelsConfig {
     pub power: Rank,
 }
 
-/// The NFS server. It admits only the client networks of exports.
+/// The NFS server. It serves only the exports that enable NFS.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NfsConfig {

@@ -1,12 +1,15 @@
 //! Exports: the directory trees that clients may access.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Credentials, Lin, Network, Principal, Record};
 
-/// A directory tree that is shared with NFS clients and with users in the client role.
+/// Only root can bind a port below this one: `IPPORT_RESERVED`.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+/// A directory tree that is shared with users in the client role, and optionally with NFS clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {
     /// The name, which is also the name of its record.
@@ -17,12 +20,32 @@ pub struct Export {
     pub root: Lin,
     /// The path that the root had when it was exported, by which NFS clients mount it.
     pub path: String,
-    /// The networks that clients may connect from. If there are none, only clients with a certificate are admitted.
+    /// The networks that clients may connect from. If there are none, clients with a certificate may connect from anywhere.
     pub clients: Vec<Network>,
     /// Whether changes are rejected.
     pub read_only: bool,
     /// Whether root is mapped to [`Credentials::NOBODY`].
     pub root_squash: bool,
+    /// Whether NFS clients are admitted, which do not authenticate.
+    #[serde(default)]
+    pub nfs: bool,
+    /// Whether NFS clients may use unprivileged source ports, like `insecure` in `exports(5)`.
+    #[serde(default)]
+    pub insecure: bool,
+}
+
+/// Why an export does not admit an NFS client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum NfsRefusal {
+    /// The export is only for clients with a certificate.
+    #[error("the export is not served over NFS: see `holdfast export update --nfs`")]
+    Disabled,
+    /// The address is in none of the client networks.
+    #[error("the address is not among the export's clients: see `holdfast export update --clients`")]
+    Address,
+    /// Any user of the client machine could have sent the call.
+    #[error("the source port is not privileged: mount with `resvport`, or see `holdfast export update --insecure`")]
+    Port,
 }
 
 impl Record for Export {
@@ -33,6 +56,19 @@ impl Export {
     /// Returns whether an address is in one of the client networks.
     pub fn admits(&self, address: IpAddr) -> bool {
         self.clients.iter().any(|network| network.contains(address))
+    }
+
+    /// Checks whether an NFS call from `client` is admitted.
+    pub fn check_nfs(&self, client: SocketAddr) -> Result<(), NfsRefusal> {
+        if !self.nfs {
+            Err(NfsRefusal::Disabled)
+        } else if !self.admits(client.ip()) {
+            Err(NfsRefusal::Address)
+        } else if !self.insecure && client.port() >= FIRST_UNPRIVILEGED_PORT {
+            Err(NfsRefusal::Port)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the subject for a request that asserts `credentials`.

@@ -14,9 +14,9 @@ use crate::ui::text;
 /// Export commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Share a directory with NFS clients and with users in the client role
+    /// Share a directory with users in the client role, and optionally over NFS
     #[command(after_help = examples(&[
-        "holdfast export create home /home --clients 192.0.2.0/24",
+        "holdfast export create home /home --nfs --clients 192.0.2.0/24",
         "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
     ]))]
     Create(Create),
@@ -47,7 +47,7 @@ pub struct Create {
     name: String,
     /// Directory to share; the export follows it if it is renamed
     path: String,
-    /// Admit clients only from these networks [default: no NFS clients; client certificates from anywhere]
+    /// Admit clients only from these networks [default: client certificates from anywhere]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     clients: Vec<Network>,
     /// Reject changes
@@ -56,18 +56,26 @@ pub struct Create {
     /// Trust root on the clients, instead of mapping it to user 65534
     #[arg(long)]
     no_root_squash: bool,
+    /// Also admit NFS clients from those networks, without authentication
+    #[arg(long, requires = "clients")]
+    nfs: bool,
+    /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
+    #[arg(long, requires = "nfs")]
+    insecure: bool,
 }
 
 /// Arguments of `export update`.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true, args = ["clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash"])]
+#[group(required = true, multiple = true, args = [
+    "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
+])]
 pub struct Update {
     /// Export name
     name: String,
     /// Replace the networks that clients may connect from
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     clients: Vec<Network>,
-    /// Remove all networks: admit no NFS clients, and client certificates from anywhere
+    /// Remove all networks: admit client certificates from anywhere
     #[arg(long, conflicts_with = "clients")]
     no_clients: bool,
     /// Reject changes
@@ -82,6 +90,18 @@ pub struct Update {
     /// Trust root on the clients
     #[arg(long, conflicts_with = "root_squash")]
     no_root_squash: bool,
+    /// Also admit NFS clients from the export's networks, without authentication
+    #[arg(long)]
+    nfs: bool,
+    /// Admit no NFS clients
+    #[arg(long, conflicts_with_all = ["nfs", "insecure"])]
+    no_nfs: bool,
+    /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
+    #[arg(long)]
+    insecure: bool,
+    /// Admit NFS calls only from privileged ports
+    #[arg(long, conflicts_with = "insecure")]
+    secure: bool,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -100,12 +120,12 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
-    let Create { name, path, clients, read_only, no_root_squash } = arguments;
+    let Create { name, path, clients, read_only, no_root_squash, nfs, insecure } = arguments;
     let path = FilePath::new(path)?.absolute();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
     let root = directory(client, &text).await?.get();
     let clients = texts(clients);
-    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash };
+    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash, nfs, insecure };
     client.create_export(request).await.map_err(CliError::at(&path))
 }
 
@@ -124,10 +144,12 @@ impl From<Update> for v1::UpdateExportRequest {
             ("clients", update.no_clients || !update.clients.is_empty()),
             ("read_only", update.read_only || update.read_write),
             ("root_squash", update.root_squash || update.no_root_squash),
+            ("nfs", update.nfs || update.no_nfs),
+            ("insecure", update.insecure || update.secure || update.no_nfs),
         ];
         let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
-        let Update { name, clients, read_only, root_squash, .. } = update;
-        let export = v1::Export { name, clients: texts(clients), read_only, root_squash, ..v1::Export::default() };
+        let Update { name, clients, read_only, root_squash, nfs, insecure, .. } = update;
+        let export = v1::Export { name, clients: texts(clients), read_only, root_squash, nfs, insecure, ..v1::Export::default() };
         Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
     }
 }
@@ -139,16 +161,16 @@ fn texts(networks: Vec<Network>) -> Vec<String> {
 async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let export = &client.get_export(v1::GetExportRequest { name }).await?;
     let nodes = client.status().await?.nodes;
-    let nfs: Vec<_> = nodes.iter().filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
+    let nfs: Vec<_> = nodes.iter().filter(|_| export.nfs).filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
     let fuse = format!("holdfast mount /mnt/{0} --export {0}", export.name);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
-    if nfs.is_empty() {
+    if !export.nfs {
+        lines.push("NFS clients are not admitted: see `holdfast export update --nfs`.".to_owned());
+    } else if nfs.is_empty() {
         lines.push("No node serves NFS: set `[nfs] listen` in their configuration.".to_owned());
-    } else if export.clients.is_empty() {
-        lines.push("No NFS client is admitted: add networks with `holdfast export update --clients`.".to_owned());
     }
     if export.current_path.is_empty() {
         lines.truncate(HEADINGS.len());
@@ -173,7 +195,7 @@ fn shell_word(word: String) -> String {
     if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-const HEADINGS: [&str; 5] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT"];
+const HEADINGS: [&str; 6] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT", "NFS"];
 
 fn cells(export: &v1::Export) -> Vec<String> {
     let path = match &export.current_path[..] {
@@ -181,12 +203,18 @@ fn cells(export: &v1::Export) -> Vec<String> {
         current if current == export.path.as_bytes() => export.path.clone(),
         current => format!("{} (now {})", export.path, printable(current)),
     };
+    let nfs = match (export.nfs, export.insecure) {
+        (false, _) => "off",
+        (true, false) => "privileged ports",
+        (true, true) => "any port",
+    };
     vec![
         export.name.clone(),
         path,
         if export.clients.is_empty() { "-".to_owned() } else { export.clients.join(",") },
         if export.read_only { "read-only" } else { "read-write" }.to_owned(),
         if export.root_squash { "squashed" } else { "trusted" }.to_owned(),
+        nfs.to_owned(),
     ]
 }
 
@@ -200,6 +228,8 @@ fn value(export: &v1::Export) -> Value {
         "clients": export.clients,
         "read_only": export.read_only,
         "root_squash": export.root_squash,
+        "nfs": export.nfs,
+        "insecure": export.insecure,
     })
 }
 

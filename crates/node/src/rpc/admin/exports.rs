@@ -22,12 +22,13 @@ impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash } = request.into_inner();
+        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure } = request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
         let id = member.platform.seed.u64();
         let root = Lin(root);
         let clients = networks(&clients)?;
-        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash };
+        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash, nfs, insecure };
+        check_nfs_settings(&export)?;
         member.state.flush_holders().await?;
         let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
@@ -47,8 +48,9 @@ impl Exports for AdminService {
         };
         let (current, stored) = member.state.read(read).await?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        let v1::Export { clients, read_only, root_squash, .. } = wire::apply_mask(&current, update, update_mask)?;
-        let export = Export { clients: networks(&clients)?, read_only, root_squash, ..stored.value };
+        let v1::Export { clients, read_only, root_squash, nfs, insecure, .. } = wire::apply_mask(&current, update, update_mask)?;
+        let export = Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, ..stored.value };
+        check_nfs_settings(&export)?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders().await?;
@@ -117,7 +119,7 @@ async fn show(member: &Member, name: String) -> RpcResult<v1::Export> {
 }
 
 fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
-    let Export { name, id, root, path, clients, read_only, root_squash } = export.value;
+    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure } = export.value;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
@@ -133,16 +135,30 @@ fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterErr
         clients,
         read_only,
         root_squash,
+        nfs,
+        insecure,
         etag: export.modified.to_string(),
     })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.
-fn summary(Export { name, path, clients, read_only, root_squash, .. }: &Export) -> String {
+fn summary(Export { name, path, clients, read_only, root_squash, nfs, insecure, .. }: &Export) -> String {
     let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
     let access = if *read_only { "ro" } else { "rw" };
     let squash = if *root_squash { "" } else { ",no_root_squash" };
-    format!("{name}: {path} {}({access}{squash})", clients.join(","))
+    let nfs = if *nfs { ",nfs" } else { "" };
+    let insecure = if *insecure { ",insecure" } else { "" };
+    format!("{name}: {path} {}({access}{squash}{nfs}{insecure})", clients.join(","))
+}
+
+fn check_nfs_settings(export: &Export) -> Result<(), Failure> {
+    if export.nfs && export.clients.is_empty() {
+        return Err(invalid_setting("NFS does not authenticate, so `nfs` requires the networks of its `clients`"));
+    }
+    if export.insecure && !export.nfs {
+        return Err(invalid_setting("`insecure` applies only to NFS, so it requires `nfs`"));
+    }
+    Ok(())
 }
 
 fn check_new(view: &View, new: &Export) -> Result<(), ClusterError> {

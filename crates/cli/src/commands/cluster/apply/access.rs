@@ -24,7 +24,10 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
     let mut steps = Steps::new();
     for (name, entry) in &declared.export {
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
-        let ExportEntry { path, clients, read_only, no_root_squash } = entry.get_ref();
+        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure } = entry.get_ref();
+        if (*nfs && clients.is_empty()) || (*insecure && !nfs) {
+            return Err(invalid("`nfs` requires `clients`, and `insecure` requires `nfs`".to_owned()));
+        }
         let path = &path.0;
         if let Some((_, other)) = paths.iter().find(|(taken, other)| *taken == path && *other != name) {
             return Err(invalid(format!("{path} is already exported as {other:?}")));
@@ -37,6 +40,8 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
             clients: clients.iter().map(ToString::to_string).collect(),
             read_only: *read_only,
             root_squash: !no_root_squash,
+            nfs: *nfs,
+            insecure: *insecure,
             ..current.cloned().unwrap_or_default()
         };
         let diff = Diff::new("export", name, current.map(export_fields), export_fields(&wanted));
@@ -47,14 +52,14 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                 return Err(invalid(reason));
             }
             Some(_) => {
-                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash"]));
+                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure"]));
                 Desired::UpdateExport(v1::UpdateExportRequest { export: Some(wanted), update_mask })
             }
             None => {
                 let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
-                let v1::Export { name, path, clients, read_only, .. } = wanted;
+                let v1::Export { name, path, clients, read_only, nfs, insecure, .. } = wanted;
                 let no_root_squash = *no_root_squash;
-                Desired::CreateExport(v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash })
+                Desired::CreateExport(v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure })
             }
         };
         steps.push((diff, desired));
@@ -68,6 +73,8 @@ fn export_fields(export: &v1::Export) -> Fields {
         ("clients", json!(export.clients)),
         ("read_only", json!(export.read_only)),
         ("no_root_squash", json!(!export.root_squash)),
+        ("nfs", json!(export.nfs)),
+        ("insecure", json!(export.insecure)),
     ]
 }
 

@@ -48,6 +48,10 @@ pub struct ExportEntry {
     pub read_only: bool,
     #[serde(default)]
     pub no_root_squash: bool,
+    #[serde(default)]
+    pub nfs: bool,
+    #[serde(default)]
+    pub insecure: bool,
 }
 
 /// `[user.NAME]`

@@ -1,0 +1,54 @@
+//! Logs why clients were refused, since the protocol only tells them "permission denied".
+
+use std::collections::HashSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::Clock;
+use tokio::time::Instant;
+use types::{Export, NfsRefusal};
+
+/// Anyone can provoke a refusal, so each is logged once in a period, and only so many are.
+const PERIOD: Duration = Duration::from_mins(1);
+const LINES_PER_PERIOD: usize = 64;
+
+/// A client, with the ID of the export and the reason if the path is exported.
+type Key = (IpAddr, Option<(u64, NfsRefusal)>);
+
+pub struct RefusalLog {
+    clock: Clock,
+    period: Mutex<Period>,
+}
+
+struct Period {
+    start: Instant,
+    logged: HashSet<Key>,
+}
+
+impl RefusalLog {
+    pub fn new(clock: Clock) -> Self {
+        Self { period: Mutex::new(Period { start: clock.now(), logged: HashSet::new() }), clock }
+    }
+
+    pub fn record(&self, client: SocketAddr, export: &Export, refusal: NfsRefusal) {
+        if self.is_due((client.ip(), Some((export.id, refusal)))) {
+            tracing::warn!(%client, export = %export.name, "refused an NFS client: {refusal}");
+        }
+    }
+
+    pub fn record_unknown_path(&self, client: SocketAddr, path: &[u8]) {
+        if self.is_due((client.ip(), None)) {
+            tracing::warn!(%client, path = %path.escape_ascii(), "refused an NFS client: the path is not exported");
+        }
+    }
+
+    fn is_due(&self, key: Key) -> bool {
+        let now = self.clock.now();
+        let mut period = self.period.lock();
+        if now >= period.start + PERIOD {
+            *period = Period { start: now, logged: HashSet::new() };
+        }
+        period.logged.len() < LINES_PER_PERIOD && period.logged.insert(key)
+    }
+}
