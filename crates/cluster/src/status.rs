@@ -1,6 +1,7 @@
 //! Builds the cluster status from the local state and from what each node reports.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
+use crate::luks::is_on_luks;
 use crate::maintenance::{MetadataSpace, StateSamples};
 use crate::membership::NodeStates;
 use crate::net::{LocalStatus, Survey, node_id};
@@ -28,6 +30,8 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct NodeReporter {
     /// Reports capacity and failures.
     pub volumes: Arc<Volumes>,
+    /// The data directory.
+    pub data_dir: PathBuf,
     /// Reports the space of the data directory.
     pub metadata_space: MetadataSpace,
     /// Reports client I/O and the rate of repair.
@@ -51,6 +55,9 @@ impl LocalStatus for NodeReporter {
         async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
+            let data_dir = self.data_dir.clone();
+            let data_dir_luks = runtime::blocking(move || is_on_luks(&data_dir)).await;
+            let volumes = runtime::blocking(move || volumes.into_iter().map(volume_status).collect()).await;
             let clock = self.clock.report();
             let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             // The certificate was parsed when it was loaded.
@@ -61,8 +68,9 @@ impl LocalStatus for NodeReporter {
                 block_bytes: capacity.block_bytes,
                 missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
-                volumes: volumes.into_iter().map(volume_status).collect(),
+                volumes,
                 data_dir: Some(self.metadata_space.report()),
+                data_dir_luks,
                 damaged_blocks,
                 serves_clients: self.activity.serves_clients(),
                 repair_bytes_per_second: self.activity.repair_rate(),
@@ -82,6 +90,7 @@ impl LocalStatus for NodeReporter {
     }
 }
 
+/// Blocks.
 fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace) -> v1::VolumeStatus {
     v1::VolumeStatus {
         volume: volume.to_string(),
@@ -89,6 +98,7 @@ fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace) -> v1::Volu
         capacity_bytes: capacity.capacity_bytes,
         free_bytes: capacity.free_bytes,
         block_bytes: capacity.block_bytes,
+        luks: is_on_luks(&dir),
         ..Default::default()
     }
 }

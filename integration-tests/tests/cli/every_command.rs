@@ -156,7 +156,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster accept-time 2126-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
-    (1, "node show n2", &["health", "mode", "name"]),
+    (1, "node show n2", &["health", "luks", "mode", "name"]),
     (1, "node list", &["health", "mode", "name", "role"]),
     (1, "node maintenance n2 --force", &["name", "state"]),
     (1, "node resume n2", &["name", "state"]),

@@ -62,6 +62,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let credentials = tokio::sync::watch::Sender::new(keys.credentials);
     let reporter = NodeReporter {
         credentials: credentials.subscribe(),
+        data_dir: config.data_dir.clone(),
         metadata_space: metadata_space.clone(),
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),

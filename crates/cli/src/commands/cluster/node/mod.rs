@@ -173,8 +173,19 @@ async fn show(name: String, invocation: &mut Invocation) -> Result<(), CliError>
     let status = invocation.connect().await?.status().await?;
     let id = NodeNames::of(&status).resolve(&name)?.0;
     let found = status.nodes.iter().find(|found| found.node.as_ref().is_some_and(|node| node.id == id));
-    let (_, value) = row(found.ok_or(CliError::NotFound { what: "node", name })?, status.leader);
-    invocation.output.record(&value)
+    let found = found.ok_or(CliError::NotFound { what: "node", name })?;
+    let (_, value) = row(found, status.leader);
+    invocation.output.record(&text::merged(value, json!({ "luks": luks(found) })))
+}
+
+/// Says whether the data directory and each volume are on LUKS.
+fn luks(status: &v1::NodeStatus) -> Value {
+    let word = |luks: Option<bool>| luks.map_or("unknown", |luks| if luks { "yes" } else { "no" });
+    let volumes = status.volumes.iter().map(|volume| {
+        let name = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
+        (name.clone(), word(volume.luks))
+    });
+    [("data_dir".to_owned(), word(status.data_dir_luks))].into_iter().chain(volumes).collect()
 }
 
 fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
