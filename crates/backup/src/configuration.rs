@@ -17,7 +17,7 @@ use types::{
 };
 
 use crate::BackupContext;
-use crate::sites::{SiteSpace, Verification};
+use crate::sites::{GrantedKey, SiteSpace, TieringKey, Verification};
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -72,6 +72,8 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
+    (TieringKey::KIND, Recovery::Dropped),
+    (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
 ];

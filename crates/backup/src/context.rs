@@ -59,9 +59,11 @@ pub trait Keys: Send + Sync + 'static {
     /// (docs/protocols.md#secrets).
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys>;
 
-    /// Returns a repository's private key, if an administrator has granted it for tiering
-    /// (docs/protocols.md#block-locations).
+    /// Returns a repository's private key, if an instant recovery needs it (docs/protocols.md#instant-recovery).
     fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey>;
+
+    /// Returns one version of a tiering key (docs/protocols.md#tiering-keys).
+    fn tiering_key(&self, id: u64) -> Option<repo::PrivateKey>;
 }
 
 /// Opens sites with this node's credentials.

@@ -24,9 +24,12 @@ pub enum SharedSecret {
     /// The private key and site credentials that a restore job may use until it ends.
     #[display("grant/{_0}")]
     Grant(u64),
-    /// The private key of a repository that the cluster tiers to.
+    /// The private key of a repository that an instant recovery reads from.
     #[display("read-key/{_0}")]
     ReadKey(RepositoryId),
+    /// One version of the private half of a site's tiering key.
+    #[display("tiering-key/{_0}")]
+    TieringKey(u64),
     /// The URL and login of a notification, in the encoding of the `notify` crate.
     #[display("notification/{_0}")]
     Notification(u64),
@@ -67,6 +70,7 @@ impl FromStr for SharedSecret {
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
             Some(("notification", id)) => id.parse().map(Self::Notification).map_err(|_| unknown()),
+            Some(("tiering-key", id)) => id.parse().map(Self::TieringKey).map_err(|_| unknown()),
             Some(("server", cluster)) => cluster.parse().map(Self::Server).map_err(|_| unknown()),
             Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
             Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),

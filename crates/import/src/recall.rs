@@ -71,6 +71,6 @@ fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), Cluster
 
 fn tiering_sets(view: &View) -> Result<Vec<SetDefinition>, ClusterError> {
     let specs = view.policies()?.into_iter().map(|policy| policy.spec);
-    let tiering = specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some());
+    let tiering = specs.filter(types::PolicySpec::tiers);
     Ok(tiering.map(|spec| spec.definition).collect())
 }

@@ -89,7 +89,7 @@ impl ImportContext {
         Box::pin(async move { self.update_by(by, id, dismiss).await.map(drop) })
     }
 
-    /// Builds the grant for one of the cluster's sites, with the key in the request or else the site's read key.
+    /// Builds the grant for one of the cluster's sites, with the key in the request.
     async fn site_grant(&self, id: SiteId, request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
         if !matches!(request.scope, Some(Requested::Path(_))) {
             return Err(ImportError::rejected(ErrorKind::InvalidRequest, "only a path can be restored by site ID"));
@@ -98,12 +98,8 @@ impl ImportContext {
         let keystore = self.keystore.clone();
         let given = request.private_key.clone();
         runtime::blocking(move || {
-            let (private, problem) = if given.is_empty() {
-                (ReadKey::stored(&keystore, record.repository), "this node does not hold the key")
-            } else {
-                let verified = ReadKey::verify(&record, &given);
-                (verified.map(|key| PrivateKey::new(Secret::new(*key.expose()))), "that is not the key")
-            };
+            let private = ReadKey::verify(&record, &given).map(|key| PrivateKey::new(Secret::new(*key.expose())));
+            let problem = if given.is_empty() { "the nodes do not hold the key" } else { "that is not the key" };
             let message = format!("{problem} of site {:?}: use the site's recovery kit", record.name);
             let private = private.ok_or_else(|| ImportError::rejected(ErrorKind::Denied, message))?;
             let credentials = site_credentials(&keystore, &record).map_err(|error| ImportError::Open(error.into()))?;

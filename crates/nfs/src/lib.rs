@@ -103,8 +103,8 @@ impl Server {
             Call::ListExports => self.list_exports(client).await,
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
-                let key =
-                    (!procedure.is_idempotent()).then(|| duplicates::key(client.ip(), xid, &credentials, &encoded_call));
+                let key = (!procedure.is_idempotent())
+                    .then(|| duplicates::key(client.ip(), xid, &credentials, &encoded_call));
                 let result = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key)).await;
                 result.unwrap_or_else(|status| status.encode_failure(absent_attributes))
             }

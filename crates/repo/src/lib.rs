@@ -65,9 +65,12 @@ pub use metadata::owner::OwnerObject;
 pub use names::{Interval, JournalId, Writer};
 pub use object::{
     BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
-    STRIPE_LENGTH, SealedObject, StoredBlock, Trailer,
+    STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
 };
-pub use prune::{Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport};
+pub use prune::{
+    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SecondRecipient, SweepOptions,
+    SweepReport,
+};
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
     Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use backup::sites::ReadKey;
+use backup::sites::TieringKey;
 use cluster::ClusterError;
 use namespace::View;
 use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
@@ -22,8 +22,8 @@ impl Tiering {
     ) -> Result<(), ClusterError> {
         let sites = self.state.read(|view| readable_sites(&view)).await?;
         if sites.is_empty() {
-            let message = "no policy has a site whose read key the cluster holds";
-            return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
+            let message = "no policy has a site with a tiering key";
+            return Err(Failure::new(ErrorKind::Conflict, "no_tiering_key", message).into());
         }
         let mut scan = Scan::new(vec![root], snapshot);
         while let Some(batch) = scan.next(&*self.state).await? {
@@ -46,6 +46,7 @@ impl Tiering {
         let (mut extents, pinned_bytes) = self.state.read(move |view| unpinned(&view, batch)).await?;
         progress.send_modify(|progress| progress.pinned_bytes += pinned_bytes);
         let mut failure = None;
+        let mut lacks_keys = false;
         for &site in sites {
             if extents.is_empty() {
                 break;
@@ -56,22 +57,26 @@ impl Tiering {
                         progress.moved_bytes += outcome.bytes;
                         progress.damage = outcome.damage.as_ref().map_or(progress.damage.clone(), ToString::to_string);
                     });
+                    lacks_keys |= outcome.lacks_keys;
                     extents = outcome.kept;
                 }
                 Err(error) => failure = failure.or(Some(Failure::from(error))),
             }
         }
         let kept: u64 = extents.iter().map(|extent| u64::from(extent.block_length)).sum();
-        progress.send_modify(|progress| progress.skipped_bytes += kept);
+        progress.send_modify(|progress| {
+            progress.skipped_bytes += kept;
+            progress.lacks_keys |= lacks_keys && kept > 0;
+        });
         failure.filter(|_| kept > 0).map_or(Ok(()), |failure| Err(failure.into()))
     }
 }
 
-/// Returns the sites of all policies whose read keys are granted, preferred ones first.
+/// Returns the sites of all policies that have a tiering key, preferred ones first.
 fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
     let mut sites = Vec::new();
     for site in view.policies()?.into_iter().flat_map(|policy| policy.spec.sites) {
-        if !sites.contains(&site) && ReadKey::is_granted(view, view.site(site)?.repository)? {
+        if !sites.contains(&site) && TieringKey::of(view, view.site(site)?.repository)?.is_some() {
             sites.push(site);
         }
     }

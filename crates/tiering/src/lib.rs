@@ -9,6 +9,7 @@
 mod cloud;
 mod files;
 pub mod jobs;
+mod keys;
 mod pins;
 mod policy;
 mod reads;
@@ -20,6 +21,7 @@ mod task;
 mod tests;
 
 pub use cloud::{CloudTier, TierContext, TierError, TierOutcome};
+pub use keys::{MissingKeys, TieringKeys};
 pub use pins::set_pin;
 pub use policy::AccessesReset;
 pub use reads::{CloudReader, Reads};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use backup::sites::ReadKey;
+use backup::sites::TieringKey;
 use cluster::ClusterError;
 use control::optional;
 use namespace::View;
@@ -43,11 +43,7 @@ impl Scope {
     fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>, ClusterError> {
         let mut sites = Vec::new();
         for &site in &spec.sites {
-            sites.extend(ReadKey::is_granted(view, view.site(site)?.repository)?.then_some(site));
-        }
-        if sites.is_empty() {
-            let message = format!("the cluster has no read key: run `holdfast policy update {}`", spec.name);
-            return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
+            sites.extend(TieringKey::of(view, view.site(site)?.repository)?.map(|_| site));
         }
         let mut backed_up = Vec::new();
         for base in targets.iter().filter_map(|target| target.base_snapshot) {
@@ -58,18 +54,24 @@ impl Scope {
         let Some(&changed_by) = backed_up.iter().rev().nth(spec.required_copies().saturating_sub(1)) else {
             return Ok(None);
         };
-        let mut roots = Vec::new();
-        for path in &spec.definition.paths {
-            let components = types::path_components(path.as_bytes());
-            let names: Vec<_> = components.filter_map(|name| Name::new(name.to_vec()).ok()).collect();
-            roots.extend(backup::verify::resolve(view, &names)?);
-        }
+        let roots = roots(view, spec)?;
         Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by } }))
     }
 
     fn scan(&self) -> Scan {
         Scan::new(self.roots.clone(), None).filtered(self.filter.clone())
     }
+}
+
+/// Returns those of a policy's roots that exist. Blocks.
+pub fn roots(view: &View, spec: &PolicySpec) -> Result<Vec<Lin>, ClusterError> {
+    let mut roots = Vec::new();
+    for path in &spec.definition.paths {
+        let components = types::path_components(path.as_bytes());
+        let names: Vec<_> = components.filter_map(|name| Name::new(name.to_vec()).ok()).collect();
+        roots.extend(backup::verify::resolve(view, &names)?);
+    }
+    Ok(roots)
 }
 
 impl Tiering {
@@ -135,7 +137,12 @@ impl Tiering {
 
 /// Returns the bytes that a pass has tiered, or the damage that it has found.
 fn moved(progress: &Totals) -> Result<u64, ClusterError> {
-    let v1::MoveReport { moved_bytes, damage, .. } = progress.borrow().clone();
+    let v1::MoveReport { moved_bytes, damage, lacks_keys, .. } = progress.borrow().clone();
+    if lacks_keys {
+        let message = "data keeps its replicas because the nodes lack the keys of its backup: run `holdfast policy update` \
+                       with the site's passphrase";
+        return Err(Failure::new(ErrorKind::Conflict, "no_object_key", message).into());
+    }
     if damage.is_empty() {
         return Ok(moved_bytes);
     }

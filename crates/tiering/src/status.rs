@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use backup::sites::ReadKey;
+use backup::sites::{ReadKey, TieringKey};
 use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin, Record, RepositoryId, SnapshotId};
+use types::{FileKind, Lin, Record, SnapshotId};
 use wire::v1;
 
 use crate::pins::Pins;
 use crate::scan::{LocatedExtent, Scan};
 
-/// Why passes failed, by subject: `policy NAME` or `pinned files`. There is one such record.
+/// Why passes failed, by subject: `policy NAME`, `pinned files` or `recovered files`. There is one such record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problems(pub BTreeMap<String, String>);
 
@@ -28,15 +28,17 @@ impl Problems {
     }
 }
 
-/// Reports on all sites and policies. `has_key` says whether this node holds a read key. Blocks.
-pub fn status(view: &View, has_key: impl Fn(RepositoryId) -> bool) -> Result<v1::TieringStatus, ClusterError> {
+/// Reports on all sites and policies. `has_key` says whether this node holds a version of a tiering key. Blocks.
+pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringStatus, ClusterError> {
     let usage = view.tiered_usage()?;
     let mut sites = Vec::new();
     for site in view.sites()? {
         let usage = usage.get(&site.id).copied().unwrap_or_default();
         sites.push(v1::SiteTiering {
             site: site.id.0,
-            has_read_key: ReadKey::is_granted(view, site.repository)? && has_key(site.repository),
+            has_tiering_key: TieringKey::of(view, site.repository)?
+                .is_some_and(|key| key.versions.into_iter().all(&has_key)),
+            has_private_key: ReadKey::is_granted(view, site.repository)?,
             name: site.name,
             tiered_blocks: usage.blocks,
             tiered_bytes: usage.bytes,

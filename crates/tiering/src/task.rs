@@ -1,27 +1,27 @@
 //! The background task. Each node records the accesses that it has served; the leader runs the passes of all policies,
-//! recalls pinned files, and revokes read keys that are no longer needed.
+//! recalls pinned files, and creates and deletes tiering keys as they are needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::sites::ReadKey;
+use backup::sites::{GrantedKey, ReadKey, TieringKey};
 use cluster::ClusterError;
 use cluster::net::Survey;
-use control::Task;
 use control::job::{self, JobKind as _};
-use namespace::View;
+use control::{By, Task};
+use namespace::{StoreError, View};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{Action, Condition, ImportLock, NodeId, PolicySpec, RecordUpdate};
+use types::{Action, Condition, NodeId, PolicySpec, RecordUpdate};
 use wire::v1;
 
 use crate::jobs::Tier;
 use crate::pins::Pins;
-use crate::policy::excess;
+use crate::policy::{excess, roots};
 use crate::status::Problems;
-use crate::{Reads, Tiering, Totals};
+use crate::{Reads, Tiering, TieringKeys, Totals};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between passes by age is a quarter of the age, at most this. Accesses are recorded with the same resolution.
@@ -34,6 +34,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 const DELETIONS_MAX: usize = 256;
 /// The delay between searches for pinned files that are tiered, because they were moved into a pinned directory.
 const PIN_INTERVAL: Duration = Duration::from_mins(1);
+/// The delay between checks for the end of an instant recovery.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest delay after a failed pass.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// A pass that finds nothing to do takes at most this fraction of the time.
@@ -45,11 +47,18 @@ enum Pass {
     Age(String, Duration),
     Watermark(String, u8),
     Pins,
+    /// Gives up the private key after an instant recovery.
+    Recovery,
 }
+
+/// Returns whether a recovery is running. Blocks.
+pub type IsRecovering = fn(&View) -> Result<bool, StoreError>;
 
 /// The task that tiers files by policy.
 pub struct TieringTask {
     tiering: Tiering,
+    keys: TieringKeys,
+    is_recovering: IsRecovering,
     reads: Arc<Reads>,
     survey: Survey,
     key_grace: Duration,
@@ -57,15 +66,24 @@ pub struct TieringTask {
     cached_bytes: Gauge,
     /// When each pass is due, and why it last failed.
     passes: BTreeMap<Pass, (Instant, Option<String>)>,
-    /// Since when the read key of each repository has been unneeded.
+    /// Since when the tiering key of each repository has been unneeded.
     unneeded: BTreeMap<String, Instant>,
 }
 
 impl TieringTask {
-    /// Creates the task and registers its metrics. A read key is revoked when nothing has needed it for `key_grace`.
-    pub fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration, metrics: &Metrics) -> Self {
+    /// Creates the task and registers its metrics. A tiering key is deleted when nothing has needed it for `key_grace`.
+    pub fn new(
+        keys: TieringKeys,
+        is_recovering: IsRecovering,
+        reads: Arc<Reads>,
+        survey: Survey,
+        key_grace: Duration,
+        metrics: &Metrics,
+    ) -> Self {
         Self {
-            tiering,
+            tiering: keys.tiering.clone(),
+            keys,
+            is_recovering,
             reads,
             survey,
             key_grace,
@@ -89,7 +107,8 @@ impl Task for TieringTask {
             self.unneeded.clear();
             return Ok(INTERVAL);
         }
-        let mut passes = vec![(Pass::Pins, PolicySpec::default())];
+        Box::pin(self.create_keys()).await?;
+        let mut passes = vec![(Pass::Recovery, PolicySpec::default()), (Pass::Pins, PolicySpec::default())];
         for spec in &policies {
             passes
                 .extend(spec.tier_watermark.map(|percent| (Pass::Watermark(spec.name.clone(), percent), spec.clone())));
@@ -106,7 +125,7 @@ impl Task for TieringTask {
             }
         }
         self.publish_problems().await?;
-        self.revoke_keys(clock.now()).await?;
+        self.delete_keys(clock.now()).await?;
         Ok(INTERVAL)
     }
 }
@@ -134,6 +153,7 @@ impl TieringTask {
             Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age).await),
             Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent, clock).await),
             Pass::Pins => (PIN_INTERVAL, self.recall_pinned().await),
+            Pass::Recovery => (RECOVERY_INTERVAL, Box::pin(self.give_up_private_keys()).await.map(|()| 0)),
         };
         let now = clock.now();
         match result {
@@ -147,8 +167,9 @@ impl TieringTask {
                 let failure = wire::Failure::from(error);
                 // A prune only postpones the pass.
                 let is_busy = (failure.kind, failure.code.as_str()) == (types::ErrorKind::Conflict, "tiering");
-                let delay = if failure.code == "no_read_key" { WATERMARK_INTERVAL } else { RETRY_DELAY };
-                (now + interval.min(delay), (!is_busy).then_some(failure.message))
+                // Keys stay missing until an administrator acts, and the pass that finds it is complete.
+                let idle = if failure.code == "no_object_key" { (now - started) * IDLE_FACTOR } else { Duration::ZERO };
+                (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then_some(failure.message))
             }
         }
     }
@@ -223,6 +244,7 @@ impl TieringTask {
             let subject = match pass {
                 Pass::Age(policy, _) | Pass::Watermark(policy, _) => format!("policy {policy}"),
                 Pass::Pins => "pinned files".to_owned(),
+                Pass::Recovery => "recovered files".to_owned(),
             };
             problems.0.extend(problem.clone().map(|problem| (subject, problem)));
         }
@@ -233,15 +255,71 @@ impl TieringTask {
         Ok(())
     }
 
-    /// A key that is revoked just as it becomes needed can be granted again, so no data depends on this timing.
-    async fn revoke_keys(&mut self, now: Instant) -> Result<(), ClusterError> {
-        let keys = self.tiering.state.read_local(|view| unneeded_keys(&view)).await?;
+    /// Gives a key to each site that a policy tiers to, for example after a recovery.
+    async fn create_keys(&self) -> Result<(), ClusterError> {
+        for site in self.tiering.state.read_local(|view| sites_without_keys(&view)).await? {
+            self.keys.prepare(By::NODE, &site, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn give_up_private_keys(&self) -> Result<(), ClusterError> {
+        let is_recovering = self.is_recovering;
+        let read = move |view: View| {
+            let granted = view.records::<ReadKey>()?;
+            let mut sites = Vec::new();
+            if granted.is_empty() || is_recovering(&view)? {
+                return Ok(sites);
+            }
+            let known = view.sites()?;
+            let policies = tiering_policies(&view)?;
+            for key in granted {
+                let site = known.iter().find(|site| site.repository.to_string() == key.name).cloned();
+                let mut lins = Vec::new();
+                for spec in
+                    policies.iter().filter(|spec| site.as_ref().is_some_and(|site| spec.sites.contains(&site.id)))
+                {
+                    lins.extend(roots(&view, spec)?);
+                }
+                sites.push((key.name, site, lins));
+            }
+            Ok::<_, ClusterError>(sites)
+        };
+        for (name, site, roots) in self.tiering.state.read_local(read).await? {
+            if let Some(site) = site {
+                self.keys.give_up_private_key(&site, roots).await?;
+            } else {
+                let revoke = RecordUpdate::default().delete::<ReadKey>(&name, Condition::Any);
+                self.tiering.state.propose(revoke.audited(Action::RevokeReadKey, name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a page of what is wrapped to each unneeded key, or else the key. Keys that are deleted just as they become
+    /// needed can be granted again, so no data depends on this timing.
+    async fn delete_keys(&mut self, now: Instant) -> Result<(), ClusterError> {
+        let state = &self.tiering.state;
+        let keys = state.read_local(|view| unneeded_keys(&view)).await?;
         self.unneeded.retain(|name, _| keys.iter().any(|(key, _)| key.name == *name));
         for (key, site) in keys {
-            if now - *self.unneeded.entry(key.name.clone()).or_insert(now) >= self.key_grace {
-                let update = RecordUpdate::default().delete::<ReadKey>(&key.name, Condition::Unchanged(key.modified));
-                self.tiering.state.propose(update.audited(Action::RevokeReadKey, site)).await?;
+            if now - *self.unneeded.entry(key.name.clone()).or_insert(now) < self.key_grace {
+                continue;
             }
+            let prefix = format!("{}/", key.name);
+            let after = prefix.clone();
+            let mut page =
+                state.read_local(move |view| view.records_after::<GrantedKey>(&after, GrantedKey::PAGE)).await?;
+            page.retain(|record| record.name.starts_with(&prefix));
+            let mut update = RecordUpdate::default();
+            for record in &page {
+                update = update.delete::<GrantedKey>(&record.name, Condition::Any);
+            }
+            if page.len() < GrantedKey::PAGE {
+                update = update.delete::<TieringKey>(&key.name, Condition::Unchanged(key.modified));
+                update = update.audited(Action::DeleteTieringKey, site);
+            }
+            state.propose(update).await?;
         }
         Ok(())
     }
@@ -265,19 +343,26 @@ fn age_interval(age: Duration) -> Duration {
 
 fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
     let specs = view.policies()?.into_iter().map(|policy| policy.spec);
-    Ok(specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some()).collect())
+    Ok(specs.filter(PolicySpec::tiers).collect())
 }
 
-/// Returns the read keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
+fn sites_without_keys(view: &View) -> Result<Vec<types::Site>, ClusterError> {
+    let mut sites = Vec::new();
+    for id in tiering_policies(view)?.into_iter().flat_map(|spec| spec.sites) {
+        let site = view.site(id)?;
+        sites.extend(TieringKey::of(view, site.repository)?.is_none().then_some(site));
+    }
+    Ok(sites)
+}
+
+/// Returns the tiering keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
 /// possible source of it.
-fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, ClusterError> {
-    let is_reading = !view.tiered_usage()?.is_empty()
-        || !view.records::<ImportLock>()?.is_empty()
-        || job::is_open(view, Tier::NAME)?;
+fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<TieringKey>, String)>, ClusterError> {
+    let is_reading = !view.tiered_usage()?.is_empty() || job::is_open(view, Tier::NAME)?;
     let sites = view.sites()?;
     let policies = tiering_policies(view)?;
     let mut unneeded = Vec::new();
-    for key in view.records::<ReadKey>()? {
+    for key in view.records::<TieringKey>()? {
         match sites.iter().find(|site| site.repository.to_string() == key.name) {
             Some(site) if is_reading || policies.iter().any(|spec| spec.sites.contains(&site.id)) => {}
             site => {

@@ -175,6 +175,10 @@ impl Keys for Node {
         None
     }
 
+    fn tiering_key(&self, _: u64) -> Option<repo::PrivateKey> {
+        None
+    }
+
     fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {
         None
     }
@@ -232,5 +236,5 @@ async fn a_pinned_directory_keeps_its_blocks_from_every_site() {
     node.apply(set_pin(&node.cluster.view(), directory, true).unwrap().into());
     assert_eq!(tier().await.unwrap(), u64::from(LENGTH));
     node.apply(set_pin(&node.cluster.view(), directory, false).unwrap().into());
-    assert!(tier().await.unwrap_err().to_string().contains("no read key"));
+    assert!(tier().await.unwrap_err().to_string().contains("lacks the keys"));
 }

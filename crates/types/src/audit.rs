@@ -160,7 +160,7 @@ actions! {
     SetPlacement = "placement.set",
     /// A directory's placement rule was removed.
     UnsetPlacement = "placement.unset",
-    /// The nodes were given the private key of a site, for tiering.
+    /// The nodes were given the private key of a site, for an instant recovery.
     GrantReadKey = "site.grant_read_key",
     /// The nodes gave up the private key of a site.
     RevokeReadKey = "site.revoke_read_key",
@@ -208,6 +208,14 @@ actions! {
     UpdateUser = "user.update",
     /// Cluster time was set back.
     RewindTime = "time.rewind",
+    /// The tiering key of a site was created.
+    CreateTieringKey = "site.create_tiering_key",
+    /// It was replaced.
+    ReplaceTieringKey = "site.replace_tiering_key",
+    /// It was deleted, because nothing needed it.
+    DeleteTieringKey = "site.delete_tiering_key",
+    /// The keys of existing objects were wrapped to it.
+    GrantObjectKeys = "site.grant_object_keys",
 }
 
 /// An action and the resource that it targets.

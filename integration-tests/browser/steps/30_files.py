@@ -176,10 +176,12 @@ def failing_site(b, backup):
     (b.tmp / "objects").rename(vault / "objects")
 
 
-def restore_with_held_key(b, backup):
+def restore_while_tiering(b, backup):
     b.cli("policy", "update", "archive", "--tier-after", "300d", "--kit", b.kit)
     b.goto(f"/restores/new?{backup}path={quote(ODD)}")
-    b.expect("no recovery kit is needed")
+    b.press("Start restore")
+    b.expect("do not hold the key")
+    b.upload("input[type=file]", b.kit)
     b.press("Start restore")
     b.expect("succeeded")
     b.press("Show in Files")
@@ -227,7 +229,7 @@ def run(b):
     restore_from_backup(b)
     restore_from_snapshot(b, snapshot)
     failing_site(b, backup)
-    restore_with_held_key(b, backup)
+    restore_while_tiering(b, backup)
     b.goto("/restores")
     b.shot("restores")
     roles(b, backup)

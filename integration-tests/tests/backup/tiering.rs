@@ -84,16 +84,16 @@ impl Fixture {
         wait_for(&format!("{path} to be tiered"), DEADLINE, check).unwrap();
     }
 
-    fn wait_for_read_keys(&self, count: usize) {
+    fn wait_for_tiering_keys(&self, count: usize) {
         let check = || {
             let keystores =
                 (1..=3).map(|node| fs::read_dir(self.cluster.path(&format!("n{node}/data/keystore"))).unwrap());
-            let keys = keystores
-                .flatten()
-                .filter(|file| file.as_ref().unwrap().file_name().as_encoded_bytes().starts_with(b"read-key"));
+            // Only tiering keys are JSON arrays.
+            let keys =
+                keystores.flatten().filter(|file| fs::read(file.as_ref().unwrap().path()).is_ok_and(|bytes| bytes.starts_with(b"[")));
             Some(keys.count()).filter(|found| *found != count).map_or(Ok(()), Err)
         };
-        wait_for("the number of read keys", DEADLINE, check).unwrap();
+        wait_for("the number of tiering keys", DEADLINE, check).unwrap();
     }
 }
 
@@ -107,7 +107,7 @@ fn tiered_files_stay_readable_and_keep_their_only_copy() {
     fixture.cli.ok("backup run p");
     fixture.cli.ok("snapshot create before");
     assert_eq!(fixture.cli.json("fs tier /data")["tiered_bytes"], 18 * MIB + small.len());
-    fixture.wait_for_read_keys(3);
+    fixture.wait_for_tiering_keys(3);
     fixture.wait_until_stored(0);
     assert_eq!(fixture.tiered("/data/big"), big.len());
 
@@ -120,7 +120,7 @@ fn tiered_files_stay_readable_and_keep_their_only_copy() {
     fixture.cli.ok("policy delete p");
     fixture.cli.fails("site remove cloud", "fs recall /");
     assert_eq!(fixture.cli.json("fs recall /")["recalled_bytes"], big.len(), "only the snapshot has these blocks");
-    fixture.wait_for_read_keys(0);
+    fixture.wait_for_tiering_keys(0);
     fixture.cli.ok("site remove cloud");
     fixture.downloads();
     fixture.assert_reads(2, "--at kept /data/big", &big);
@@ -215,8 +215,6 @@ fn policies_tier_by_age_and_hold_three_times_the_capacity() {
     const CAPACITY: usize = 12 * MIB;
     let configuration = "[blocks]\nreserve_mib = 1\ncapacity_mib = 12\nsegment_mib = 4\n[tiering]\ncache_mib = 12\n";
     let Some(mut fixture) = Fixture::new(1, configuration) else { return };
-    let without_passphrase = fixture.cluster.cli(1).run("policy update p --tier-after 90d --kit DIR/none");
-    assert!(without_passphrase.stderr.contains("passphrase or the --kit"));
     fixture.cli.ok("policy update p --tier-after 90d --tier-watermark 45");
     let mut files = Vec::new();
     while files.len() * 6 * MIB < 3 * CAPACITY {

@@ -45,7 +45,9 @@ impl Fixture {
     /// Exports a new, world-writable `/NAME` without root squashing, and returns its handle.
     pub fn export(&self, name: &str) -> nfs_fh3 {
         self.cluster.cli(1).ok(&format!("fs mkdir /{name}"));
-        self.cluster.cli(1).ok(&format!("export create {name} /{name} --nfs --insecure --clients 127.0.0.0/8 --no-root-squash"));
+        self.cluster
+            .cli(1)
+            .ok(&format!("export create {name} /{name} --nfs --insecure --clients 127.0.0.0/8 --no-root-squash"));
         let root = self.client(1, 0);
         let handle = root.mount(&format!("/{name}")).unwrap();
         root.set_attributes(&handle, mode(0o777)).unwrap();

@@ -35,6 +35,8 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     proxy.take_requests();
     cli(&new).json("cluster recover --kit DIR/kit --instant --no-adopt");
     assert_eq!(cli(&new).json("job wait restore-1")["tiered_bytes"], 2);
+    let has_private_key = || cli(&new).run_json("status").last_row()["tiering"]["sites"][0]["has_private_key"] != false;
+    testkit::cluster::eventually("the private key to be given up", || !has_private_key());
     assert_eq!(data_requests(), 0);
 
     let client = new.client(1, 0);

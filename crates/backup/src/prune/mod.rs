@@ -21,9 +21,9 @@ use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, SiteId};
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
 use crate::retention::{self, Decision, Reason};
-use crate::sites::SiteSpace;
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
+use crate::sites::{GrantedKey, SiteSpace};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
@@ -191,6 +191,7 @@ impl Maintainer {
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = purpose.expire(&mut manifest, &policies, &lock.session.record.name)?;
+        let unused_keys = Box::pin(tiered::unused_keys(lock.session)).await?;
         let roots = Box::pin(tiered::roots(lock.session)).await?;
         let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
         let planned = prune.report();
@@ -202,7 +203,13 @@ impl Maintainer {
         let (pruned, report) = if rewrites {
             let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
             progress.begin_transfer("repacking", planned.bytes_uploaded);
-            Box::pin(prune.apply(lock.writer(), &local, &|bytes| progress.set_bytes(bytes))).await?
+            let mut second = tiered::second_recipient(lock.session).await?;
+            let on_upload = |bytes| progress.set_bytes(bytes);
+            let applied = Box::pin(prune.apply(lock.writer(), &local, second.as_mut(), &on_upload)).await?;
+            // Before the commit, after which tiered blocks depend on them.
+            let added = second.map(|second| second.added).unwrap_or_default();
+            GrantedKey::store(&*self.context.state, lock.session.record.repository, &added).await?;
+            applied
         } else {
             // The commit is still needed, to release superseded runs and the leftovers of failed jobs.
             (manifest.clone(), PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() })
@@ -217,6 +224,7 @@ impl Maintainer {
         progress.begin("committing");
         lock.forget_failed_jobs().await?;
         Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
+        tiered::delete_keys(lock.session, &unused_keys).await;
         Ok((decisions, report))
     }
 

@@ -8,6 +8,7 @@ mod read_keys;
 mod secrets;
 pub(crate) mod space;
 mod storage_system;
+mod tiering_keys;
 pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
@@ -18,4 +19,5 @@ pub use read_keys::ReadKey;
 pub use secrets::{Secrets, site_credentials};
 pub(crate) use space::SiteSpace;
 pub(crate) use storage_system::is_in_cluster;
+pub use tiering_keys::{GrantedKey, TieringKey};
 pub use verification::Verification;

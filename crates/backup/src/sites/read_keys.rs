@@ -1,4 +1,5 @@
-//! Read keys: the private keys of the repositories that the cluster tiers to (docs/protocols.md#block-locations).
+//! Read keys: the private keys of the repositories that an instant recovery reads from
+//! (docs/protocols.md#instant-recovery).
 //!
 //! An administrator grants a key, as an exception to the rule that nodes cannot read backups
 //! (docs/protocols.md#write-only-nodes).

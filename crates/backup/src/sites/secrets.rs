@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use types::RepositoryId;
 use wire::Failure;
 
-use super::ReadKey;
+use super::{ReadKey, TieringKey};
 use crate::{Keys, Sites};
 
 /// How long credentials may wait for their commit; far longer than a request lives.
@@ -46,14 +46,14 @@ impl Secrets {
     /// repositories whose read keys are no longer granted. Blocks.
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
         let sites = view.sites().map_err(StateError::from)?;
-        let notifications = notification_secrets(view)?;
+        let others = [notification_secrets(view)?, tiering_keys(view)?].concat();
         let now = self.clock.now();
         let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
         let mut expiries = self.expiry.lock();
         expiries.retain(|id, _| credentials.contains(id));
         credentials.retain(|&id| {
             let expiry = expiries.entry(id).or_insert(now + UNCOMMITTED_GRACE);
-            let is_used = sites.iter().any(|site| site.credentials == Some(id)) || notifications.contains(&id);
+            let is_used = sites.iter().any(|site| site.credentials == Some(id)) || others.contains(&id);
             if is_used {
                 *expiry = now;
             }
@@ -88,6 +88,8 @@ impl SiteSecrets for Secrets {
             let absent = site.credentials.filter(|id| stored(&self.keystore, *id).is_none());
             missing.extend(absent.map(SharedSecret::Credentials));
         }
+        let absent = tiering_keys(view)?.into_iter().filter(|id| self.tiering_key(*id).is_none());
+        missing.extend(absent.map(SharedSecret::TieringKey));
         for secret in SharedSecret::configured(view).map_err(StateError::from)? {
             missing.extend(self.export(secret).ok().flatten().is_none().then_some(secret));
         }
@@ -102,6 +104,7 @@ impl SiteSecrets for Secrets {
             SharedSecret::Notification(id) => {
                 keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
             }
+            SharedSecret::TieringKey(id) => self.tiering_key(id).as_ref().map(TieringKey::encode_secret),
             SharedSecret::Server(cluster) => {
                 keystore.server(cluster).map_err(failure)?.map(|server| server.to_pem().expose().as_bytes().to_vec())
             }
@@ -131,6 +134,13 @@ impl SiteSecrets for Secrets {
             }
             SharedSecret::Notification(id) => {
                 if self.export(name).ok().flatten().is_some_and(|stored| stored != bytes) {
+                    return Err(name.mismatch());
+                }
+                keystore.put_site_credentials(id, bytes)
+            }
+            SharedSecret::TieringKey(id) => {
+                let offered = TieringKey::decode_secret(bytes).ok_or_else(|| name.mismatch())?;
+                if self.tiering_key(id).is_some_and(|stored| stored.public() != offered.public()) {
                     return Err(name.mismatch());
                 }
                 keystore.put_site_credentials(id, bytes)
@@ -186,6 +196,13 @@ impl Keys for Secrets {
     fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
         ReadKey::stored(&self.keystore, repository)
     }
+
+    /// A damaged file counts as missing, so that it is fetched again.
+    fn tiering_key(&self, id: u64) -> Option<repo::PrivateKey> {
+        let read = self.keystore.site_credentials(id);
+        let json = read.inspect_err(|error| tracing::warn!(%error, "cannot read a tiering key")).ok()??;
+        TieringKey::decode_secret(json.expose().as_bytes())
+    }
 }
 
 impl Sites for Secrets {
@@ -227,6 +244,11 @@ fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
 /// Returns the IDs of the secrets of notifications. They are stored and deleted like credentials.
 fn notification_secrets(view: &View) -> Result<Vec<u64>, StateError> {
     Ok(view.records::<NotificationSecret>()?.into_iter().map(|record| record.value.id).collect())
+}
+
+/// Returns the IDs of all versions of tiering keys. They are stored and deleted like credentials.
+fn tiering_keys(view: &View) -> Result<Vec<u64>, StateError> {
+    Ok(view.records::<TieringKey>()?.into_iter().flat_map(|record| record.value.versions).collect())
 }
 
 fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {

@@ -1,19 +1,23 @@
 //! Calls of the `Tiering` service.
 
 use bytes::Bytes;
-use types::{Lin, SiteId, SnapshotId};
+use types::{Lin, SnapshotId};
 use wire::v1;
 
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Gives the nodes the private key of a site's repository, so that they can read tiered data.
-    ///
-    /// # Errors
-    /// `Denied` if it is another key.
-    pub async fn grant_read_key(&self, site: SiteId, private_key: Bytes) -> Result<(), ClientError> {
-        let request = v1::GrantReadKeyRequest { site: site.0, private_key };
-        call!(self, "grant the read key", tiering.grant_read_key(request)).await.map(drop)
+    /// Starts to list the object keys that the nodes lack for some files. A batch may be empty.
+    pub async fn missing_keys(
+        &self,
+        request: v1::ListMissingKeysRequest,
+    ) -> Result<impl futures::Stream<Item = Result<Vec<Bytes>, ClientError>> + use<>, ClientError> {
+        let action = "list the keys that tiering needs";
+        let pages = call!(self, action, tiering.list_missing_keys(request), Long);
+        Ok(futures::StreamExt::map(pages.await?, move |page| match page {
+            Ok(page) => Ok(page.keys),
+            Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
+        }))
     }
 
     /// Returns the tiered data of each site, and the problems of tiering policies.
@@ -40,6 +44,10 @@ impl Client {
     }
 
     rpcs! {
+        /// Creates the tiering key of a site unless it has one, or replaces it.
+        prepare_tiering_key(PrepareTieringKeyRequest) -> PrepareTieringKeyResponse = tiering.prepare_key, "prepare the tiering key";
+        /// Stores object keys that are wrapped to the tiering key.
+        grant_keys(GrantKeysRequest) -> GrantKeysResponse = tiering.grant_keys, "grant the keys that tiering needs";
         /// Starts a job that frees the replicas of the backed-up data of a file or tree.
         tier(MoveFilesRequest) -> Job = tiering.tier, "start tiering";
         /// Starts a job that gives the tiered data of a file or tree replicas again.

@@ -187,6 +187,12 @@ impl Source {
     }
 }
 
+/// Returns whether a recovery of the whole cluster is running. Blocks.
+pub fn is_recovering(view: &namespace::View) -> Result<bool, namespace::StoreError> {
+    let jobs = view.records::<Job>()?;
+    Ok(jobs.iter().any(|job| matches!(job.value.scope, Scope::Cluster { .. }) && !job.value.has_ended()))
+}
+
 impl Job {
     pub fn new(scope: Scope, site: types::Site) -> Self {
         Self {

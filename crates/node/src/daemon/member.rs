@@ -142,6 +142,12 @@ impl Member {
         tiering::Tiering { state: self.shared_state(), cloud: Arc::clone(&self.cloud), mover: Arc::new(self.mover()) }
     }
 
+    /// Returns a handle for managing tiering keys.
+    pub fn tiering_keys(&self) -> tiering::TieringKeys {
+        let distributor = Arc::new(self.keyring.clone());
+        tiering::TieringKeys { tiering: self.tiering(), distributor, seed: self.platform.seed.clone() }
+    }
+
     /// Returns a handle for managing share links.
     pub fn shares(&self) -> share::Shares {
         let Platform { clock, seed, .. } = self.platform.clone();

@@ -29,8 +29,8 @@ use crate::metrics::Collector;
 use crate::snapshot_restore::SnapshotRestorer;
 
 const SECONDS_PER_DAY: i64 = 86_400;
-/// How long a read key may be unneeded, such as between its grant and the first tiered block.
-const READ_KEY_GRACE_TICKS: u32 = 10;
+/// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
+const TIERING_KEY_GRACE_TICKS: u32 = 10;
 
 /// Starts the tasks in the member's background group.
 pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
@@ -43,12 +43,19 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     spawn_storage(&runner, member);
     let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
-    let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
+    let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
     let reads = Arc::clone(&member.reads);
     let survey = member.survey.clone();
     runner.spawn(
         "tiering",
-        tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics),
+        tiering::TieringTask::new(
+            member.tiering_keys(),
+            import::is_recovering,
+            reads,
+            survey,
+            key_grace,
+            &member.platform.metrics,
+        ),
     );
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
     spawn_backups(&runner, member, scratch_dir, work);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::RepoError;
 use crate::names::Name;
-use crate::object::{FooterCursor, ObjectReader};
+use crate::object::{FooterCursor, ObjectKey, ObjectReader};
 use crate::rows::{BlockRow, Location, ObjectRow};
 
 impl Check<'_> {
@@ -13,7 +13,7 @@ impl Check<'_> {
     pub(super) async fn blocks(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<(), RepoError> {
         let shared = &self.repository.shared;
         let Some(private) = &shared.private else { return Ok(()) };
-        let key = reader.key(private)?;
+        let key = ObjectKey::unwrap(&reader.row(row.number, row.hash), shared.id, private)?;
         let directory = reader.directory(&shared.keys).await?;
         let mut rows = FooterCursor::<BlockRow>::new(reader.clone(), &shared.keys, &directory, 1 << 20);
         let mut slots: BTreeMap<u32, Vec<BlockRow>> = BTreeMap::new();

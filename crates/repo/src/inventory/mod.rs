@@ -78,6 +78,11 @@ impl Inventory {
         self.head.as_ref().map_or(&[], |head| &head.manifest.backups)
     }
 
+    /// Returns the number of the last object that a prune wrote. It changes whenever blocks move.
+    pub fn last_repacked(&self) -> Option<crate::ObjectNumber> {
+        self.head.as_ref().map(|head| head.manifest.last_repacked)
+    }
+
     /// Returns the runs of all tables.
     pub fn runs(&self) -> &[RunReference] {
         self.runs.references()
@@ -152,7 +157,10 @@ impl Inventory {
         let Some(address) = self.address(*location).await? else { return Ok(None) };
         let name = Name::Object(address.object.writer).to_string();
         let private = private.as_ref().ok_or_else(|| RepoError::NeedsPrivateKey { name: name.clone() })?;
-        let slot = address.read_slot(site, *id, private).await?;
+        let sealed = address.fetch_slot(site).await?;
+        let id = *id;
+        let private = private.clone();
+        let slot = runtime::blocking(move || sealed.open(id, &sealed.key, &private)).await?;
         slot.member(location, digest, keys).map(Some).map_err(|reason| RepoError::damaged(name, reason))
     }
 }

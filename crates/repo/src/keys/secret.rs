@@ -27,7 +27,7 @@ impl Secret {
     }
 }
 
-/// The private half of a repository's data key. It decrypts everything in the repository.
+/// The private half of a repository's data key, which decrypts everything in the repository, or of a tiering key.
 #[derive(Clone, Debug)]
 pub struct PrivateKey(pub(super) Secret);
 
@@ -35,6 +35,11 @@ impl PrivateKey {
     /// Wraps a secret. Any 32 bytes are a valid key.
     pub const fn new(secret: Secret) -> Self {
         Self(secret)
+    }
+
+    /// Returns the public half.
+    pub fn public(&self) -> [u8; 32] {
+        super::hpke::public_key(self)
     }
 
     /// Returns the raw bytes, for the recovery kit.

@@ -35,6 +35,11 @@ impl ObjectNumber {
         (next.epoch() == epoch).then_some(next)
     }
 
+    /// Returns whether a prune wrote the object.
+    pub const fn is_repacked(self) -> bool {
+        !self.is_local() && self.0 & FIRST_REPACKED != 0
+    }
+
     /// Returns the object's epoch, or zero for a local number.
     pub const fn epoch(self) -> Epoch {
         Epoch(self.0 >> ORDINAL_BITS)

@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{RepositoryId, encoding};
+use types::encoding;
 
-use super::key::key_context;
+use super::SlotKey;
 use super::parts::Parts;
 use super::slot::{OpenedSlot, SlotCodec};
-use crate::keys::{PrivateKey, Sealer, TAG_LENGTH, WrappedKey, unwrap_object_key};
-use crate::names::{Name, Writer};
+use crate::keys::{Sealer, Secret, TAG_LENGTH, WrappedKey};
+use crate::names::Writer;
 use crate::rows::{Location, ObjectRow, SLOT_LENGTH_MAX};
 
 /// The first byte of a copied slot, in place of a [`SlotCodec`].
@@ -36,10 +36,27 @@ pub(crate) struct CopiedSlot {
 }
 
 impl CopiedSlot {
+    /// The bytes at the start of a slot that suffice for [`Self::key_in`].
+    pub(super) const KEY_LENGTH_MAX: u64 = 256;
+
+    /// Returns the key of the slot of `holder` that begins with `start`, if that is a copied slot.
+    pub(super) fn key_in(holder: &ObjectRow, start: &[u8]) -> Option<SlotKey> {
+        let fields = start.strip_prefix(&[COPIED_CODE]).filter(|_| holder.number.is_repacked())?;
+        let ((_field_mask, writer, salt, wrapped), _) = encoding::take::<(u64, _, _, _)>(fields).ok()?;
+        Some(SlotKey { holder: holder.salt, writer, salt, wrapped })
+    }
+
+    /// Returns the salt of the object that first held the slot.
+    pub(crate) const fn salt(&self) -> [u8; 16] {
+        self.salt
+    }
+
     /// Returns the copy of a slot of `object` that contains `members`, or `None` if the slot is malformed or lacks
     /// one. The slot may be a copied slot itself. A compressed slot is kept whole.
     pub(crate) fn of(object: &ObjectRow, sealed: &Bytes, members: &[Location]) -> Option<Self> {
-        let whole = Self::decode(sealed).or_else(|| Self::of_whole_slot(object, sealed))?;
+        let whole = Self::decode(sealed)
+            .filter(|_| object.number.is_repacked())
+            .or_else(|| Self::of_whole_slot(object, sealed))?;
         if SlotCodec::from_code(whole.codec)? == SlotCodec::Zstd {
             return Some(whole);
         }
@@ -82,11 +99,8 @@ impl CopiedSlot {
     }
 
     /// Decrypts the parts. The rest of the opened slot is meaningless.
-    pub(crate) fn open(&self, repository: RepositoryId, private: &PrivateKey) -> Result<OpenedSlot, &'static str> {
+    pub(crate) fn open(&self, key: &Secret) -> Result<OpenedSlot, &'static str> {
         let codec = SlotCodec::from_code(self.codec).ok_or("unknown slot codec")?;
-        let context = key_context(repository, &self.salt, &Name::Object(self.writer).to_string());
-        let key =
-            unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap a copied slot's key")?;
         let mut payload = Vec::new();
         for (offset, bytes) in &self.parts {
             let offset = *offset as usize;
@@ -96,7 +110,7 @@ impl CopiedSlot {
             payload.resize(offset, 0);
             payload.extend_from_slice(bytes);
         }
-        Sealer::new(&key).apply_keystream(self.nonce, &mut payload);
+        Sealer::new(key).apply_keystream(self.nonce, &mut payload);
         if codec == SlotCodec::Plain {
             return Ok(OpenedSlot::of_plain(payload));
         }

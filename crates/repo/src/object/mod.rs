@@ -16,14 +16,16 @@ mod key;
 mod parts;
 mod reader;
 mod slot;
+mod slot_key;
 mod stored_block;
 mod trailer;
 mod writer;
 
-pub use address::BlockAddress;
+pub use address::{BlockAddress, SealedSlot};
 pub use key::ObjectKey;
 pub use reader::ObjectReader;
 pub use slot::OpenedSlot;
+pub use slot_key::SlotKey;
 pub use stored_block::{BlockIdentity, StoredBlock};
 pub use trailer::{STRIPE_LENGTH, Trailer};
 pub use writer::{ObjectOptions, ObjectWriter, SealedObject};

@@ -8,9 +8,7 @@ use types::RepositoryId;
 
 use super::directory::Directory;
 use super::footer::FooterKey;
-use super::key::ObjectKey;
 use super::trailer::{STRIPE_LENGTH, Trailer};
-use crate::keys::PrivateKey;
 use crate::names::{Name, Writer};
 use crate::requests::slice_of_tail;
 use crate::rows::{ObjectNumber, ObjectRow};
@@ -117,12 +115,6 @@ impl ObjectReader {
         let slice = slice_of_tail(&bytes, end, &range)
             .ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
         Ok((slice, end - start))
-    }
-
-    /// Unwraps the object's key.
-    pub fn key(&self, private: &PrivateKey) -> Result<ObjectKey, RepoError> {
-        let Trailer { repository, salt, wrapped_key, .. } = &self.trailer;
-        ObjectKey::from_parts(&self.writer, *repository, *salt, wrapped_key, private)
     }
 
     /// Reads the directory of the footer.

@@ -12,7 +12,7 @@ use super::key::key_context;
 use super::slot::{SlotCodec, SlotContext};
 use super::stored_block::{BlockIdentity, StoredBlock};
 use super::trailer::{STRIPE_LENGTH, Trailer};
-use super::{CopiedSlot, OBJECT_VERSION};
+use super::{CopiedSlot, OBJECT_VERSION, SlotKey};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{
@@ -101,6 +101,8 @@ pub struct SealedObject {
     /// Uncompressed size of its blocks, in bytes.
     pub bytes_plain: u64,
     row: ObjectRow,
+    repository: RepositoryId,
+    key: Secret,
     slots: Vec<SlotPlace>,
 }
 
@@ -294,6 +296,8 @@ impl ObjectWriter {
             hash,
             bytes_plain: self.bytes_plain,
             row,
+            repository: self.repository,
+            key: self.key,
             slots: self.slots,
         }
     }
@@ -416,6 +420,11 @@ fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoErro
 }
 
 impl SealedObject {
+    /// Wraps the object's key to a second recipient.
+    pub fn wrap_key(&self, public: &[u8; 32], seed: &Seed) -> Result<SlotKey, RepoError> {
+        SlotKey::of(&self.row).wrap(self.repository, &self.key, public, seed)
+    }
+
     /// Converts a location returned by this object's writer for use in another object, which references this one as
     /// `number` (see [`ObjectWriter::reference`]).
     pub fn locate(&self, location: Location, number: ObjectNumber) -> Location {

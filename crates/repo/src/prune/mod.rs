@@ -15,7 +15,7 @@ mod rewrite;
 mod roots;
 mod sweep;
 
-pub use repack::{LocalBlock, LocalBlocks};
+pub use repack::{LocalBlock, LocalBlocks, SecondRecipient};
 pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
@@ -154,7 +154,7 @@ impl<'a> Prune<'a> {
         &self.marked.unused
     }
 
-    /// Repacks and writes the new tables. Returns the manifest to commit.
+    /// Repacks and writes the new tables. Returns the manifest to commit, and adds the keys of new objects to `second`.
     ///
     /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
     /// `on_upload` receives the bytes uploaded so far, after each repacked object.
@@ -162,11 +162,12 @@ impl<'a> Prune<'a> {
         self,
         writer: Writer,
         local: &dyn LocalBlocks,
+        second: Option<&mut SecondRecipient>,
         on_upload: &(dyn Fn(u64) + Sync),
     ) -> Result<(Manifest, PruneReport), RepoError> {
         let Self { input, marked } = self;
         let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
-        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, on_upload, &mut report)).await?;
+        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, second, on_upload, &mut report)).await?;
         let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
         let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer)).await?;
         Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))

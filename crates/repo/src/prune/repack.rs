@@ -3,6 +3,8 @@
 //! A block is read from the cluster if a file still has it. Otherwise its ciphertext is downloaded and copied as an
 //! [`CopiedSlot`]. A block that is available neither way stays where it is, and keeps its object alive.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use runtime::blocking;
@@ -15,7 +17,7 @@ use crate::object::CopiedSlot;
 use crate::requests::try_all;
 use crate::rows::{KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
 use crate::sort::{Sortable, Sorted, Sorter};
-use crate::{ObjectReader, ObjectWriter, RepoError, StoredBlock, Writer, WriterKeys};
+use crate::{ObjectReader, ObjectWriter, RepoError, SlotKey, StoredBlock, Writer, WriterKeys};
 
 /// Blocks of up to this many stored bytes are bundled (docs/protocols.md#bundles).
 const BUNDLED_LENGTH_MAX: usize = 128 << 10;
@@ -34,6 +36,18 @@ pub enum LocalBlock {
     Inline(Bytes),
     /// A block in the block store's encoding.
     Stored(Bytes),
+}
+
+/// Someone who can decrypt some objects without the private key (docs/protocols.md#tiering-keys). Their blocks are repacked
+/// apart from the others, so that this recipient neither loses nor gains access.
+#[derive(Clone, Debug)]
+pub struct SecondRecipient {
+    /// The public key.
+    pub public: [u8; 32],
+    /// The keys that are wrapped to it, by [`SlotKey::holder`].
+    pub keys: BTreeMap<[u8; 16], Vec<SlotKey>>,
+    /// Its keys of the new objects.
+    pub added: Vec<SlotKey>,
 }
 
 /// A block's old and new location.
@@ -63,6 +77,10 @@ struct Repacker<'a> {
     local: &'a dyn LocalBlocks,
     on_upload: &'a (dyn Fn(u64) + Sync),
     report: &'a mut PruneReport,
+    /// Set while the objects of a second recipient are repacked.
+    second: Option<&'a mut SecondRecipient>,
+    /// Its keys of the copied slots in `open`, by salt.
+    copied_keys: BTreeMap<[u8; 16], SlotKey>,
     /// The name of the next object.
     writer: Writer,
     open: Option<ObjectWriter>,
@@ -79,25 +97,51 @@ pub(super) async fn repack(
     marked: &Marked,
     writer: Writer,
     local: &dyn LocalBlocks,
+    second: Option<&mut SecondRecipient>,
     on_upload: &(dyn Fn(u64) + Sync),
     report: &mut PruneReport,
 ) -> Result<Repacked, RepoError> {
-    let pending = Vec::new();
-    let relocations = input.sorter();
-    let objects = Vec::new();
-    let mut repacker =
-        Repacker { input, local, on_upload, report, writer, open: None, pending, relocations, objects, source: None };
-    let mut references = marked.references.read().await?;
-    while let Some((slot, blocks)) = next_slot(&mut references).await? {
-        if marked.selected.contains(&slot.object) {
-            repacker.move_slot(&slot, &blocks).await?;
+    let mut shared = BTreeSet::new();
+    if let Some(second) = &second {
+        for &number in &marked.selected {
+            let row = input.runs.object(&input.repository.shared, number).await?;
+            shared.extend(row.filter(|row| second.keys.contains_key(&row.salt)).map(|_| number));
         }
     }
-    repacker.flush().await?;
+    let mut repacker = Repacker {
+        input,
+        local,
+        on_upload,
+        report,
+        second: None,
+        copied_keys: BTreeMap::new(),
+        writer,
+        open: None,
+        pending: Vec::new(),
+        relocations: input.sorter(),
+        objects: Vec::new(),
+        source: None,
+    };
+    Box::pin(repacker.move_objects(marked, &(&marked.selected - &shared))).await?;
+    repacker.second = second;
+    Box::pin(repacker.move_objects(marked, &shared)).await?;
     Ok(Repacked { relocations: repacker.relocations.finish(), objects: repacker.objects })
 }
 
 impl Repacker<'_> {
+    async fn move_objects(&mut self, marked: &Marked, objects: &BTreeSet<ObjectNumber>) -> Result<(), RepoError> {
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let mut references = marked.references.read().await?;
+        while let Some((slot, blocks)) = next_slot(&mut references).await? {
+            if objects.contains(&slot.object) {
+                self.move_slot(&slot, &blocks).await?;
+            }
+        }
+        self.flush().await
+    }
+
     async fn move_slot(&mut self, slot: &Location, blocks: &[LiveBlock]) -> Result<(), RepoError> {
         let local = self.local;
         let keys = self.input.context.keys;
@@ -143,6 +187,10 @@ impl Repacker<'_> {
         self.report.bytes_downloaded += downloaded;
         let locations: Vec<_> = members.iter().map(|(location, _)| *location).collect();
         let Some(copied) = CopiedSlot::of(&object, &sealed, &locations) else { return Ok(false) };
+        let held = self.second.as_ref().and_then(|second| second.keys.get(&object.salt));
+        if let Some(key) = held.into_iter().flatten().find(|key| key.salt == copied.salt()) {
+            self.copied_keys.insert(key.salt, key.clone());
+        }
         let moved = self.open()?.add_copied_slot(&copied, members);
         self.pending.extend(members.iter().zip(moved).map(|(old, new)| Relocation { old: *old, new }));
         Ok(true)
@@ -180,6 +228,14 @@ impl Repacker<'_> {
         self.input.context.site.put_same(&object.name, object.bytes.clone()).await?;
         self.report.bytes_uploaded += object.bytes.len() as u64;
         (self.on_upload)(self.report.bytes_uploaded);
+        if let Some(second) = &mut self.second {
+            let own = object.wrap_key(&second.public, self.input.context.seed)?;
+            for mut key in std::mem::take(&mut self.copied_keys).into_values() {
+                key.holder = own.holder;
+                second.added.push(key);
+            }
+            second.added.push(own);
+        }
         self.objects.push(object.row(number));
         for Relocation { old, new } in std::mem::take(&mut self.pending) {
             self.relocations.push(Relocation { old, new: object.locate(new, number) }).await?;

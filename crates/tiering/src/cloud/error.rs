@@ -16,11 +16,12 @@ pub enum TierError {
     /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepoError),
-    /// The node lacks the repository's private key.
+    /// The node lacks the key of an object, or the site's tiering key.
     #[error(
-        "the cluster has no read key for site {site:?}: `holdfast fs recall` and `holdfast policy update` grant it"
+        "this node lacks the keys for that data at site {site:?}: `holdfast fs tier PATH` and `holdfast fs recall PATH` \
+         grant them"
     )]
-    NoReadKey { site: String },
+    NoKey { site: String },
     /// The site did not return a block in time.
     #[error("the site that holds the data did not respond in time")]
     Timeout,

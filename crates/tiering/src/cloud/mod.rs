@@ -9,6 +9,7 @@ mod source;
 mod verify;
 
 pub use error::TierError;
+pub use source::{BlockIndex, Source};
 pub use verify::TierOutcome;
 
 use std::collections::BTreeMap;

@@ -69,7 +69,10 @@ impl CloudTier {
                 Err(failed) => error = Some(failed),
             }
         }
-        let search = Box::pin(self.search(copy, error.as_ref().is_none_or(TierError::is_damage)));
+        // The key of an address that a prune has outdated is deleted, and this node may lag behind a grant.
+        let at_own_site =
+            error.as_ref().is_none_or(|error| error.is_damage() || matches!(error, TierError::NoKey { .. }));
+        let search = Box::pin(self.search(copy, at_own_site));
         let found = clock.timeout(DEADLINE, search).await.unwrap_or(Err(TierError::Timeout));
         let error = match found {
             Ok(stored) => return Ok(stored),
@@ -111,7 +114,7 @@ impl CloudTier {
         for site in sites {
             match Box::pin(self.search_site(view.clone(), site.id, copy)).await {
                 Ok(Some(stored)) => return Ok(stored),
-                Ok(None) | Err(TierError::NoReadKey { .. }) => {}
+                Ok(None) | Err(TierError::NoKey { .. }) => {}
                 Err(error) => tracing::info!(site = %site.name, %error, "failed to look up a tiered block"),
             }
         }
@@ -126,20 +129,35 @@ impl CloudTier {
     ) -> Result<Option<Bytes>, TierError> {
         let source = self.open(view, site).await?;
         let Some(index) = self.block_index(&source).await? else { return Ok(None) };
-        for address in index.find(copy.digest, copy.length).await? {
-            match self.read_at(site, address, copy.digest).await {
+        match self.read_any(site, index.find(copy.digest, copy.length).await?, copy.digest).await {
+            Err(TierError::NoKey { .. }) => self.read_any(site, index.find_all(copy.digest).await?, copy.digest).await,
+            read => read,
+        }
+    }
+
+    /// Returns the first intact copy that this node has the key of.
+    async fn read_any(
+        &self,
+        site: SiteId,
+        copies: Vec<BlockAddress>,
+        digest: Digest,
+    ) -> Result<Option<Bytes>, TierError> {
+        let mut none = Ok(None);
+        for address in copies {
+            match Box::pin(self.read_at(site, address, digest)).await {
                 Err(error) if error.is_damage() => {}
+                Err(error @ TierError::NoKey { .. }) => none = Err(error),
                 read => return read.map(Some),
             }
         }
-        Ok(None)
+        none
     }
 
     async fn read_at(&self, site: SiteId, address: BlockAddress, digest: Digest) -> Result<Bytes, TierError> {
         let download = async {
             let source = self.open(self.context.state.view()?, site).await?;
             let opened = source.read_slot(&address).await.inspect_err(|error| self.close_after(site, error))?;
-            Ok::<_, TierError>(Arc::new(Slot { opened, keys: source.keys.writer.clone(), verified: Mutex::default() }))
+            Ok::<_, TierError>(Arc::new(Slot { opened, keys: source.keys.clone(), verified: Mutex::default() }))
         };
         let key = (site, address.object.writer, address.location.slot);
         let slot = self.slots.get_or_insert_async(&key, Box::pin(download)).await?;

@@ -1,16 +1,19 @@
 //! A repository opened for reading blocks, and lookups by digest in its tables.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, ReaderKeys};
+use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, PrivateKey, SlotKey, WriterKeys};
 use runtime::{FileError, blocking};
 use site::{Retry, Site};
 use types::{Digest, RepositoryId, SiteId};
 
 use super::{CloudTier, TierError};
 use backup::IndexFile;
+use backup::sites::{GrantedKey, TieringKey};
 
 /// A reader is waiting, so requests are retried for only about three seconds.
 const RETRIES: u32 = 4;
@@ -26,29 +29,42 @@ pub(super) struct Connection {
 }
 
 /// A site with its current record and keys.
-pub(super) struct Source {
-    pub(super) record: types::Site,
-    pub(super) keys: ReaderKeys,
+#[derive(Clone)]
+pub struct Source {
+    pub record: types::Site,
+    pub(super) keys: WriterKeys,
+    /// The repository's private key, during an instant recovery.
+    pub private: Option<PrivateKey>,
+    /// The versions of the tiering key.
+    tiering: Vec<PrivateKey>,
+    view: View,
     connection: Arc<Connection>,
 }
 
 /// The blocks of a repository as of one commit.
-pub(super) struct BlockIndex {
+pub struct BlockIndex {
     pub(super) commit: u64,
-    inventory: Inventory,
+    pub inventory: Inventory,
     /// Newest first.
     files: Arc<[IndexFile]>,
 }
 
 impl CloudTier {
     /// Opens a site without making a request.
-    pub(super) async fn open(&self, view: View, id: SiteId) -> Result<Source, TierError> {
+    pub(crate) async fn open(&self, view: View, id: SiteId) -> Result<Source, TierError> {
         let context = self.context.clone();
         let known = self.connections.lock().get(&id).cloned();
         let open = move || {
-            let record = view.site(id).map_err(control::StateError::from)?;
-            let missing = || TierError::NoReadKey { site: record.name.clone() };
-            let keys = ReaderKeys::derive(context.keys.read_key(record.repository).ok_or_else(missing)?);
+            let record = view.site(id).map_err(StateError::from)?;
+            let missing = || TierError::NoKey { site: record.name.clone() };
+            let private = context.keys.read_key(record.repository);
+            let versions = TieringKey::of(&view, record.repository).map_err(StateError::from)?.map(|key| key.versions);
+            let tiering: Vec<_> =
+                versions.into_iter().flatten().filter_map(|id| context.keys.tiering_key(id)).collect();
+            if private.is_none() && tiering.is_empty() {
+                return Err(missing());
+            }
+            let keys = context.keys.writer_keys(record.repository).ok_or_else(missing)?;
             let identity = (record.url.clone(), record.repository);
             let connection = match known.filter(|known| known.identity == identity) {
                 Some(known) => known,
@@ -58,7 +74,7 @@ impl CloudTier {
                     Arc::new(Connection { identity, site, index: futures::lock::Mutex::new(None) })
                 }
             };
-            Ok::<_, TierError>(Source { record, keys, connection })
+            Ok::<_, TierError>(Source { record, keys, private, tiering, view, connection })
         };
         let source = blocking(open).await?;
         self.connections.lock().insert(id, Arc::clone(&source.connection));
@@ -73,12 +89,12 @@ impl CloudTier {
     }
 
     /// Returns the index of the site's newest commit, if it has one. Downloads the runs that this node lacks.
-    pub(super) async fn block_index(&self, source: &Source) -> Result<Option<Arc<BlockIndex>>, TierError> {
+    pub(crate) async fn block_index(&self, source: &Source) -> Result<Option<Arc<BlockIndex>>, TierError> {
         let Some(head) = &source.record.state.head else { return Ok(None) };
         let mut index = source.connection.index.lock().await;
         if index.as_ref().is_none_or(|index| index.commit != head.number) {
             let id = source.record.repository;
-            let keys = &source.keys.writer;
+            let keys = &source.keys;
             let inventory = Box::pin(Inventory::open(source.site(), id, keys, Some(&head.name))).await?;
             let files = Box::pin(self.index.update(id, &inventory)).await?.into();
             *index = Some(Arc::new(BlockIndex { commit: head.number, inventory, files }));
@@ -88,18 +104,62 @@ impl CloudTier {
 }
 
 impl Source {
-    pub(super) fn site(&self) -> &Site {
+    pub fn site(&self) -> &Site {
         &self.connection.site
     }
 
+    /// Downloads and decrypts a slot.
     pub(super) async fn read_slot(&self, address: &BlockAddress) -> Result<OpenedSlot, TierError> {
-        Ok(address.read_slot(self.site(), self.record.repository, &self.keys.private).await?)
+        let missing = TierError::NoKey { site: self.record.name.clone() };
+        if self.private.is_none() && !self.has_keys_of(address).await? {
+            return Err(missing);
+        }
+        let sealed = address.fetch_slot(self.site()).await?;
+        let this = self.clone();
+        blocking(move || {
+            let id = this.record.repository;
+            if let Some(private) = &this.private {
+                return Ok(sealed.open(id, &sealed.key, private)?);
+            }
+            let (key, version) = this.granted(&sealed.key)?.ok_or(missing)?;
+            Ok(sealed.open(id, &key, version)?)
+        })
+        .await
+    }
+
+    /// Returns whether any key of a block's object is granted.
+    pub(super) async fn has_keys_of(&self, address: &BlockAddress) -> Result<bool, StateError> {
+        let view = self.view.clone();
+        let repository = self.record.repository;
+        let salt = address.object.salt;
+        Ok(blocking(move || GrantedKey::any_of(&view, repository, salt)).await?)
+    }
+
+    /// Returns a key as it is wrapped to the tiering key, and the version that opens it. Blocks.
+    pub fn granted(&self, key: &SlotKey) -> Result<Option<(SlotKey, &PrivateKey)>, StateError> {
+        let record = self.view.record::<GrantedKey>(&GrantedKey::name(self.record.repository, key))?;
+        Ok(record.and_then(|record| self.version_of(&record.value.0).map(|version| (record.value.0, version))))
+    }
+
+    /// Returns the version of the tiering key that a key is wrapped to. Blocks.
+    pub fn version_of(&self, key: &SlotKey) -> Option<&PrivateKey> {
+        self.tiering.iter().find(|version| key.opens_with(self.record.repository, version))
     }
 }
 
 impl BlockIndex {
+    /// Like [`Self::find`], which returns one copy for each run, but returns all and reads from the site.
+    pub(super) async fn find_all(&self, digest: Digest) -> Result<Vec<BlockAddress>, TierError> {
+        let digests = BTreeSet::from([self.inventory.keys().keyed(&digest)]);
+        let mut addresses = Vec::new();
+        for row in Box::pin(self.inventory.find_blocks(&digests)).await?.into_values().flatten().rev() {
+            addresses.extend(self.inventory.address(row.location).await?);
+        }
+        Ok(addresses)
+    }
+
     /// Returns the addresses of a block's copies, newest first.
-    pub(super) async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>, TierError> {
+    pub async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>, TierError> {
         let files = Arc::clone(&self.files);
         let digest = self.inventory.keys().keyed(&digest);
         let find = move || -> Result<Vec<BlockRow>, FileError> {

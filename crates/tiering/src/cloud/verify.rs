@@ -30,6 +30,8 @@ pub struct TierOutcome {
     pub kept: Vec<Extent>,
     /// The last damage found at the site.
     pub damage: Option<TierError>,
+    /// Whether the key of a copy is not granted.
+    pub lacks_keys: bool,
 }
 
 /// A block that has replicas, and a copy at an address.
@@ -43,13 +45,15 @@ impl CloudTier {
     /// Tiers the blocks of up to 1,024 extents to a site. Ignores those that are dead or tiered already.
     ///
     /// # Errors
-    /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its private key.
+    /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its tiering key.
     pub async fn tier(&self, site: SiteId, extents: &[Extent]) -> Result<TierOutcome, TierError> {
         let mut bytes = 0;
         let mut name = String::new();
         for _ in 0..ROUNDS_MAX {
             let view = self.context.state.latest().await?;
-            let source = self.open(view.clone(), site).await?;
+            let mut source = self.open(view.clone(), site).await?;
+            // The copy must stay readable after an instant recovery has given up the private key.
+            source.private = None;
             name.clone_from(&source.record.name);
             if source.record.state.maintenance.is_some() {
                 break;
@@ -92,7 +96,11 @@ impl CloudTier {
         };
         let mut slots = BTreeMap::<_, Vec<Candidate>>::new();
         for (extent, from) in local {
-            match index.find(extent.digest, extent.block_length).await?.into_iter().next() {
+            let copies = index.find(extent.digest, extent.block_length).await?;
+            let is_backed_up = !copies.is_empty();
+            let granted = first_granted(source, copies).await?;
+            outcome.lacks_keys |= is_backed_up && granted.is_none();
+            match granted {
                 Some(address) => {
                     let slot = (address.location.object, address.location.slot);
                     slots.entry(slot).or_default().push(Candidate { extent, from, address });
@@ -109,7 +117,10 @@ impl CloudTier {
         let mut relocations = Vec::new();
         while let Some(checked) = checks.next().await {
             let (candidates, damage) = checked?;
-            outcome.damage = damage.or(outcome.damage.take());
+            match damage {
+                Some(TierError::NoKey { .. }) => outcome.lacks_keys = true,
+                damage => outcome.damage = damage.or(outcome.damage.take()),
+            }
             for (Candidate { extent, from, address }, is_intact) in candidates {
                 if !is_intact {
                     outcome.kept.push(extent);
@@ -136,7 +147,7 @@ impl CloudTier {
         let Some(first) = candidates.first() else { return Ok((Vec::new(), None)) };
         let slot = match source.read_slot(&first.address).await {
             Ok(slot) => slot,
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_damage() || matches!(error, TierError::NoKey { .. }) => {
                 return Ok((candidates.into_iter().map(|candidate| (candidate, false)).collect(), Some(error)));
             }
             Err(error) => return Err(error),
@@ -146,7 +157,7 @@ impl CloudTier {
         for candidate in candidates {
             let replica = self.context.blocks.read(&candidate.extent).await;
             let slot = slot.clone();
-            let keys = source.keys.writer.clone();
+            let keys = source.keys.clone();
             let address = candidate.address.clone();
             let digest = candidate.extent.digest;
             let verify = move || {
@@ -163,6 +174,15 @@ impl CloudTier {
         }
         Ok((checked, damage))
     }
+}
+
+async fn first_granted(source: &Source, copies: Vec<BlockAddress>) -> Result<Option<BlockAddress>, StateError> {
+    for address in copies {
+        if source.has_keys_of(&address).await? {
+            return Ok(Some(address));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns one extent of each block that has replicas, with their location.

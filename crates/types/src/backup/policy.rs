@@ -169,6 +169,11 @@ pub struct PolicySpec {
 }
 
 impl PolicySpec {
+    /// Returns whether the policy tiers its files.
+    pub const fn tiers(&self) -> bool {
+        self.tier_after.is_some() || self.tier_watermark.is_some()
+    }
+
     /// Returns a policy that backs up everything below `paths`, on demand and without limits.
     pub fn new(name: &str, site: SiteId, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|&path| path.to_owned()).collect();

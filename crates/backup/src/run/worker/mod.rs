@@ -51,6 +51,8 @@ pub struct Worker {
     deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
     /// Whether only the blocks that are tiered to the site are deduplicated.
     is_full: bool,
+    /// Whether the policy tiers.
+    tiers: bool,
     /// Loaded when the worker first has something to pack.
     resumed: OnceCell<Option<Arc<ResumedBlocks>>>,
     repository: OpenRepository,
@@ -101,6 +103,7 @@ impl Worker {
             shared_blocks: SharedBlocks::new(),
             deduplicator,
             is_full,
+            tiers: policy.spec.tiers(),
             resumed: OnceCell::new(),
             repository,
             packed: HashSet::new(),
@@ -115,7 +118,8 @@ impl Worker {
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
     pub async fn run(mut self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let uploader = Uploader { site: self.repository.site.clone(), client: self.client.clone() };
+        let tiers_to = self.tiers.then_some(self.repository.record.repository);
+        let uploader = Uploader { site: self.repository.site.clone(), client: self.client.clone(), tiers_to };
         let client = self.client.clone();
         let uploads = self.uploads;
         let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };

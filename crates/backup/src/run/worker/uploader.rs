@@ -2,14 +2,16 @@
 //! durable.
 
 use futures::{StreamExt, TryStreamExt};
+use repo::SealedObject;
 use site::Site;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::ObjectReport;
+use types::{ObjectReport, RepositoryId};
 
 use super::packer::Packed;
 use super::{CoordinatorClient, WorkerError};
 use crate::rpc::Report;
+use crate::sites::{GrantedKey, TieringKey};
 
 /// Default uploads in flight: one is sent while the other awaits its response.
 const UPLOADS_DEFAULT: u32 = 2;
@@ -18,6 +20,8 @@ const UPLOADS_DEFAULT: u32 = 2;
 pub struct Uploader {
     pub(super) site: Site,
     pub(super) client: CoordinatorClient,
+    /// The repository, if the policy tiers.
+    pub(super) tiers_to: Option<RepositoryId>,
 }
 
 impl Uploader {
@@ -33,12 +37,21 @@ impl Uploader {
         Ok(())
     }
 
+    /// Lets the nodes read an object that they are to tier to (docs/protocols.md#tiering-keys).
+    async fn grant_key(&self, object: &SealedObject) -> Result<(), WorkerError> {
+        let Some(repository) = self.tiers_to else { return Ok(()) };
+        let context = &self.client.context;
+        let Some(key) = context.state.read(move |view| TieringKey::of(&view, repository)).await? else { return Ok(()) };
+        Ok(GrantedKey::store(&*context.state, repository, &[object.wrap_key(&key.public, &context.seed)?]).await?)
+    }
+
     async fn upload(&self, packed: Packed) -> Result<Report, WorkerError> {
         let Packed { object, units, lins, unreadable } = packed;
         let report = Report { units, lins, ..self.client.empty_report() };
         let Some(object) = object else { return Ok(report) };
         self.client.wait_for_bandwidth(object.bytes.len() as u64).await?;
         self.site.put_same(&object.name, object.bytes.clone()).await?;
+        Box::pin(self.grant_key(&object)).await?;
         let metrics = &self.client.context.metrics;
         metrics.objects.inc();
         metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);

@@ -1,15 +1,15 @@
 //! Keeps tiered blocks across prunes, and updates their addresses afterwards (docs/protocols.md#block-locations).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, Inventory, ObjectNumber, Roots};
-use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Operation, Relocation, SiteId};
+use repo::{BlockAddress, Inventory, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table};
+use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, SiteId};
 
 use super::MaintenanceError;
 use super::session::ClaimedSite;
-use crate::sites::Verification;
+use crate::sites::{GrantedKey, TieringKey, Verification};
 
 /// Blocks read per page, and relocated per operation.
 const PAGE: usize = 1024;
@@ -29,6 +29,52 @@ pub async fn roots(session: &ClaimedSite) -> Result<Roots, MaintenanceError> {
         }
     }
     Ok(roots)
+}
+
+/// Returns the site's tiering key, with all keys that are wrapped to it (docs/protocols.md#tiering-keys).
+pub async fn second_recipient(session: &ClaimedSite) -> Result<Option<SecondRecipient>, StateError> {
+    let repository = session.record.repository;
+    let read = move |view: View| {
+        let Some(TieringKey { public, .. }) = TieringKey::of(&view, repository)? else { return Ok(None) };
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
+        for record in view.records_with_prefix::<GrantedKey>(&GrantedKey::prefix(repository))? {
+            keys.entry(record.value.0.holder).or_default().push(record.value.0);
+        }
+        Ok::<_, StateError>(Some(SecondRecipient { public, keys, added: Vec::new() }))
+    };
+    session.state().read(read).await
+}
+
+/// Returns the names of the granted keys of objects that the head no longer lists. Those that a prune is about to release stay
+/// until the next one, because the addresses of tiered blocks still name them. No backup may be running.
+pub async fn unused_keys(session: &ClaimedSite) -> Result<Vec<String>, MaintenanceError> {
+    let mut keys = second_recipient(session).await?.map(|second| second.keys).unwrap_or_default();
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some((inventory, _)) = head(session).await? else { return Ok(Vec::new()) };
+    let mut unread: u64 = inventory.runs().iter().filter(|run| run.table == Table::Objects).map(|run| run.rows).sum();
+    let mut objects = Box::pin(inventory.scan::<ObjectRow>()).await?;
+    while let Ok(Some(object)) = objects.next().await {
+        keys.remove(&object.salt);
+        unread = unread.saturating_sub(1);
+    }
+    // A run that cannot be read may list any object.
+    if unread > 0 {
+        return Ok(Vec::new());
+    }
+    Ok(keys.values().flatten().map(|key| GrantedKey::name(session.record.repository, key)).collect())
+}
+
+/// Deletes granted keys by name. What a failure leaves is deleted by the next prune.
+pub async fn delete_keys(session: &ClaimedSite, names: &[String]) {
+    for page in names.chunks(GrantedKey::PAGE) {
+        let delete = |update: RecordUpdate, name: &String| update.delete::<GrantedKey>(name, Condition::Any);
+        if let Err(error) = session.state().propose(page.iter().fold(RecordUpdate::default(), delete)).await {
+            tracing::warn!(site = %session.record.name, %error, "failed to delete the keys of pruned objects");
+            return;
+        }
+    }
 }
 
 /// Returns those of the `lost` objects that blocks tiered to a site are still in, and the bytes of these blocks.
@@ -101,8 +147,16 @@ async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Res
     let mut relocations = Vec::new();
     for (block, old) in moved {
         let copies = found.get(&session.keys.keyed(&old.digest)).map_or(&[][..], Vec::as_slice);
-        let Some(row) = copies.iter().max_by_key(|row| !lost.contains(&row.location.object)) else { continue };
-        let Some(address) = inventory.address(row.location).await? else { continue };
+        let mut ranked = Vec::new();
+        for row in copies {
+            let Some(address) = inventory.address(row.location).await? else { continue };
+            let repository = session.record.repository;
+            let salt = address.object.salt;
+            let is_granted = move |view: View| GrantedKey::any_of(&view, repository, salt);
+            let has_key = copies.len() == 1 || session.state().read_local(is_granted).await?;
+            ranked.push(((!lost.contains(&row.location.object), has_key), address));
+        }
+        let Some((_, address)) = ranked.into_iter().max_by_key(|(rank, _)| *rank) else { continue };
         let to = NewLocation::Cloud { copy: CloudCopy { address: address.encode(), ..old.clone() }, commit };
         relocations.push(Relocation { block, from: BlockLocation::Cloud(old), to });
     }

@@ -249,6 +249,10 @@ impl BlockSource for Node {
 }
 
 impl Keys for Node {
+    fn tiering_key(&self, _: u64) -> Option<repo::PrivateKey> {
+        None
+    }
+
     fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {
         Some(self.shared.keys.keys.private.clone())
     }

@@ -10,8 +10,8 @@ use types::{Policy, PolicySpec, Site, SiteId};
 
 use crate::commands::cluster::status;
 use crate::commands::examples;
-use crate::commands::protection::read_key::ReadKeyOptions;
 use crate::commands::protection::settings;
+use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output, warn};
@@ -88,7 +88,7 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     exclude_file: Vec<PathBuf>,
     #[command(flatten)]
-    read_key: ReadKeyOptions,
+    tiering_keys: TieringKeyOptions,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -138,7 +138,7 @@ impl Flags {
             spec.definition.excludes.clear();
         }
         self.patch.apply(&mut spec);
-        Box::pin(self.read_key.grant_for(&spec, client, format)).await?;
+        Box::pin(self.tiering_keys.grant_for(&spec, client, format)).await?;
         Ok(spec)
     }
 }

@@ -149,7 +149,15 @@ impl From<Update> for v1::UpdateExportRequest {
         ];
         let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
         let Update { name, clients, read_only, root_squash, nfs, insecure, .. } = update;
-        let export = v1::Export { name, clients: texts(clients), read_only, root_squash, nfs, insecure, ..v1::Export::default() };
+        let export = v1::Export {
+            name,
+            clients: texts(clients),
+            read_only,
+            root_squash,
+            nfs,
+            insecure,
+            ..v1::Export::default()
+        };
         Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
     }
 }
@@ -161,7 +169,8 @@ fn texts(networks: Vec<Network>) -> Vec<String> {
 async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let export = &client.get_export(v1::GetExportRequest { name }).await?;
     let nodes = client.status().await?.nodes;
-    let nfs: Vec<_> = nodes.iter().filter(|_| export.nfs).filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
+    let nfs: Vec<_> =
+        nodes.iter().filter(|_| export.nfs).filter_map(|node| nfs_mount_command(export, &node.nfs_address)).collect();
     let fuse = format!("holdfast mount /mnt/{0} --export {0}", export.name);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();

@@ -12,7 +12,7 @@ use axum::routing::get;
 use client::Client;
 use maud::{Markup, html};
 use repo::RecoveryKit;
-use types::{NAME_LENGTH_MAX, Name, SiteId};
+use types::{NAME_LENGTH_MAX, Name};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
@@ -106,7 +106,6 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
             client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?).await?
         }
         Source::Backup(site, backup) => {
-            // Without a kit, the nodes must hold the site's read key.
             let kit = fields.kit.as_deref().map(str::parse::<RecoveryKit>).transpose().map_err(PageError::invalid)?;
             let path = v1::RestorePath {
                 backup: backup.0,
@@ -148,7 +147,7 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
     let listing = Listing::read(page, location, &[], 0).await?;
     let version = listing.version.ok_or_else(|| PageError::invalid(NOT_EARLIER))?;
     let key = match location.source {
-        Source::Backup(site, _) => key_fields(page, site).await?,
+        Source::Backup(..) => key_fields(),
         _ => Markup::default(),
     };
     let facts = [
@@ -173,20 +172,14 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
     Ok(page.render("Restore", body))
 }
 
-async fn key_fields(page: &Page, id: SiteId) -> Result<Markup, PageError> {
-    let sites = page.client().await?.tiering_status().await?.sites;
-    if sites.iter().any(|site| site.site == id.0 && site.has_read_key) {
-        return Ok(
-            html! { p.muted { "The cluster holds this site's key for tiering, so no recovery kit is needed." } },
-        );
-    }
+fn key_fields() -> Markup {
     let hint = "The cluster cannot decrypt its backups without the file that `holdfast repo kit` wrote. The kit is never \
                 stored or logged, and the nodes keep its key only until the restore ends.";
-    Ok(html! {
+    html! {
         (ui::field("Recovery kit", hint, html! { input type="file" name="kit"; }))
         details {
             summary { "Paste the kit instead" }
             textarea.mono name="kit" rows="9" aria-label="Text of the recovery kit" autocomplete="off" spellcheck="false" {}
         }
-    })
+    }
 }

@@ -120,10 +120,10 @@ impl Editor {
             }
         }
         let tiering = |spec: &PolicySpec| (spec.tier_after, spec.tier_watermark, spec.sites.clone());
-        if (spec.tier_after.is_some() || spec.tier_watermark.is_some()) && tiering(spec) != tiering(&before) {
+        if spec.tiers() && tiering(spec) != tiering(&before) {
             let status = TieringClient::new(self.page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
-            if !status.sites.iter().any(|site| site.has_read_key && spec.sites.iter().any(|id| id.0 == site.site)) {
-                let advice = "tiering needs the site's read key, which the nodes do not hold yet: turn it on with \
+            if !status.sites.iter().any(|site| site.has_tiering_key && spec.sites.iter().any(|id| id.0 == site.site)) {
+                let advice = "tiering needs a tiering key, which the nodes do not hold yet: turn it on with \
                               `holdfast policy update`, which asks for the passphrase";
                 errors.insert(if spec.tier_after.is_some() { "tier_after" } else { "tier_watermark" }, advice.into());
             }

@@ -22,7 +22,8 @@ impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure } = request.into_inner();
+        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure } =
+            request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
         let id = member.platform.seed.u64();
         let root = Lin(root);
@@ -48,7 +49,8 @@ impl Exports for AdminService {
         };
         let (current, stored) = member.state.read(read).await?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        let v1::Export { clients, read_only, root_squash, nfs, insecure, .. } = wire::apply_mask(&current, update, update_mask)?;
+        let v1::Export { clients, read_only, root_squash, nfs, insecure, .. } =
+            wire::apply_mask(&current, update, update_mask)?;
         let export = Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, ..stored.value };
         check_nfs_settings(&export)?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));

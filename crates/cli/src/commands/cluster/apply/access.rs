@@ -59,7 +59,16 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                 let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
                 let v1::Export { name, path, clients, read_only, nfs, insecure, .. } = wanted;
                 let no_root_squash = *no_root_squash;
-                Desired::CreateExport(v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure })
+                Desired::CreateExport(v1::CreateExportRequest {
+                    name,
+                    root,
+                    path,
+                    clients,
+                    read_only,
+                    no_root_squash,
+                    nfs,
+                    insecure,
+                })
             }
         };
         steps.push((diff, desired));

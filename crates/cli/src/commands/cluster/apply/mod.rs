@@ -300,8 +300,8 @@ async fn execute(
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
         (Desired::Policy { mut spec, sites, modified }, action) => {
             spec.sites = policy::site_ids(client, &sites).await?;
-            let read_key = crate::commands::protection::read_key::ReadKeyOptions::from(passphrase.clone());
-            Box::pin(read_key.grant_for(&spec, client, invocation.output.format())).await?;
+            let tiering_keys = crate::commands::protection::tiering_keys::TieringKeyOptions::from(passphrase.clone());
+            Box::pin(tiering_keys.grant_for(&spec, client, invocation.output.format())).await?;
             match action {
                 Action::Create => drop(client.create_policy(spec).await?),
                 _ => drop(client.update_policy(spec, modified).await?),

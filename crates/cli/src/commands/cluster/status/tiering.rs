@@ -11,7 +11,8 @@ pub fn value(status: &v1::TieringStatus) -> Value {
     let site = |site: &v1::SiteTiering| {
         json!({
             "site": site.name,
-            "has_read_key": site.has_read_key,
+            "has_tiering_key": site.has_tiering_key,
+            "has_private_key": site.has_private_key,
             "tiered_blocks": site.tiered_blocks,
             "tiered_bytes": site.tiered_bytes,
         })
@@ -21,10 +22,18 @@ pub fn value(status: &v1::TieringStatus) -> Value {
 
 pub fn print(status: &v1::TieringStatus, output: &mut Output) -> Result<(), CliError> {
     let usage = |site: &v1::SiteTiering| {
-        let key = if site.has_read_key { "the nodes hold its read key" } else { "this node lacks its read key" };
+        let key = match (site.has_private_key, site.has_tiering_key) {
+            (true, _) => "the nodes hold its private key until the recovery has ended",
+            (false, true) => "the nodes hold its tiering key",
+            (false, false) => "this node lacks its tiering key",
+        };
         format!("Site {}: {} tiered; {key}", site.name, text::bytes(site.tiered_bytes))
     };
-    let sites = status.sites.iter().filter(|site| site.has_read_key || site.tiered_blocks > 0).map(usage);
+    let sites = status
+        .sites
+        .iter()
+        .filter(|site| site.has_private_key || site.has_tiering_key || site.tiered_blocks > 0)
+        .map(usage);
     let lines: Vec<_> = sites.collect();
     if lines.is_empty() { Ok(()) } else { output.result(format!("\n{}", lines.join("\n")), &Value::Null) }
 }

@@ -10,7 +10,7 @@ use wire::v1;
 
 use super::{At, for_each_path, path};
 use crate::commands::cluster::job;
-use crate::commands::protection::read_key::ReadKeyOptions;
+use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
@@ -25,7 +25,7 @@ pub struct MoveArguments {
     #[command(flatten)]
     at: At,
     #[command(flatten)]
-    key: ReadKeyOptions,
+    key: TieringKeyOptions,
     /// Start a job for each path, and return
     #[arg(long)]
     detach: bool,
@@ -45,7 +45,8 @@ pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Resu
     let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
-        arguments.key.grant(&sites_for(client, &path).await?, client, output.format()).await?;
+        let needed = Needed { roots: vec![lin], snapshot, tiered_only: false };
+        arguments.key.grant(&sites_for(client, &path).await?, &needed, client, output.format()).await?;
         let started = client.tier(request(lin, snapshot)).await.map_err(CliError::at(&path))?;
         Box::pin(job::follow(&started, arguments.detach, client, output)).await
     })
@@ -57,12 +58,17 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
     let snapshot = arguments.at.find(client).await?;
     let output = &mut invocation.output;
     let sites = client.tiering_status().await?.sites;
-    let mut sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
+    let mut sites: Vec<_> = sites
+        .iter()
+        .filter(|site| site.tiered_blocks > 0 && !site.has_private_key)
+        .map(|site| SiteId(site.site))
+        .collect();
     // Any site may have a copy of what another has lost.
     sites.extend(arguments.key.sites_of_kits(client).await?);
-    arguments.key.grant(&sites, client, output.format()).await?;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
+        let needed = Needed { roots: vec![lin], snapshot, tiered_only: true };
+        arguments.key.grant(&sites, &needed, client, output.format()).await?;
         let started = client.recall(request(lin, snapshot)).await.map_err(CliError::at(&path))?;
         Box::pin(job::follow(&started, arguments.detach, client, output)).await
     })
@@ -142,6 +148,7 @@ pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -
     let kept = text::bytes(moved.skipped_bytes);
     let reason = match (moved.skipped_bytes, moved.damage.as_str()) {
         (0, _) => return Ok(()),
+        _ if moved.lacks_keys => format!("the nodes lack the keys of some of the {kept} that are left: run this again"),
         (_, "") => format!("{kept} are not in a backup yet: run `holdfast backup run` first"),
         (_, damage) => format!("{kept} have no intact backup ({damage}): run `holdfast repo verify` first"),
     };

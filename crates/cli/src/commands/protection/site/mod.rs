@@ -49,6 +49,9 @@ pub enum Command {
         name: String,
         #[command(flatten)]
         options: Box<SiteOptions>,
+        /// Replace the tiering key, so that a copy of it opens no later backup
+        #[arg(long)]
+        replace_tiering_key: bool,
     },
     /// List sites
     #[command(after_help = examples(&["holdfast site list"]))]
@@ -104,7 +107,8 @@ pub struct Add {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
         Command::Add(add) => run_add(*add, invocation).await,
-        Command::Update { name, options } => run_update(&name, &options, invocation).await,
+        Command::Update { name, options, replace_tiering_key: false } => run_update(&name, &options, invocation).await,
+        Command::Update { name, options, .. } => replace_tiering_key(&name, &options, invocation).await,
         Command::List => {
             let sites = invocation.connect().await?.sites().await?;
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
@@ -188,6 +192,16 @@ async fn send_update(
         credentials: Some(credentials.clone().into()),
     };
     Ok(client.update_site(request).await?)
+}
+
+async fn replace_tiering_key(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+    if *options != SiteOptions::default() {
+        return Err(CliError::usage("--replace-tiering-key cannot be combined with other changes"));
+    }
+    let client = invocation.connect().await?;
+    let site = client.get_site(name).await?;
+    client.prepare_tiering_key(v1::PrepareTieringKeyRequest { site: site.id.0, replace: true }).await?;
+    invocation.output.result(format!("site {name}: tiering key replaced"), &value(&site))
 }
 
 async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {

@@ -14,10 +14,11 @@ use wire::v1;
 
 use super::SiteOptions;
 use crate::commands::cluster::job;
+use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::commands::recovery::repo::open::read_kit;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::{Format, Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
 
@@ -59,7 +60,26 @@ impl Rebuild {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
         let started = client.rebuild_site(self.request(&client).await?).await?;
-        Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
+        let result = Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await;
+        let format = invocation.output.format();
+        if let Err(error) = Box::pin(self.grant_keys(&client, format)).await {
+            let advice = "the nodes cannot read the new copies of tiered data until you run `holdfast fs tier` on it";
+            warn(format, &format!("{error}; {advice}"));
+        }
+        result
+    }
+
+    /// The copies are new objects, whose keys the nodes do not have.
+    async fn grant_keys(&self, client: &Client, format: Format) -> Result<(), CliError> {
+        let sites = client.tiering_status().await?.sites;
+        let Some(site) = sites.iter().find(|site| site.name == self.name && site.has_tiering_key) else {
+            return Ok(());
+        };
+        if self.detach {
+            return Err(CliError::usage("the job is detached"));
+        }
+        let needed = Needed { roots: vec![types::Lin::ROOT], snapshot: None, tiered_only: true };
+        TieringKeyOptions::from_kits(self.kit.clone()).grant(&[types::SiteId(site.site)], &needed, client, format).await
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {

@@ -1,41 +1,70 @@
-//! The `Tiering` service: read keys, pins, and moves of files to and from the cloud.
+//! The `Tiering` service: keys, pins, and moves of files to and from the cloud.
 
-use backup::sites::ReadKey;
+use backup::Keys as _;
+use backup::sites::GrantedKey;
 use cluster::ClusterError;
+use control::By;
 use control::job::JobKind;
-use control::secrets::SharedSecret;
+use futures::stream::{self, BoxStream};
 use namespace::{Need, View};
+use repo::SlotKey;
 use tiering::jobs::{Recall, Tier, Tree};
-use tonic::{Request, Response};
-use types::{Action, Condition, ErrorKind, Lin, RecordUpdate, SiteId, SnapshotId};
+use tonic::{Request, Response, Status};
+use types::{Lin, SiteId, SnapshotId};
 use wire::v1::tiering_server::Tiering;
-use wire::{Failure, RpcResult, v1};
+use wire::{RpcResult, v1};
 
 use crate::rpc::fs::admission::admit;
-use crate::rpc::{AdminService, principal};
+use crate::rpc::{AdminService, invalid_setting, principal};
 
 #[tonic::async_trait]
 impl Tiering for AdminService {
-    async fn grant_read_key(&self, request: Request<v1::GrantReadKeyRequest>) -> RpcResult<v1::GrantReadKeyResponse> {
+    type ListMissingKeysStream = BoxStream<'static, Result<v1::ListMissingKeysResponse, Status>>;
+
+    async fn prepare_key(
+        &self,
+        request: Request<v1::PrepareTieringKeyRequest>,
+    ) -> RpcResult<v1::PrepareTieringKeyResponse> {
         let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::GrantReadKeyRequest { site, private_key } = request.into_inner();
+        let by = By::principal(principal(&request)?);
+        let v1::PrepareTieringKeyRequest { site, replace } = request.into_inner();
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
-        if ReadKey::verify(&site, &private_key).is_none() {
-            let message = format!("that is not the private key of site {:?}", site.name);
-            return Err(Failure::new(ErrorKind::Denied, "wrong_secret", message).into());
+        let public = Box::pin(member.tiering_keys().prepare(by, &site, replace)).await?;
+        Ok(Response::new(v1::PrepareTieringKeyResponse { public_key: public.to_vec().into() }))
+    }
+
+    async fn list_missing_keys(
+        &self,
+        request: Request<v1::ListMissingKeysRequest>,
+    ) -> RpcResult<Self::ListMissingKeysStream> {
+        let keys = self.daemon.member()?.tiering_keys();
+        let v1::ListMissingKeysRequest { site, lins, snapshot, tiered_only } = request.into_inner();
+        let roots = lins.into_iter().map(Lin).collect();
+        let missing = Box::pin(keys.missing(SiteId(site), roots, snapshot.map(SnapshotId), tiered_only)).await?;
+        let responses = stream::try_unfold(missing, |mut missing| async move {
+            let Some(keys) = Box::pin(missing.next()).await? else { return Ok(None) };
+            let keys = keys.iter().map(|key| key.encode().into()).collect();
+            Ok::<_, Status>(Some((v1::ListMissingKeysResponse { keys }, missing)))
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn grant_keys(&self, request: Request<v1::GrantKeysRequest>) -> RpcResult<v1::GrantKeysResponse> {
+        let principal = principal(&request)?;
+        let v1::GrantKeysRequest { site, keys } = request.into_inner();
+        if keys.len() > GrantedKey::PAGE {
+            return Err(invalid_setting(format!("a request can grant at most {} keys", GrantedKey::PAGE)).into());
         }
-        // The record comes first, because nodes delete a key that has none.
-        let grant = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
-        member.state.propose_for(principal, grant.audited(Action::GrantReadKey, site.name).into()).await?;
-        member.keyring.distribute(SharedSecret::ReadKey(site.repository), private_key.to_vec()).await?;
-        Ok(Response::new(v1::GrantReadKeyResponse {}))
+        let keys: Option<Vec<_>> = keys.iter().map(|key| SlotKey::decode(key)).collect();
+        let keys = keys.ok_or_else(|| invalid_setting("a key is malformed"))?;
+        Box::pin(self.daemon.member()?.tiering_keys().grant(principal, SiteId(site), keys)).await?;
+        Ok(Response::new(v1::GrantKeysResponse {}))
     }
 
     async fn status(&self, _: Request<v1::TieringStatusRequest>) -> RpcResult<v1::TieringStatus> {
         let member = self.daemon.member()?;
-        let keystore = member.keystore.clone();
-        let read = move |view: View| tiering::status(&view, |id| ReadKey::stored(&keystore, id).is_some());
+        let secrets = std::sync::Arc::clone(&member.secrets);
+        let read = move |view: View| tiering::status(&view, |id| secrets.tiering_key(id).is_some());
         Ok(Response::new(member.state.read(read).await?))
     }
 
