@@ -89,8 +89,9 @@ impl Fixture {
             let keystores =
                 (1..=3).map(|node| fs::read_dir(self.cluster.path(&format!("n{node}/data/keystore"))).unwrap());
             // Only tiering keys are JSON arrays.
-            let keys =
-                keystores.flatten().filter(|file| fs::read(file.as_ref().unwrap().path()).is_ok_and(|bytes| bytes.starts_with(b"[")));
+            let keys = keystores
+                .flatten()
+                .filter(|file| fs::read(file.as_ref().unwrap().path()).is_ok_and(|bytes| bytes.starts_with(b"[")));
             Some(keys.count()).filter(|found| *found != count).map_or(Ok(()), Err)
         };
         wait_for("the number of tiering keys", DEADLINE, check).unwrap();

@@ -62,7 +62,8 @@ impl Stolen {
                 let address = inventory.address(location).await.unwrap().unwrap();
                 let slot = address.fetch_slot(&site).await.unwrap();
                 let opens = |key: &SlotKey| {
-                    let mut opened = self.secrets.iter().filter_map(|secret| slot.open(self.repository, key, secret).ok());
+                    let mut opened =
+                        self.secrets.iter().filter_map(|secret| slot.open(self.repository, key, secret).ok());
                     opened.any(|opened| address.extract(&opened, &digest, &self.keys).is_ok())
                 };
                 decrypted.extend(self.wrapped.iter().chain([&slot.key]).any(opens).then_some(*name));
@@ -77,7 +78,10 @@ impl Stolen {
         let hex = format!("{:032x}", u128::from_be_bytes(start.try_into().unwrap()));
         let json = serde_json::to_string(start).unwrap();
         for encoded in [start, hex.as_bytes(), json.trim_end_matches(']').as_bytes()] {
-            assert!(self.files.iter().all(|file| occurrences(file, encoded).is_empty()), "the private key is on the disk");
+            assert!(
+                self.files.iter().all(|file| occurrences(file, encoded).is_empty()),
+                "the private key is on the disk"
+            );
         }
     }
 }
@@ -146,7 +150,8 @@ fn a_stolen_node_decrypts_only_the_backups_that_tiering_needs() {
     let recovered = Cluster::formed(1).unwrap();
     let cli = recovered.cli(1).in_dir(dir);
     cli.all_ok(&["cluster recover --kit DIR/kit --instant", "job wait restore-1"]);
-    let has_private_key = |file: &Path| ["read-key-", "grant-"].iter().any(|name| file.to_string_lossy().contains(name));
+    let has_private_key =
+        |file: &Path| ["read-key-", "grant-"].iter().any(|name| file.to_string_lossy().contains(name));
     let keystore = recovered.path("n1/data/keystore");
     eventually("the private key to be deleted", || !files_under(&keystore).iter().any(|file| has_private_key(file)));
     assert_eq!(cli.json("fs stat /cold/file")["tiered_bytes"], FILE_BYTES);
@@ -201,6 +206,6 @@ fn a_lent_node_reads_live_files_until_it_is_removed() {
     ];
     assert_eq!(denied.map(|result| result.unwrap_err().code()), [Code::PermissionDenied; 3]);
 
-    cli.ok("node remove n2");
+    cli.all_ok(&["pool set default --replicas 1", "node remove n2"]);
     eventually("the removed node to be refused", || fetch(wanted.clone()).is_err() && read_file().is_err());
 }
