@@ -28,7 +28,7 @@ pub mod fuzzing;
 pub mod gc;
 pub mod health;
 pub mod leases;
-mod luks;
+pub mod luks;
 pub mod maintenance;
 pub mod membership;
 pub mod net;

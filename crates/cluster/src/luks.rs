@@ -1,16 +1,44 @@
 //! Finds out from sysfs whether a directory is on LUKS, also through stacks of LVM, md and partitions.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use types::VolumeId;
 
 /// Real stacks have a few layers.
 const DEPTH_MAX: usize = 16;
 
+/// Looks at each directory once, so that a disk which stalls later does not hold up the status that reports it.
+#[derive(Clone, Default)]
+pub struct LuksCache(Arc<Mutex<BTreeMap<Option<VolumeId>, Option<bool>>>>);
+
+impl LuksCache {
+    /// Returns whether the directory of a volume, or else the data directory, is on LUKS, if that is known.
+    pub(crate) async fn get(&self, volume: Option<VolumeId>, dir: &Path) -> Option<bool> {
+        match self.0.lock().entry(volume) {
+            Entry::Occupied(known) => return *known.get(),
+            Entry::Vacant(new) => new.insert(None),
+        };
+        let this = self.clone();
+        let dir = dir.to_owned();
+        let look = move || {
+            let luks = is_on_luks(&dir);
+            this.0.lock().insert(volume, luks);
+            luks
+        };
+        runtime::blocking(look).await
+    }
+}
+
 /// Returns whether everything that is written to `dir` passes through LUKS. Blocks.
 ///
 /// The result is `None` for a file system without a single block device, such as Btrfs, ZFS or NFS, and for a loop device.
-pub fn is_on_luks(dir: &Path) -> Option<bool> {
+fn is_on_luks(dir: &Path) -> Option<bool> {
     let device = fs::metadata(dir).ok()?.dev();
     let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     is_luks(&Path::new("/sys/dev/block").join(number), DEPTH_MAX)

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
-use crate::luks::is_on_luks;
+use crate::luks::LuksCache;
 use crate::maintenance::{MetadataSpace, StateSamples};
 use crate::membership::NodeStates;
 use crate::net::{LocalStatus, Survey, node_id};
@@ -32,6 +32,8 @@ pub struct NodeReporter {
     pub volumes: Arc<Volumes>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// Reports which directories are on LUKS.
+    pub luks: LuksCache,
     /// Reports the space of the data directory.
     pub metadata_space: MetadataSpace,
     /// Reports client I/O and the rate of repair.
@@ -55,9 +57,12 @@ impl LocalStatus for NodeReporter {
         async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
-            let data_dir = self.data_dir.clone();
-            let data_dir_luks = runtime::blocking(move || is_on_luks(&data_dir)).await;
-            let volumes = runtime::blocking(move || volumes.into_iter().map(volume_status).collect()).await;
+            let data_dir_luks = self.luks.get(None, &self.data_dir).await;
+            let mut reported = Vec::new();
+            for space in volumes {
+                let luks = self.luks.get(Some(space.volume), &space.dir).await;
+                reported.push(volume_status(space, luks));
+            }
             let clock = self.clock.report();
             let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             // The certificate was parsed when it was loaded.
@@ -68,7 +73,7 @@ impl LocalStatus for NodeReporter {
                 block_bytes: capacity.block_bytes,
                 missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
-                volumes,
+                volumes: reported,
                 data_dir: Some(self.metadata_space.report()),
                 data_dir_luks,
                 damaged_blocks,
@@ -90,15 +95,14 @@ impl LocalStatus for NodeReporter {
     }
 }
 
-/// Blocks.
-fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace) -> v1::VolumeStatus {
+fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace, luks: Option<bool>) -> v1::VolumeStatus {
     v1::VolumeStatus {
         volume: volume.to_string(),
         dir: dir.display().to_string(),
         capacity_bytes: capacity.capacity_bytes,
         free_bytes: capacity.free_bytes,
         block_bytes: capacity.block_bytes,
-        luks: is_on_luks(&dir),
+        luks,
         ..Default::default()
     }
 }

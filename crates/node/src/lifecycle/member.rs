@@ -63,6 +63,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let reporter = NodeReporter {
         credentials: credentials.subscribe(),
         data_dir: config.data_dir.clone(),
+        luks: cluster::luks::LuksCache::default(),
         metadata_space: metadata_space.clone(),
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),
