@@ -34,7 +34,10 @@ pub use pki::{
     Principal, Role, USER_CERTIFICATE_LIFETIME, cluster_name, is_expiring, node_name,
 };
 pub use secret::{Secret, SecretText};
-pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, FormerClusters, PeerCertificate, TlsConnection};
+pub use tls::{
+    Acceptor, AcceptorLimits, Allowance, ConnectionQueues, FormerClusters, PeerCertificate, TlsConnection, UserLimits,
+    UserShares,
+};
 
 /// Names and versions of the persistent formats, for `--version`.
 pub const FORMATS: [(&str, u32); 3] = [

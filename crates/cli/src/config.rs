@@ -70,6 +70,9 @@ pub struct Context {
     /// The export that `mount` and `fs` use unless `--export` is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<String>,
+    /// The admin socket through which `cluster init` created the context. It serves requests that only a local admin may make.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub socket: Option<PathBuf>,
 }
 
 impl Context {
@@ -157,7 +160,10 @@ impl ClusterOptions {
         files.write_atomic(&dir.join(AUTHORITY_FILE), identity.authority_pem.as_bytes(), PUBLIC_MODE)?;
         files.write_atomic(&dir.join(CERTIFICATE_FILE), identity.certificate_pem.as_bytes(), PUBLIC_MODE)?;
         files.write_atomic(&dir.join(KEY_FILE), identity.key_pem.as_bytes(), SECRET_MODE)?;
-        let context = Context { cluster: identity.cluster, endpoints: identity.endpoints, user: None, export: None };
+        let socket = self.socket.as_ref().and_then(|socket| std::path::absolute(socket).ok());
+        let socket = socket.filter(|socket| socket.to_str().is_some());
+        let context =
+            Context { cluster: identity.cluster, endpoints: identity.endpoints, user: None, export: None, socket };
         configuration.contexts.insert(name.to_owned(), context);
         configuration.current = Some(name.to_owned());
         configuration.write(&file)?;
@@ -210,7 +216,7 @@ impl ClusterOptions {
         let user = issued.user.clone().unwrap_or_default();
         let cluster = issued.cluster.clone();
         let endpoints = issued.addresses.clone();
-        let new = Context { cluster, endpoints, user: Some(user.name), export: None };
+        let new = Context { cluster, endpoints, user: Some(user.name), export: None, socket: None };
         let context = configuration.contexts.entry(name.to_owned()).or_insert(new);
         if issued.former_clusters.contains(&context.cluster) {
             context.cluster.clone_from(&issued.cluster);

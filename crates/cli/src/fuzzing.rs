@@ -17,7 +17,13 @@ pub fn configuration(bytes: &[u8]) {
 /// Returns a seed input with one context.
 pub fn configuration_example() -> Vec<u8> {
     let endpoints = vec!["node-1:7400".to_owned(), "node-2:7400".to_owned()];
-    let context = Context { cluster: "a cluster".to_owned(), endpoints, user: Some("ada".to_owned()), export: None };
+    let context = Context {
+        cluster: "a cluster".to_owned(),
+        endpoints,
+        user: Some("ada".to_owned()),
+        export: None,
+        socket: None,
+    };
     let contexts = [("home".to_owned(), context)].into();
     let configuration = Configuration { current: Some("home".to_owned()), contexts };
     configuration.encode(Path::new(FILE)).expect("the example serializes").into_bytes()

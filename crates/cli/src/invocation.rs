@@ -55,6 +55,9 @@ impl Invocation {
     pub async fn connect(&self) -> Result<Client, CliError> {
         let defaults = Options::new(self.cluster.endpoints()?, self.tasks.clone());
         let client = self.connect_with(Options { no_quorum_timeout: Some(NO_QUORUM_TIMEOUT), ..defaults }).await?;
+        if let Some(socket) = self.cluster.selected()?.and_then(|(_, context)| context.socket) {
+            client.set_local_socket(socket);
+        }
         self.update_context(&client).await;
         Ok(client)
     }

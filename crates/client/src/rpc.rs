@@ -14,6 +14,19 @@ macro_rules! call {
     }};
 }
 
+/// Like `call!`, for a request that may need a local admin; see `Client::set_local_socket`.
+macro_rules! call_or_locally {
+    ($client:expr, $action:expr, $service:ident.$method:ident($request:ident), $class:ident) => {
+        Box::pin(async {
+            let result = call!($client, $action, $service.$method($request.clone()), $class).await;
+            match $client.local_fallback(&result).await {
+                Some(local) => call!(local, $action, $service.$method($request.clone()), $class).await,
+                None => result,
+            }
+        })
+    };
+}
+
 /// Defines methods that send a request unchanged and return the response.
 macro_rules! rpcs {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident = $service:ident.$method:ident, $action:literal;)+) => {$(

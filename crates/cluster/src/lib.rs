@@ -19,6 +19,7 @@
 //! Background work is written as [`control::Task`]s. Each holds only the handles that it needs, such as [`net::Peers`] or
 //! [`ReplicatedState`], the implementation of [`control::State`] on Raft. The `node` crate constructs and starts them.
 
+mod action_rate;
 mod alerts;
 pub mod balance;
 pub mod data;
@@ -40,5 +41,6 @@ mod state;
 pub mod status;
 pub mod time;
 
+pub use action_rate::ActionRate;
 pub use error::ClusterError;
 pub use state::ReplicatedState;

@@ -1,5 +1,7 @@
 //! Reads from and proposals to the replicated state.
 
+use std::sync::Arc;
+
 use control::{State, StateError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -9,7 +11,7 @@ use tokio::sync::watch;
 use types::{Author, NodeId, Operation, OperationError, Outcome, Principal, Request};
 use wire::RequestId;
 
-use crate::ClusterError;
+use crate::{ActionRate, ClusterError};
 
 /// One node's [`State`] on Raft. This crate and the file services also use the group itself, and the leases; everything
 /// else takes the trait. Read closures run on a blocking thread, except that of `peek`.
@@ -22,12 +24,19 @@ pub struct ReplicatedState {
     pub(crate) clock: Clock,
     /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
     pub(crate) lease_counts: watch::Sender<LeaseCounts>,
+    action_rate: Option<Arc<ActionRate>>,
 }
 
 impl ReplicatedState {
     /// Creates the handle of a node.
     pub fn new(node: NodeId, consensus: consensus::Handle, clock: Clock) -> Self {
-        Self { node, consensus, clock, lease_counts: watch::Sender::default() }
+        Self { node, consensus, clock, lease_counts: watch::Sender::default(), action_rate: None }
+    }
+
+    /// Limits the operations that [`Self::propose_for`] proposes for users. Sessions have their own limit.
+    #[must_use]
+    pub fn with_action_rate(self, rate: ActionRate) -> Self {
+        Self { action_rate: Some(Arc::new(rate)), ..self }
     }
 
     /// Proposes an operation on this node's own behalf.
@@ -40,6 +49,9 @@ impl ReplicatedState {
     /// The request has no session key, so the operation must be safe to repeat or its caller must handle an unknown
     /// outcome. Audited actions are deduplicated by the current request ID.
     pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
+        if let Some(rate) = self.action_rate.as_ref().filter(|_| !matches!(operation, Operation::OpenSession { .. })) {
+            rate.admit(&principal, self.clock.now())?;
+        }
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id });
         let results = self.propose_all(vec![Request { key: None, author, operation }]).await?;

@@ -15,6 +15,7 @@ use crate::{PageError, guard, layout, login, pages};
 #[derive(Clone)]
 pub struct App {
     pub(crate) api: wire::Handler,
+    pub(crate) auditor: Arc<dyn types::Auditor>,
     pub(crate) policy: Arc<RolePolicy>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) clock: Clock,

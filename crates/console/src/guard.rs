@@ -1,6 +1,7 @@
 //! The checks that precede every page, its deadline, and the rendering of its errors.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -10,6 +11,7 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use types::Observation;
 
 use crate::page::CSRF_FIELD;
 use crate::service::host_of;
@@ -39,7 +41,12 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
     else {
         return login::sign_in_page("You are not signed in.");
     };
+    let address = request.extensions().get().map(|web::Peer(peer)| peer.ip());
+    let principal = session.delegation.caller().principal();
+    let auditor = Arc::clone(&app.auditor);
+    let deny = |reason: &str| auditor.observe(Observation::denial(principal, address, "console", reason));
     if let Err(status) = session.delegation.check(&app.clock) {
+        deny(status.message());
         return login::sign_in_page(&format!("Your session has ended: {}.", status.message()));
     }
     let is_read = request.method().is_safe();
@@ -50,7 +57,11 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
         let message = format!("The cluster did not respond within {} seconds.{outcome}", limit.as_secs());
         Err(PageError::new(StatusCode::GATEWAY_TIMEOUT, message))
     });
-    result.unwrap_or_else(|error| layout::error(&page, &error, is_read))
+    let response = result.unwrap_or_else(|error| layout::error(&page, &error, is_read));
+    if response.status() == StatusCode::FORBIDDEN {
+        deny("a page or form was forbidden");
+    }
+    response
 }
 
 async fn handle(page: &Page, mut request: Request, next: Next) -> PageResult {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use headers::{Cookie, HeaderMapExt as _};
+use types::{Action, AuditEvent, Observation, Principal};
 
 use crate::sessions::SESSION_LIFETIME;
 use crate::{App, layout};
@@ -14,15 +15,27 @@ use crate::{App, layout};
 pub const PATH: &str = "/login";
 
 /// Exchanges the token of a link for a session cookie.
-pub async fn log_in(State(app): State<App>, method: Method, RawQuery(query): RawQuery, headers: HeaderMap) -> Response {
+pub async fn log_in(
+    State(app): State<App>,
+    Extension(web::Peer(peer)): Extension<web::Peer>,
+    method: Method,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Response {
     // Link checkers must not use the link up.
     if method == Method::HEAD {
         return StatusCode::OK.into_response();
     }
     let link = web::name::query(&query.unwrap_or_default(), "token").unwrap_or_default();
-    let Some(token) = app.sessions.redeem(&String::from_utf8_lossy(&link)) else {
+    let audit = |principal, denial| {
+        let event = AuditEvent { action: Action::LogIn, resource: "console".to_owned() };
+        app.auditor.observe(Observation { principal, address: Some(peer.ip()), event, denial });
+    };
+    let Some((token, principal)) = app.sessions.redeem(&String::from_utf8_lossy(&link)) else {
+        audit(Principal::Anonymous, Some("the link is unknown, has expired or has been used".to_owned()));
         return sign_in_page("This link has expired or has already been used.");
     };
+    audit(principal, None);
     end_session(&app, &headers);
     ([(SET_COOKIE, cookie(&app, &token, SESSION_LIFETIME))], Redirect::to("/")).into_response()
 }

@@ -17,9 +17,6 @@ use wire::{Failure, RpcResult, code, v1};
 use crate::sessions::{LINK_LIFETIME, Sessions};
 use crate::{App, Config, login};
 
-/// A browser opens up to six.
-const CONNECTIONS_MAX: usize = 256;
-
 /// What the console needs from its node.
 pub struct Environment {
     /// The node's name.
@@ -30,6 +27,10 @@ pub struct Environment {
     pub certificate_path: PathBuf,
     /// The node's services, behind an authorizer for [`auth::Listener::Delegated`].
     pub api: wire::Handler,
+    /// The listener's connections.
+    pub connections: runtime::limits::Connections,
+    /// Records logins and denials.
+    pub auditor: Arc<dyn types::Auditor>,
     /// The time source.
     pub clock: Clock,
     /// The source of tokens.
@@ -85,7 +86,8 @@ impl Console {
 }
 
 async fn serve(config: &Config, environment: Environment) -> Result<Running, StartError> {
-    let Environment { node, advertise, certificate_path, api, clock, seed, files, tasks } = environment;
+    let Environment { node, advertise, certificate_path, api, connections, auditor, clock, seed, files, tasks } =
+        environment;
     let listener = listen(config).await?;
     let bound = listener.local_addr()?;
     let address = match &config.advertise {
@@ -120,6 +122,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let is_https = tls.is_some();
     let app = App {
         api,
+        auditor,
         policy,
         sessions: Arc::clone(&sessions),
         clock,
@@ -129,7 +132,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
         cookie,
         is_https,
     };
-    let server = web::Server { connections_max: CONNECTIONS_MAX, tls };
+    let server = web::Server { connections, tls };
     tasks.spawn("console", OnError::Exit, server.serve(listener, app.into_router(), tasks.clone()));
     tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");
     Ok(Running { sessions, link })

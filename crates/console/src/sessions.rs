@@ -46,14 +46,15 @@ impl Sessions {
         token
     }
 
-    /// Consumes a link, and returns the token of the new session.
-    pub fn redeem(&self, link: &str) -> Option<String> {
+    /// Consumes a link, and returns the token and the user of the new session.
+    pub fn redeem(&self, link: &str) -> Option<(String, types::Principal)> {
         let delegation = self.links.lock().remove(link, self.now())?;
         let token = self.random_token();
         let owner = delegation.caller().to_string();
+        let principal = delegation.caller().principal();
         let session = Login { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
         self.sessions.lock().insert(&token, owner, Arc::new(session), self.now());
-        Some(token)
+        Some((token, principal))
     }
 
     pub fn find(&self, token: &str) -> Option<Arc<Login>> {

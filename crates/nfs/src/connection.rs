@@ -1,10 +1,9 @@
 //! TCP connections and record marking (RFC 5531, section 11).
 //!
 //! Peers are not authenticated, so everything that they can hold is bounded. Small calls are limited by count. Large ones are
-//! buffered only for addresses that some export admits, and need a share of a global budget to execute. The one record that
-//! a connection is receiving is outside that budget, so that stalled senders cannot exhaust it.
+//! buffered only for addresses that some export admits, and need a share of their address's budget and of a global one to execute.
+//! The one record that a connection is receiving is outside both, so that stalled senders cannot exhaust them.
 
-use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,24 +11,23 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use nfs3_types::rpc::{accept_stat_data, fragment_header};
-use parking_lot::Mutex;
+use runtime::limits::{Connections, PeerAddress, PerKey, Slot};
 use runtime::{ByteBudget, OnError, Shutdown, Tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use crate::{Server, TRANSFER_BYTES_MAX, rpc};
 
-/// Beyond this, a new connection evicts the least recently used one.
-const CONNECTIONS_MAX: usize = 1024;
 const CALLS_PER_CONNECTION: usize = 32;
 /// Enough for any call or reply that carries no file or directory data.
 const SMALL_BYTES: usize = 8 << 10;
 const RECORD_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + SMALL_BYTES;
 /// For the large calls and replies of all connections.
 const BUDGET_BYTES: u64 = 256 << 20;
+/// For those of one address.
+const ADDRESS_BUDGET_BYTES: u64 = BUDGET_BYTES / 2;
 /// Clients close their own idle connections after five minutes, and reconnect on demand.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(360);
 /// For receiving or sending one record.
@@ -42,17 +40,18 @@ struct Connection {
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
-    /// When the last well-formed call arrived. `None`, which is evicted first, unless an export admits the client.
-    last_call: Mutex<Option<Instant>>,
+    /// In use once a client that an export admits has made a call.
+    slot: Slot,
+    address_budget: Arc<ByteBudget>,
 }
 
 /// Serves connections in `tasks` until it is shut down.
-pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
+pub async fn serve(server: Server, listener: TcpListener, connections: Connections, tasks: Tasks) {
     let server = Arc::new(server);
     let budget = ByteBudget::new(BUDGET_BYTES);
     let shutdown = tasks.shutdown();
-    let connections = Arc::new(Mutex::new(HashMap::<u64, Arc<Connection>>::new()));
-    for id in 0_u64.. {
+    let address_budgets = PerKey::default();
+    loop {
         let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {
             None => return,
             Some(Ok(accepted)) => accepted,
@@ -62,38 +61,33 @@ pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
                 continue;
             }
         };
-        let (connection, reader) = Connection::new(Arc::clone(&server), stream, peer, shutdown.child());
-        register(&mut connections.lock(), id, Arc::clone(&connection));
-        let connections = Arc::clone(&connections);
-        let budget = budget.clone();
-        let calls = tasks.clone();
-        tasks.spawn("connection", OnError::Log, async move {
-            let result = connection.closed.unless_cancelled(connection.receive(reader, &budget, &calls)).await;
-            tracing::debug!(%peer, ?result, "NFS connection closed");
-            connections.lock().remove(&id);
-        });
-    }
-}
-
-fn register(connections: &mut HashMap<u64, Arc<Connection>>, id: u64, connection: Arc<Connection>) {
-    if connections.len() >= CONNECTIONS_MAX
-        && let Some((_, oldest)) = connections.iter().map(|(id, open)| (*open.last_call.lock(), *id)).min()
-        && let Some(evicted) = connections.remove(&oldest)
-    {
-        evicted.closed.cancel();
-    }
-    connections.insert(id, connection);
-}
-
-impl Connection {
-    fn new(server: Arc<Server>, stream: TcpStream, client: SocketAddr, closed: Shutdown) -> (Arc<Self>, Reader) {
+        let address = PeerAddress::from(peer.ip());
+        let Some(slot) = connections.admit(address) else { continue };
         // Only latency suffers if this fails.
         let _ = stream.set_nodelay(true);
         let (reader, writer) = stream.into_split();
-        let connection = Self { server, client, writer: writer.into(), closed, last_call: Mutex::default() };
-        (Arc::new(connection), Reader { stream: BufReader::new(reader), is_admitted: false })
+        let reader = Reader { stream: BufReader::new(reader), is_admitted: false };
+        let connection = Arc::new(Connection {
+            server: Arc::clone(&server),
+            client: peer,
+            writer: writer.into(),
+            closed: shutdown.child(),
+            slot,
+            address_budget: address_budgets.get(address, || ByteBudget::new(ADDRESS_BUDGET_BYTES)),
+        });
+        let budget = budget.clone();
+        let calls = tasks.clone();
+        tasks.spawn("connection", OnError::Log, async move {
+            let receiving = connection.slot.unless_evicted(connection.receive(reader, &budget, &calls));
+            let result = connection.closed.unless_cancelled(receiving).await;
+            tracing::debug!(%peer, ?result, "NFS connection closed");
+        });
+        // Evicted connections close, and new ones proceed, only when their tasks run.
+        tokio::task::yield_now().await;
     }
+}
 
+impl Connection {
     /// Reads calls until the client closes the connection, and executes them concurrently.
     async fn receive(self: &Arc<Self>, mut reader: Reader, budget: &ByteBudget, tasks: &Tasks) -> io::Result<()> {
         let clock = &self.server.clock;
@@ -115,10 +109,15 @@ impl Connection {
                 }
             };
             let is_admitted = reader.is_admitted(self).await;
-            *self.last_call.lock() = is_admitted.then(|| clock.now());
+            if is_admitted {
+                self.slot.mark_in_use();
+            }
             let bytes = record_bytes + request.call.reply_bytes();
             let is_large = is_admitted && bytes > SMALL_BYTES;
-            let share = if is_large { Some(budget.acquire(bytes as u64).await) } else { None };
+            let share = match is_large {
+                true => Some((self.address_budget.acquire(bytes as u64).await, budget.acquire(bytes as u64).await)),
+                false => None,
+            };
             let connection = Arc::clone(self);
             tasks.spawn("call", OnError::Log, async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);

@@ -39,7 +39,7 @@ use nfs3_types::nfs3::nfsstat3;
 use parking_lot::Mutex;
 use runtime::metrics::Counter;
 use runtime::{Clock, Metrics};
-use types::{Credentials, Export};
+use types::{Auditor, Credentials, Export};
 
 pub use self::connection::serve;
 
@@ -77,7 +77,14 @@ pub struct Server {
 
 impl Server {
     /// Creates a server for `port`. All nodes of a cluster must pass the same `secret`, which authenticates file handles.
-    pub fn new(gateway: Arc<Gateway>, port: u16, secret: &[u8], clock: Clock, metrics: &Metrics) -> Self {
+    pub fn new(
+        gateway: Arc<Gateway>,
+        port: u16,
+        secret: &[u8],
+        auditor: Arc<dyn Auditor>,
+        clock: Clock,
+        metrics: &Metrics,
+    ) -> Self {
         Self {
             gateway,
             port,
@@ -85,7 +92,7 @@ impl Server {
             cookies: Cookies::new(secret),
             duplicates: DuplicateCache::new(clock.clone(), metrics),
             export_names: Mutex::new(FifoCache::new(EXPORT_NAMES_MAX)),
-            refusals: RefusalLog::new(clock.clone()),
+            refusals: RefusalLog::new(auditor, clock.clone()),
             calls: metrics.counter("nfs_calls", "NFS and MOUNT calls received"),
             malformed: metrics.counter("nfs_malformed_calls", "NFS and MOUNT calls that could not be decoded"),
             clock,

@@ -1,13 +1,14 @@
-//! Logs why clients were refused, since the protocol only tells them "permission denied".
+//! Logs and audits why clients were refused, since the protocol only tells them "permission denied".
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Export, NfsRefusal};
+use types::{Auditor, Export, NfsRefusal, Observation, Principal};
 
 /// Anyone can provoke a refusal, so each is logged once in a period, and only so many are.
 const PERIOD: Duration = Duration::from_mins(1);
@@ -17,6 +18,7 @@ const LINES_PER_PERIOD: usize = 64;
 type Key = (IpAddr, Option<(u64, NfsRefusal)>);
 
 pub struct RefusalLog {
+    auditor: Arc<dyn Auditor>,
     clock: Clock,
     period: Mutex<Period>,
 }
@@ -27,20 +29,26 @@ struct Period {
 }
 
 impl RefusalLog {
-    pub fn new(clock: Clock) -> Self {
-        Self { period: Mutex::new(Period { start: clock.now(), logged: HashSet::new() }), clock }
+    pub fn new(auditor: Arc<dyn Auditor>, clock: Clock) -> Self {
+        Self { auditor, period: Mutex::new(Period { start: clock.now(), logged: HashSet::new() }), clock }
     }
 
     pub fn record(&self, client: SocketAddr, export: &Export, refusal: NfsRefusal) {
+        self.audit(client, &format!("NFS export {}", export.name), refusal.to_string());
         if self.is_due((client.ip(), Some((export.id, refusal)))) {
             tracing::warn!(%client, export = %export.name, "refused an NFS client: {refusal}");
         }
     }
 
     pub fn record_unknown_path(&self, client: SocketAddr, path: &[u8]) {
+        self.audit(client, "NFS mount", format!("{} is not exported", path.escape_ascii()));
         if self.is_due((client.ip(), None)) {
             tracing::warn!(%client, path = %path.escape_ascii(), "refused an NFS client: the path is not exported");
         }
+    }
+
+    fn audit(&self, client: SocketAddr, resource: &str, reason: String) {
+        self.auditor.observe(Observation::denial(Principal::Anonymous, Some(client.ip()), resource, reason));
     }
 
     fn is_due(&self, key: Key) -> bool {

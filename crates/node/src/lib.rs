@@ -16,9 +16,11 @@
 #![recursion_limit = "256"]
 
 mod alerts;
+mod audit;
 mod backups;
 mod cli;
 mod config;
+mod confinement;
 mod daemon;
 mod diagnosis;
 mod error;

@@ -1,5 +1,6 @@
 //! Sends one message over SMTP or HTTP. No error quotes the URL or the password.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use lettre::message::Mailbox;
@@ -7,7 +8,7 @@ use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::{SmtpTransport, Transport as _};
 use reqwest::header::CONTENT_TYPE;
-use reqwest::redirect;
+use reqwest::{dns, redirect};
 use runtime::{Clock, blocking, error_chain};
 use serde::{Deserialize, Serialize};
 use url::{Host, Url};
@@ -89,6 +90,10 @@ async fn mail(
     }
     let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
     let url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
+    // The mailer resolves the name again, but sends nothing that a user has chosen before it has verified a certificate.
+    if let Some(name) = url.domain() {
+        runtime::net::resolve(name).await.map_err(|error| error.to_string())?;
+    }
     let login = (!secret.user.is_empty()).then(|| Credentials::new(secret.user.clone(), secret.password.clone()));
     blocking(move || mailer(&url, login, timeout)?.send(&mail)).await.map(drop).map_err(|error| error.to_string())
 }
@@ -122,7 +127,7 @@ fn mailer(
 async fn request(url: &str, message: Option<&Message>) -> Result<(), String> {
     let send = async {
         // A redirect would turn the POST into a GET, whose success means nothing.
-        let client = reqwest::Client::builder().redirect(redirect::Policy::none());
+        let client = reqwest::Client::builder().redirect(redirect::Policy::none()).dns_resolver(Arc::new(Resolver));
         // Building a client reads the system's root certificates.
         let client = blocking(|| client.build()).await?;
         let request = match message {
@@ -135,5 +140,14 @@ async fn request(url: &str, message: Option<&Message>) -> Result<(), String> {
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(format!("HTTP status {}", response.status())),
         Err(error) => Err(error_chain(&error.without_url())),
+    }
+}
+
+/// Resolves names within the restriction of this process.
+struct Resolver;
+
+impl dns::Resolve for Resolver {
+    fn resolve(&self, name: dns::Name) -> dns::Resolving {
+        Box::pin(async move { Ok(Box::new(runtime::net::resolve(name.as_str()).await?.into_iter()) as dns::Addrs) })
     }
 }

@@ -10,6 +10,7 @@ mod budget;
 mod clock;
 mod error_chain;
 mod files;
+pub mod limits;
 pub mod metrics;
 pub mod net;
 mod seed;

@@ -1,12 +1,13 @@
 //! TCP and Unix sockets.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use thiserror::Error;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixDatagram, UnixListener, UnixStream};
 
 /// A failed socket operation.
 #[derive(Debug, Error)]
@@ -34,10 +35,15 @@ pub enum NetOperation {
     Remove,
 }
 
+/// Connections that wait to be accepted; Linux's default maximum. Beyond tokio's 128, a burst would delay everybody's by a second.
+const BACKLOG: i32 = 4096;
+
 /// Listens on a TCP address. Port 0 selects a free port.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, NetError> {
-    TcpListener::bind(address).await.map_err(|source| error(address, NetOperation::Listen, source))
+    let listener = TcpListener::bind(address).await.map_err(|source| error(address, NetOperation::Listen, source))?;
+    rustix::net::listen(&listener, BACKLOG).map_err(|errno| error(address, NetOperation::Listen, errno.into()))?;
+    Ok(listener)
 }
 
 /// Connects to `host:port` and sets `TCP_NODELAY`.
@@ -47,6 +53,76 @@ pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
     let stream = connected.map_err(|source| error(address, NetOperation::Connect, source))?;
     stream.set_nodelay(true).map_err(|source| error(address, NetOperation::Connect, source))?;
     Ok(stream)
+}
+
+/// Returns a UDP socket that sends to `host:port`.
+pub async fn connect_udp(address: &str) -> Result<UdpSocket, NetError> {
+    let connecting = async {
+        let peer = tokio::net::lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+        let any: IpAddr = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((any, 0)).await?;
+        socket.connect(peer).await.map(|()| socket)
+    };
+    connecting.await.map_err(|source| error(address, NetOperation::Connect, source))
+}
+
+/// Returns a Unix datagram socket that sends to `path`.
+pub fn connect_unix_datagram(path: &Path) -> Result<UnixDatagram, NetError> {
+    let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path).map(|()| socket));
+    connected.map_err(|source| error(path.display(), NetOperation::Connect, source))
+}
+
+/// The metadata services that are not link-local: Alibaba's, Azure's host, and AWS's and Google's for IPv6.
+const METADATA_SERVICES: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Returns whether an address leads to services that trust this host: loopback, link-local, or a cloud's metadata service.
+pub fn is_host_local(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_special = match address {
+        IpAddr::V4(address) => address.is_link_local() || matches!(address.octets(), [0, ..]),
+        IpAddr::V6(address) => address.is_unicast_link_local() || address.is_unspecified(),
+    };
+    is_special || address.is_loopback() || METADATA_SERVICES.contains(&address)
+}
+
+/// Returns whether a name is reserved for loopback (RFC 6761, section 6.3).
+pub fn is_localhost(name: &str) -> bool {
+    name.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
+}
+
+type AddressFilter = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
+static RESOLVABLE: OnceLock<AddressFilter> = OnceLock::new();
+
+/// Makes [`resolve`] return only the addresses that `is_allowed` accepts, for the rest of the process.
+pub fn restrict_resolution(is_allowed: impl Fn(IpAddr) -> bool + Send + Sync + 'static) {
+    RESOLVABLE.get_or_init(|| Box::new(is_allowed));
+}
+
+/// Resolves a host name that a user has supplied. Its owner can change its addresses at any time, so the restriction applies
+/// to each connection. Addresses and `localhost` say what they are, and are checked when they are supplied.
+pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    let found = tokio::net::lookup_host((name, 0)).await?.collect();
+    match RESOLVABLE.get() {
+        Some(is_allowed) if !is_localhost(name) && name.parse::<IpAddr>().is_err() => allowed(name, found, is_allowed),
+        _ => Ok(found),
+    }
+}
+
+fn allowed(name: &str, mut found: Vec<SocketAddr>, is_allowed: impl Fn(IpAddr) -> bool) -> io::Result<Vec<SocketAddr>> {
+    found.retain(|address| is_allowed(address.ip()));
+    if found.is_empty() {
+        let message = format!(
+            "{name} resolves to a loopback, link-local or metadata address: list it in confinement.networks in the node's \
+             configuration"
+        );
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+    }
+    Ok(found)
 }
 
 /// Maximum path length for [`listen_unix`] in bytes: the 107 of `unix(7)`, less one for the temporary name.
@@ -177,6 +253,17 @@ mod tests {
         let path = |total: usize| dir.path().join("s".repeat(total - length));
         assert!(listen_unix(&path(UNIX_PATH_MAX), 0o600).is_ok());
         assert!(listen_unix(&path(UNIX_PATH_MAX + 1), 0o600).is_err());
+    }
+
+    #[test]
+    fn names_do_not_lead_to_host_local_addresses() {
+        let local =
+            ["127.0.1.1", "0.0.0.0", "169.254.169.254", "::1", "::", "::ffff:127.0.0.1", "fe80::1", "fd00:ec2::254"];
+        let parse = |address: &str| SocketAddr::new(address.parse().unwrap(), 0);
+        let resolve = |found| allowed("example.org", found, |address| !is_host_local(address));
+        assert_eq!(resolve(local.map(parse).to_vec()).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(resolve(vec![parse("127.0.0.1"), parse("10.0.0.1")]).unwrap(), [parse("10.0.0.1")]);
+        assert!(is_localhost("S3.LocalHost.") && !is_localhost("localhost.example.org"));
     }
 
     #[tokio::test]

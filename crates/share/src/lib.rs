@@ -20,4 +20,4 @@ mod token;
 
 pub use api::{Actor, Shares};
 pub use config::Config;
-pub use server::{Context, ListenError, Listener};
+pub use server::{CONNECTIONS_MAX, Context, ListenError, Listener};

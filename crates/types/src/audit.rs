@@ -1,5 +1,7 @@
 //! The audit log of administrative actions and their results.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, OperationError, Revision, Timestamp};
@@ -16,7 +18,7 @@ pub struct Author {
 }
 
 /// An authenticated identity.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 pub enum Principal {
     /// An administrator, identified by the name in the client certificate.
     #[display("admin {_0:?}")]
@@ -39,12 +41,15 @@ pub enum Principal {
     /// A user in the client role, by name.
     #[display("client {_0:?}")]
     Client(String),
+    /// A peer that has not authenticated.
+    #[display("anonymous")]
+    Anonymous,
 }
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $action:ident = $name:literal,)+) => {
         /// An administrative action.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum Action {
             $($(#[$doc])* $action,)+
         }
@@ -216,10 +221,28 @@ actions! {
     DeleteTieringKey = "site.delete_tiering_key",
     /// The keys of existing objects were wrapped to it.
     GrantObjectKeys = "site.grant_object_keys",
+    /// A request or connection was denied.
+    DenyAccess = "access.deny",
+    /// A link that signs in to the console was issued.
+    CreateConsoleLink = "console.link",
+    /// A browser signed in to the console, or tried to.
+    LogIn = "console.login",
+    /// A site was tested.
+    TestSite = "site.test",
+    /// The key objects of a site were read.
+    ReadSiteKeys = "site.read_keys",
+    /// A test message was sent.
+    TestNotification = "notify.test",
+    /// The metadata was checked.
+    CheckMetadata = "cluster.fsck",
+    /// A node was diagnosed.
+    DiagnoseNode = "node.diagnose",
+    /// A lost block was restored.
+    RestoreBlock = "block.restore",
 }
 
 /// An action and the resource that it targets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AuditEvent {
     /// The action.
     pub action: Action,
@@ -238,6 +261,47 @@ pub struct AuditRecord {
     pub event: AuditEvent,
     /// The error, if the operation was rejected.
     pub error: Option<OperationError>,
+    /// Set if a node has observed the event outside the state machine.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub observed: Option<Occurrences>,
+}
+
+/// The circumstances of an event that a node has observed, once or several times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Occurrences {
+    /// How often it happened.
+    pub count: u64,
+    /// The peer's IP address, if it came over the network.
+    pub address: Option<String>,
+    /// Why it was denied, if it was.
+    pub denial: Option<String>,
+}
+
+/// An event that changes no replicated state, such as a denial or a login.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observation {
+    /// Who caused it.
+    pub principal: Principal,
+    /// From where.
+    pub address: Option<IpAddr>,
+    /// What happened.
+    pub event: AuditEvent,
+    /// Why it was denied, if it was.
+    pub denial: Option<String>,
+}
+
+impl Observation {
+    /// Describes a denied access to `resource`.
+    pub fn denial(principal: Principal, address: Option<IpAddr>, resource: &str, reason: impl Into<String>) -> Self {
+        let event = AuditEvent { action: Action::DenyAccess, resource: resource.to_owned() };
+        Self { principal, address, event, denial: Some(reason.into()) }
+    }
+}
+
+/// Takes observations to the audit log.
+pub trait Auditor: Send + Sync {
+    /// Queues an observation. It never waits, and may be called for every request of a flood.
+    fn observe(&self, observation: Observation);
 }
 
 /// Describes the oldest records, which were dropped to keep the audit log bounded.

@@ -23,7 +23,9 @@ pub use access::export::{Export, NfsRefusal, Subject};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
 pub use access::user::{Issuance, ParseRoleError, User, UserRole};
-pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
+pub use audit::{
+    Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,
+};
 pub use backup::credentials::{SiteCredentials, SiteIdentity};
 pub use backup::import::{Anchor, Import, ImportLock, ImportStep};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};

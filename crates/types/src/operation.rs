@@ -145,6 +145,13 @@ pub enum Operation {
         /// The actual time. The operation is rejected if the leader's clock is far from it.
         actual: Timestamp,
     },
+    /// Records in the audit log what a node has observed. Returns [`Outcome::Done`].
+    Observed {
+        /// What happened.
+        event: AuditEvent,
+        /// How often, and with what result.
+        occurrences: Box<crate::Occurrences>,
+    },
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

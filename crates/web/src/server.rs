@@ -6,19 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::FutureExt as _;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use runtime::limits::{Connections, Slot};
 use runtime::{Clock, OnError, Tasks};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 
-use crate::admission::Clients;
 use crate::{Admission, Tls};
 
 /// For the TLS handshake, and for the head of each request. It therefore also closes idle connections.
@@ -53,8 +54,8 @@ pub struct Peer(pub SocketAddr);
 /// The settings of a listener.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// The number of connections that are served at once. Further ones wait in the kernel's backlog.
-    pub connections_max: usize,
+    /// The open connections. One is in use from the head of a request to the end of its response.
+    pub connections: Connections,
     /// The certificate for HTTPS, or `None` for plain HTTP.
     pub tls: Option<Tls>,
 }
@@ -76,22 +77,27 @@ impl Server {
     ) {
         // Prepares the routes once instead of for each request.
         let router: Router = router.with_state(());
-        let permits = Arc::new(Semaphore::new(self.connections_max));
         let shutdown = tasks.shutdown();
-        let accept = || async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
-        let mut clients = Clients::default();
-        while let Some((permit, accepted)) = shutdown.unless_cancelled(accept()).await {
+        while let Some(accepted) = shutdown.unless_cancelled(listener.accept()).await {
             match accepted {
                 Ok((stream, address)) => {
-                    let Some(ticket) = clients.admit(address.ip(), admission(address.ip())) else { continue };
-                    let connection = serve_connection(stream, Peer(address), self.tls.clone(), router.clone()).boxed();
+                    let slot = match admission(address.ip()) {
+                        Admission::Denied => None,
+                        Admission::Limited => self.connections.admit(address.ip().into()),
+                        Admission::Unlimited => self.connections.admit_proxy(address.ip().into()),
+                    };
+                    let Some(slot) = slot.map(Arc::new) else { continue };
+                    let client = Client { peer: Peer(address), slot: Arc::clone(&slot) };
+                    let connection = serve_connection(stream, client, self.tls.clone(), router.clone()).boxed();
                     let shutdown = shutdown.clone();
                     tasks.spawn("http connection", OnError::Log, async move {
-                        if let Some(Err(error)) = shutdown.unless_cancelled(connection).await {
+                        if let Some(Some(Err(error))) = shutdown.unless_cancelled(slot.unless_evicted(connection)).await
+                        {
                             tracing::debug!(%address, %error, "HTTP connection failed");
                         }
-                        drop((ticket, permit));
                     });
+                    // Evicted connections close, and new ones proceed, only when their tasks run.
+                    tokio::task::yield_now().await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept connection");
@@ -102,21 +108,38 @@ impl Server {
     }
 }
 
-async fn serve_connection(stream: TcpStream, peer: Peer, tls: Option<Tls>, router: Router) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MILLISECONDS)?;
-    let Some(tls) = tls else { return serve_requests(stream, peer, router).await };
-    let handshake = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await;
-    let stream = handshake.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
-    serve_requests(stream, peer, router).await
+/// The other end of a connection.
+#[derive(Clone)]
+struct Client {
+    peer: Peer,
+    slot: Arc<Slot>,
 }
 
-async fn serve_requests<S>(stream: S, peer: Peer, router: Router) -> std::io::Result<()>
+/// Marks a connection as unused when it is dropped.
+struct InUse(Arc<Slot>);
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.mark_unused();
+    }
+}
+
+async fn serve_connection(stream: TcpStream, client: Client, tls: Option<Tls>, router: Router) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MILLISECONDS)?;
+    let Some(tls) = tls else { return serve_requests(stream, client, router).await };
+    let handshake = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await;
+    let stream = handshake.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+    serve_requests(stream, client, router).await
+}
+
+async fn serve_requests<S>(stream: S, client: Client, router: Router) -> std::io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let service =
-        hyper::service::service_fn(move |request: Request<Incoming>| respond(request, peer, router.clone()).boxed());
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        respond(request, client.clone(), router.clone()).boxed()
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
@@ -125,8 +148,10 @@ where
     connection.await.map_err(std::io::Error::other)
 }
 
-async fn respond(mut request: Request<Incoming>, peer: Peer, router: Router) -> Result<Response, Infallible> {
-    request.extensions_mut().insert(peer);
+async fn respond(mut request: Request<Incoming>, client: Client, router: Router) -> Result<Response, Infallible> {
+    client.slot.mark_in_use();
+    let in_use = InUse(client.slot);
+    request.extensions_mut().insert(client.peer);
     let mut response = match Clock::real().timeout(RESPONSE_TIMEOUT, router.oneshot(request)).await {
         Ok(response) => response?,
         Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
@@ -134,12 +159,18 @@ async fn respond(mut request: Request<Incoming>, peer: Peer, router: Router) -> 
     for (name, value) in DEFAULT_HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
-    Ok(response)
+    // Unlike the other adapters, `map_err` preserves the body's length.
+    let hold = move |error| {
+        let _held = &in_use;
+        error
+    };
+    Ok(response.map(|body| Body::new(body.map_err(hold))))
 }
 
 #[cfg(test)]
 mod tests {
     use axum::routing::get;
+    use runtime::limits::{ConnectionLimits, LimitMetrics};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
@@ -152,7 +183,11 @@ mod tests {
             client.write_all(sent).await.unwrap();
             let router = Router::new().route("/", get("hello"));
             let peer = Peer(([127, 0, 0, 1], 1).into());
-            let closed = Clock::real().timeout(HEADER_TIMEOUT * 2, serve_requests(server, peer, router)).await;
+            let connections =
+                Connections::new("test", ConnectionLimits { total: 1, per_peer: 1 }, &LimitMetrics::default());
+            let slot = Arc::new(connections.admit(peer.0.ip().into()).unwrap());
+            let closed =
+                Clock::real().timeout(HEADER_TIMEOUT * 2, serve_requests(server, Client { peer, slot }, router)).await;
             assert!(closed.is_ok(), "still open after {sent:?}");
             let mut response = String::new();
             client.read_to_string(&mut response).await.unwrap();

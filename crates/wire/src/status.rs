@@ -78,7 +78,7 @@ impl v1::ShareState {
 impl v1::AuditRecord {
     /// Describes who acted, such as `admin ada`. `node_name` resolves the ID of a node.
     pub fn principal_name(&self, node_name: impl FnOnce(u64) -> String) -> String {
-        match self.principal.as_ref().and_then(|principal| principal.principal.as_ref()) {
+        let name = match self.principal.as_ref().and_then(|principal| principal.principal.as_ref()) {
             Some(Principal::Admin(name)) => format!("admin {name}"),
             Some(Principal::Operator(name)) => format!("operator {name}"),
             Some(Principal::Viewer(name)) => format!("viewer {name}"),
@@ -86,7 +86,14 @@ impl v1::AuditRecord {
             Some(Principal::User(uid)) => format!("user {uid}"),
             Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
             Some(Principal::Node(node)) => format!("node {}", node_name(*node)),
+            Some(Principal::Anonymous(_)) => "anonymous".to_owned(),
             None => "-".to_owned(),
-        }
+        };
+        if self.address.is_empty() { name } else { format!("{name} from {}", self.address) }
+    }
+
+    /// Returns a suffix such as ` (3 times)` if the record stands for several events.
+    pub fn repetitions(&self) -> String {
+        if self.count > 1 { format!(" ({} times)", self.count) } else { String::new() }
     }
 }

@@ -52,6 +52,10 @@ pub fn batch() -> Batch {
         Operation::Quota(QuotaOperation::Count { entries_max: 1 }),
         Operation::Quota(QuotaOperation::Exempt { session: SESSION }),
         Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".to_owned() }),
+        Operation::Observed {
+            event: AuditEvent { action: Action::DenyAccess, resource: "Users/List".to_owned() },
+            occurrences: Box::new(types::Occurrences { count: 2, address: None, denial: Some("role".to_owned()) }),
+        },
         Operation::Tick { after: 0 },
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
@@ -507,6 +511,7 @@ mod tests {
         Operation::Quota(QuotaOperation::Count { .. }),
         Operation::Quota(QuotaOperation::Exempt { .. }),
         Operation::Audit(_),
+        Operation::Observed { .. },
         Operation::Replicas(ReplicaOperation::Repaired { .. }),
         Operation::Replicas(ReplicaOperation::Lost { .. }),
         Operation::Replicas(ReplicaOperation::Backfill { .. }),

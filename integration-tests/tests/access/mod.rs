@@ -8,6 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use testkit::cluster::Cluster;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::{TlsConnector, rustls};
+use tonic::transport;
 use wire::{Authority, ClientTls, Endpoint, Identity};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -30,6 +36,30 @@ impl Certificate {
         let addresses = context["endpoints"].as_array().unwrap().iter().map(|address| address.as_str().unwrap().into());
         let server_name = format!("{}.holdfast", context["cluster"].as_str().unwrap());
         Self { dir: output.join(name), server_name, addresses: addresses.collect() }
+    }
+
+    /// Returns a plain gRPC channel to the first node, for requests that the generated clients cannot send.
+    pub async fn channel(&self) -> transport::Channel {
+        let tls = transport::ClientTlsConfig::new()
+            .domain_name(&self.server_name)
+            .ca_certificate(transport::Certificate::from_pem(self.read("authority.pem")))
+            .identity(transport::Identity::from_pem(self.read("user.pem"), self.read("user.key")));
+        let endpoint = transport::Endpoint::from_shared(format!("https://{}", self.addresses[0])).unwrap();
+        endpoint.tls_config(tls).unwrap().connect().await.unwrap()
+    }
+
+    /// Opens a data connection to the first node.
+    pub async fn data_connection(&self) -> TlsStream<TcpStream> {
+        let certificate = |file| CertificateDer::from_pem_slice(self.read(file).as_bytes()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(self.read("user.key").as_bytes()).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(certificate("authority.pem")).unwrap();
+        let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let mut config = config.with_client_auth_cert(vec![certificate("user.pem")], key).unwrap();
+        config.alpn_protocols.push(wire::data::ALPN.to_vec());
+        let socket = TcpStream::connect(&self.addresses[0]).await.unwrap();
+        let name = self.server_name.clone().try_into().unwrap();
+        TlsConnector::from(std::sync::Arc::new(config)).connect(name, socket).await.unwrap()
     }
 
     fn read(&self, file: &str) -> String {

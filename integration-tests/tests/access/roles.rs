@@ -6,7 +6,6 @@ use std::fs;
 use auth::RolePolicy;
 use testkit::cluster::Cluster;
 use tonic::Code;
-use tonic::transport::{self, ClientTlsConfig};
 
 use super::{Certificate, DENIED};
 
@@ -37,12 +36,7 @@ fn methods(is_expected: impl Fn(&str) -> bool) -> BTreeSet<&'static str> {
 
 /// Sends an empty request to every method, and returns those that got past the role check.
 async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
-    let tls = ClientTlsConfig::new()
-        .domain_name(&user.server_name)
-        .ca_certificate(transport::Certificate::from_pem(user.read("authority.pem")))
-        .identity(transport::Identity::from_pem(user.read("user.pem"), user.read("user.key")));
-    let endpoint = transport::Endpoint::from_shared(format!("https://{}", user.addresses[0])).unwrap();
-    let mut grpc = tonic::client::Grpc::new(endpoint.tls_config(tls).unwrap().connect().await.unwrap());
+    let mut grpc = tonic::client::Grpc::new(user.channel().await);
     let mut callable = BTreeSet::new();
     for method in methods(|_| true) {
         grpc.ready().await.unwrap();

@@ -1,5 +1,8 @@
 //! The attacks of each role in `SECURITY.md`.
 
+mod audit;
 mod clients;
+mod confinement;
+mod limits;
 mod nfs;
 mod nodes;

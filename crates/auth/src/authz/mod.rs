@@ -75,6 +75,18 @@ pub enum Caller {
     Anonymous,
 }
 
+impl Caller {
+    /// Returns the name under which the audit log lists the caller.
+    pub fn principal(&self) -> types::Principal {
+        match self {
+            Self::Local { uid } => types::Principal::User(*uid),
+            Self::User { name, role, .. } => role.principal(name.clone()),
+            Self::Node { node } => types::Principal::Node(*node),
+            Self::Anonymous => types::Principal::Anonymous,
+        }
+    }
+}
+
 /// The local view of cluster membership.
 pub trait Membership: Send + Sync {
     /// Looks up a node's registered key.

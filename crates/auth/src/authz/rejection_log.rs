@@ -1,7 +1,7 @@
 //! Rate-limited logging of rejected requests.
 //!
-//! Rejections are logged locally and never replicated, so a rejected client can fill neither the log nor the cluster
-//! state. Each listener has its own limit, so unauthenticated peers cannot suppress entries about authenticated ones.
+//! The audit log has all rejections, but needs a quorum. The node's own log has a sample, which a client cannot use to fill
+//! it. Each listener has its own limit, so unauthenticated peers cannot suppress entries about authenticated ones.
 
 use std::time::Duration;
 

@@ -2,16 +2,18 @@
 //!
 //! A client with a certificate from the cluster's CA may stay connected indefinitely. Handshakes and unauthenticated
 //! connections (joining nodes, or attackers) are limited in number and duration, so that they cannot exhaust memory,
-//! file descriptors or tasks. A connection over either limit is closed immediately, since queueing it would hold the
-//! same resources.
+//! file descriptors or tasks. At either limit the oldest one gives way, so silent connections lock nobody out
+//! (docs/protocols.md#fair-shares).
 //!
 //! The server name that a client asks for selects the one authority that its certificate is verified against: this
 //! cluster's, or that of a former cluster (docs/protocols.md#former-clusters).
 
 mod peer_certificate;
+mod users;
 
 use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,6 +22,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
+use runtime::limits::{Connections, Slot};
 use runtime::net::{self, BufferedStream};
 use runtime::{Clock, OnError, Tasks};
 use rustls::pki_types::pem::PemObject as _;
@@ -28,15 +31,17 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
-use types::ClusterId;
+use types::{Auditor, ClusterId, Observation};
 
 pub use self::peer_certificate::PeerCertificate;
+use self::users::UserSlots;
+pub use self::users::{Allowance, UserLimits, UserShares};
 use crate::pki::cluster_of_name;
-use crate::{AuthorityCertificate, Credentials, PkiError};
+use crate::{AuthorityCertificate, Credentials, PkiError, Role};
 
 /// The ALPN identifier of HTTP/2 (RFC 9113, section 3.2).
 const ALPN_HTTP2: &[u8] = b"h2";
@@ -44,14 +49,14 @@ const ALPN_HTTP2: &[u8] = b"h2";
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Limits on unauthenticated connections.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct AcceptorLimits {
-    /// Maximum concurrent handshakes.
-    pub handshakes_max: usize,
+    /// The handshakes in progress.
+    pub handshakes: Connections,
     /// Maximum duration of a handshake.
     pub handshake_timeout: Duration,
-    /// Maximum concurrent connections without a client certificate.
-    pub unauthenticated_max: usize,
+    /// The connections without a client certificate.
+    pub unauthenticated: Connections,
     /// Maximum lifetime of such a connection.
     pub unauthenticated_timeout: Duration,
 }
@@ -83,8 +88,7 @@ pub struct Acceptor {
     other_protocol: Option<&'static [u8]>,
     limits: AcceptorLimits,
     clock: Clock,
-    handshakes: Arc<Semaphore>,
-    unauthenticated: Arc<Semaphore>,
+    auditor: Option<Arc<dyn Auditor>>,
 }
 
 impl Acceptor {
@@ -98,11 +102,14 @@ impl Acceptor {
         clock: Clock,
     ) -> Result<Self, PkiError> {
         let tls = RwLock::new(Arc::new(server_config(credentials, authority, other_protocol)?));
-        let semaphore = |count| Arc::new(Semaphore::new(count));
-        let handshakes = semaphore(limits.handshakes_max);
-        let unauthenticated = semaphore(limits.unauthenticated_max);
         let former_tls = RwLock::default();
-        Ok(Self { tls, former_clusters: None, former_tls, other_protocol, limits, clock, handshakes, unauthenticated })
+        Ok(Self { tls, former_clusters: None, former_tls, other_protocol, limits, clock, auditor: None })
+    }
+
+    /// Reports the certificates that handshakes reject.
+    #[must_use]
+    pub fn with_auditor(self, auditor: Arc<dyn Auditor>) -> Self {
+        Self { auditor: Some(auditor), ..self }
     }
 
     /// Also accepts the clients of former clusters.
@@ -121,17 +128,21 @@ impl Acceptor {
     pub async fn run(self: Arc<Self>, listener: TcpListener, tasks: Tasks, queues: ConnectionQueues) {
         let shutdown = tasks.shutdown();
         while let Some(accepted) = shutdown.unless_cancelled(listener.accept()).await {
-            match (accepted, Arc::clone(&self.handshakes).try_acquire_owned()) {
-                (Ok((stream, _)), Ok(permit)) => {
+            match accepted {
+                Ok((stream, peer)) => {
+                    let Some(slot) = self.limits.handshakes.admit(peer.ip().into()) else { continue };
                     let this = Arc::clone(&self);
                     let queues = queues.clone();
                     let shutdown = shutdown.clone();
                     tasks.spawn("handshake", OnError::Log, async move {
-                        shutdown.unless_cancelled(this.establish(stream, permit, &queues)).await;
+                        shutdown
+                            .unless_cancelled(slot.unless_evicted(Box::pin(this.establish(stream, peer.ip(), &queues))))
+                            .await;
                     });
+                    // Evicted connections close, and new ones proceed, only when their tasks run.
+                    tokio::task::yield_now().await;
                 }
-                (Ok((_, peer)), Err(_)) => tracing::debug!(%peer, "connection closed: too many concurrent handshakes"),
-                (Err(error), _) => {
+                Err(error) => {
                     tracing::warn!(%error, "cannot accept connection");
                     self.clock.sleep(ACCEPT_RETRY_DELAY).await;
                 }
@@ -139,8 +150,7 @@ impl Acceptor {
         }
     }
 
-    async fn establish(&self, stream: TcpStream, _permit: OwnedSemaphorePermit, queues: &ConnectionQueues) {
-        let peer = stream.peer_addr().ok();
+    async fn establish(&self, stream: TcpStream, peer: IpAddr, queues: &ConnectionQueues) {
         match self.handshake(stream).await {
             Ok(connection) if has_certificate(&connection.stream) => {
                 // Sending fails only during shutdown.
@@ -149,14 +159,21 @@ impl Acceptor {
             Ok(TlsConnection { former_cluster: Some(cluster), .. }) => {
                 tracing::debug!(?peer, %cluster, "connection closed: no node can enrol in a former cluster");
             }
-            Ok(connection) => match self.lease() {
+            Ok(connection) => match self.lease(peer) {
                 Some(lease) => {
                     let _stopping =
                         queues.unauthenticated.send(TlsConnection { lease: Some(lease), ..connection }).await;
                 }
                 None => tracing::debug!(?peer, "connection closed: too many unauthenticated peers"),
             },
-            Err(error) => tracing::debug!(?peer, %error, "TLS handshake failed"),
+            Err(error) => {
+                tracing::debug!(?peer, %error, "TLS handshake failed");
+                let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+                if let (Some(rustls::Error::InvalidCertificate(_)), Some(auditor)) = (cause, &self.auditor) {
+                    let anonymous = types::Principal::Anonymous;
+                    auditor.observe(Observation::denial(anonymous, Some(peer), "TLS handshake", error.to_string()));
+                }
+            }
         }
     }
 
@@ -169,7 +186,7 @@ impl Acceptor {
             let former_tls = self.former_tls(requested).await?;
             let former_cluster = requested.filter(|_| former_tls.is_some());
             let tls = former_tls.unwrap_or_else(|| Arc::clone(&self.tls.read()));
-            Ok(TlsConnection { stream: start.into_stream(tls).await?, former_cluster, lease: None })
+            Ok(TlsConnection { stream: start.into_stream(tls).await?, former_cluster, lease: None, user: None })
         });
         self.clock.timeout(self.limits.handshake_timeout, accepting).await.map_err(timed_out)?
     }
@@ -186,12 +203,12 @@ impl Acceptor {
         Ok(Some(tls))
     }
 
-    /// Reserves an unauthenticated connection slot, if one is free.
-    fn lease(&self) -> Option<Lease> {
-        let permit = Arc::clone(&self.unauthenticated).try_acquire_owned().ok()?;
+    /// Reserves a slot for an unauthenticated connection.
+    fn lease(&self, peer: IpAddr) -> Option<Lease> {
+        let slot = self.limits.unauthenticated.admit(peer.into())?;
         let clock = self.clock.clone();
         let unauthenticated_timeout = self.limits.unauthenticated_timeout;
-        Some(Lease { expiry: Some(async move { clock.sleep(unauthenticated_timeout).await }.boxed()), _permit: permit })
+        Some(Lease { expiry: Some(async move { clock.sleep(unauthenticated_timeout).await }.boxed()), slot })
     }
 }
 
@@ -233,13 +250,15 @@ pub struct TlsConnection {
     former_cluster: Option<ClusterId>,
     /// Set for unauthenticated connections.
     lease: Option<Lease>,
+    /// Set for a user's connection once it has been admitted.
+    user: Option<(UserSlots, PeerCertificate)>,
 }
 
 /// A time-limited slot for an unauthenticated connection.
 struct Lease {
     /// `None` once expired.
     expiry: Option<BoxFuture<'static, ()>>,
-    _permit: OwnedSemaphorePermit,
+    slot: Slot,
 }
 
 impl TlsConnection {
@@ -253,8 +272,27 @@ impl TlsConnection {
         self.stream.get_ref().1.alpn_protocol()
     }
 
-    /// Fails if the lease has expired; otherwise registers the task to be woken at expiry.
+    /// Counts the connection against the limits of its user, if it has one. Returns `None`, which closes it, if they are reached.
+    pub fn admit(self, cluster: ClusterId, limits: &UserLimits) -> Option<Self> {
+        let mut peer = self.connect_info();
+        let issuer = self.former_cluster.unwrap_or(cluster);
+        let Some(Ok(crate::Principal { role: Role::User { name, role, generation }, .. })) = peer.principal(issuer)
+        else {
+            return Some(self);
+        };
+        // A revoked certificate must not use up the share of its successor.
+        let (slots, allowance) = limits.admit(&format!("{name} {generation}"), *role, peer.address?.into())?;
+        peer.allowance = Some(Arc::new(allowance));
+        Some(Self { user: Some((slots, peer)), ..self })
+    }
+
+    /// Fails if the connection has been evicted or its lease has expired; otherwise registers the task to be woken then.
     fn check_lease(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let is_evicted = self.user.as_ref().is_some_and(|(slots, _)| slots.user.poll_evicted(context).is_ready())
+            || self.lease.as_ref().is_some_and(|lease| lease.slot.poll_evicted(context).is_ready());
+        if is_evicted {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many connections"));
+        }
         let Some(lease) = &mut self.lease else { return Ok(()) };
         let is_expired = lease.expiry.as_mut().is_none_or(|expiry| expiry.poll_unpin(context).is_ready());
         if !is_expired {
@@ -310,6 +348,9 @@ impl Connected for TlsConnection {
     type ConnectInfo = PeerCertificate;
 
     fn connect_info(&self) -> PeerCertificate {
+        if let Some((_, peer)) = &self.user {
+            return peer.clone();
+        }
         let (socket, tls) = self.stream.get_ref();
         let mut peer = PeerCertificate::new(tls.peer_certificates());
         peer.address = socket.get_ref().peer_addr().ok().map(|address| address.ip());

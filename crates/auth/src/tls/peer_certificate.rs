@@ -6,16 +6,18 @@ use std::sync::{Arc, OnceLock};
 use rustls::pki_types::CertificateDer;
 use types::ClusterId;
 
-use crate::Principal;
+use crate::{Allowance, Principal, Role};
 
 /// A connection's client certificate, if any. Clones share a cache, so it is parsed once per connection.
 #[derive(Clone, Debug, Default)]
 pub struct PeerCertificate {
     certificate: Option<Arc<Certificate>>,
     /// The address that the connection came from.
-    pub(crate) address: Option<IpAddr>,
+    pub address: Option<IpAddr>,
     /// The former cluster whose authority the certificate was verified against, instead of this cluster's.
     pub(crate) former_cluster: Option<ClusterId>,
+    /// The accounts of a user. Nodes have none, and are not limited.
+    pub allowance: Option<Arc<Allowance>>,
 }
 
 #[derive(Debug)]
@@ -31,6 +33,16 @@ impl PeerCertificate {
         Self {
             certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })),
             ..Self::default()
+        }
+    }
+
+    /// Returns whom the certificate names, even if it has been revoked. Valid once a request has been authorized or rejected.
+    pub fn subject(&self) -> types::Principal {
+        let parsed = self.certificate.as_ref().and_then(|certificate| certificate.principal.get()?.as_ref().ok());
+        match parsed.map(|principal| &principal.role) {
+            Some(Role::User { name, role, .. }) => role.principal(name.clone()),
+            Some(Role::Node(node)) => types::Principal::Node(*node),
+            None => types::Principal::Anonymous,
         }
     }
 

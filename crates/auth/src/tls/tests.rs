@@ -1,5 +1,6 @@
 //! Acceptor tests with real handshakes on loopback.
 
+use runtime::limits::{ConnectionLimits, LimitMetrics};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,12 +13,19 @@ use crate::{Authority, NodeKey, cluster_name};
 const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
 /// Longer than any limit under test.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const GENEROUS: AcceptorLimits = AcceptorLimits {
-    handshakes_max: 8,
-    handshake_timeout: TIMEOUT,
-    unauthenticated_max: 8,
-    unauthenticated_timeout: TIMEOUT,
-};
+
+fn connections(total: usize) -> Connections {
+    Connections::new("test", ConnectionLimits { total, per_peer: total }, &LimitMetrics::default())
+}
+
+fn generous() -> AcceptorLimits {
+    AcceptorLimits {
+        handshakes: connections(8),
+        handshake_timeout: TIMEOUT,
+        unauthenticated: connections(8),
+        unauthenticated_timeout: TIMEOUT,
+    }
+}
 
 struct Fixture {
     address: String,
@@ -80,7 +88,7 @@ async fn closed(stream: &mut (impl AsyncRead + Unpin)) {
 
 #[tokio::test]
 async fn routes_connections_by_authentication() {
-    let mut fixture = Fixture::new(GENEROUS).await;
+    let mut fixture = Fixture::new(generous()).await;
     let mut admin = fixture.connect(Some("ada")).await.unwrap();
     let mut authenticated = fixture.authenticated.recv().await.unwrap();
     assert!(authenticated.connect_info().principal(CLUSTER).is_some());
@@ -97,7 +105,8 @@ async fn routes_connections_by_authentication() {
 
 #[tokio::test]
 async fn handshake_timeout_frees_its_slot() {
-    let limits = AcceptorLimits { handshakes_max: 1, handshake_timeout: Duration::from_millis(200), ..GENEROUS };
+    let limits =
+        AcceptorLimits { handshakes: connections(1), handshake_timeout: Duration::from_millis(200), ..generous() };
     let mut fixture = Fixture::new(limits).await;
     let mut silent = net::connect(&fixture.address).await.unwrap();
     closed(&mut silent).await;
@@ -106,32 +115,36 @@ async fn handshake_timeout_frees_its_slot() {
 }
 
 #[tokio::test]
-async fn excess_handshake_is_closed() {
-    let fixture = Fixture::new(AcceptorLimits { handshakes_max: 1, ..GENEROUS }).await;
-    let _silent = net::connect(&fixture.address).await.unwrap();
-    let mut second = net::connect(&fixture.address).await.unwrap();
-    closed(&mut second).await;
+async fn silent_connection_gives_way_to_a_new_one() {
+    let mut fixture = Fixture::new(AcceptorLimits { handshakes: connections(1), ..generous() }).await;
+    let mut silent = net::connect(&fixture.address).await.unwrap();
+    let _admin = fixture.connect(Some("ada")).await.unwrap();
+    assert!(fixture.authenticated.recv().await.is_some());
+    closed(&mut silent).await;
+}
+
+#[tokio::test]
+async fn oldest_unauthenticated_connection_gives_way() {
+    let mut fixture = Fixture::new(AcceptorLimits { unauthenticated: connections(1), ..generous() }).await;
+    let _first = fixture.connect(None).await.unwrap();
+    let mut first = fixture.unauthenticated.recv().await.unwrap();
+    let _second = fixture.connect(None).await.unwrap();
+    assert_eq!(first.read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+    assert!(fixture.unauthenticated.recv().await.is_some());
 }
 
 #[tokio::test]
 async fn only_unauthenticated_connections_expire() {
-    let limits =
-        AcceptorLimits { unauthenticated_max: 1, unauthenticated_timeout: Duration::from_millis(200), ..GENEROUS };
-    let mut fixture = Fixture::new(limits).await;
+    let unauthenticated_timeout = Duration::from_millis(200);
+    let mut fixture = Fixture::new(AcceptorLimits { unauthenticated_timeout, ..generous() }).await;
     let _anonymous = fixture.connect(None).await.unwrap();
     let mut connection = fixture.unauthenticated.recv().await.unwrap();
     let ended = connection.read(&mut [0]).await.unwrap_err();
     assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
     assert_eq!(connection.write(b"more").await.unwrap_err().kind(), io::ErrorKind::TimedOut, "expiry is permanent");
 
-    let mut second = fixture.connect(None).await.unwrap();
-    closed(&mut second).await;
-    drop(connection);
-    let _third = fixture.connect(None).await.unwrap();
-    assert!(fixture.unauthenticated.recv().await.is_some(), "the slot was released");
-
     let _admin = fixture.connect(Some("ada")).await.unwrap();
     let mut authenticated = fixture.authenticated.recv().await.unwrap();
-    let read = Clock::real().timeout(limits.unauthenticated_timeout * 2, authenticated.read(&mut [0])).await;
+    let read = Clock::real().timeout(unauthenticated_timeout * 2, authenticated.read(&mut [0])).await;
     assert!(read.is_err(), "the connection stays open");
 }

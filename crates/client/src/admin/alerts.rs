@@ -16,9 +16,15 @@ impl Client {
         Ok(call!(self, "list the notifications", notifications.list(request)).await?.notifications)
     }
 
+    /// Sends a test message, and creates the notification if that is accepted.
+    pub async fn create_notification(
+        &self,
+        request: v1::CreateNotificationRequest,
+    ) -> Result<v1::Notification, ClientError> {
+        call_or_locally!(self, "create the notification", notifications.create(request), Call).await
+    }
+
     rpcs! {
-        /// Sends a test message, and creates the notification if that is accepted.
-        create_notification(CreateNotificationRequest) -> Notification = notifications.create, "create the notification";
         /// Deletes a notification and its secret.
         delete_notification(DeleteNotificationRequest) -> DeleteNotificationResponse = notifications.delete, "delete the notification";
         /// Sends a test message.

@@ -158,7 +158,7 @@ impl Client {
     /// `AlreadyExists` if the name is in use or the location already holds a repository.
     pub async fn add_site(&self, request: v1::AddSiteRequest) -> Result<Site, ClientError> {
         let action = "add the site";
-        checked(action, call!(self, action, sites.add(request), Long).await?.try_into())
+        checked(action, call_or_locally!(self, action, sites.add(request), Long).await?.try_into())
     }
 
     /// Changes a site's settings or credentials.
@@ -167,7 +167,7 @@ impl Client {
     /// Fails, without changing anything, if the site is unusable with the new values.
     pub async fn update_site(&self, request: v1::UpdateSiteRequest) -> Result<Site, ClientError> {
         let action = "update the site";
-        checked(action, call!(self, action, sites.update(request), Long).await?.try_into())
+        checked(action, call_or_locally!(self, action, sites.update(request), Long).await?.try_into())
     }
 
     /// Lists all sites.

@@ -26,7 +26,7 @@ impl Client {
     /// # Errors
     /// The keys are not the site's, or the site is unusable.
     pub async fn adopt_site(&self, request: &v1::AdoptSiteRequest) -> Result<(), ClientError> {
-        call!(self, "adopt the site", sites.adopt(request.clone()), Long).await.map(drop)
+        call_or_locally!(self, "adopt the site", sites.adopt(request), Long).await.map(drop)
     }
 
     /// Records the result of a restore drill.

@@ -12,7 +12,7 @@ impl Client {
     /// # Errors
     /// `Conflict` if a recovery's cluster is not empty; `AlreadyExists` if the destination of a path exists.
     pub async fn start_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::Job, ClientError> {
-        call!(self, "start the restore", restores.start(request), Long).await
+        call_or_locally!(self, "start the restore", restores.start(request), Long).await
     }
 
     /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs.

@@ -57,6 +57,7 @@ pub struct Shared {
     pub router: Router,
     pub placement: PlacementTable,
     pub attachment: OnceLock<Attachment>,
+    pub local_socket: OnceLock<std::path::PathBuf>,
     pub clock: Clock,
     pub tasks: Tasks,
 }
@@ -72,13 +73,36 @@ impl Client {
         let limits = Limits { no_quorum_timeout, ..Limits::with_retry_timeout(retry_timeout) };
         let router = Router::new(endpoints, limits, clock.clone(), seed);
         router.connect_nearest().await?;
-        let shared = Shared { router, placement: PlacementTable::default(), attachment: OnceLock::new(), clock, tasks };
+        let shared = Shared {
+            router,
+            placement: PlacementTable::default(),
+            attachment: OnceLock::new(),
+            local_socket: OnceLock::new(),
+            clock,
+            tasks,
+        };
         Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Lets the client fail over to these nodes too, given as `host:port`. Has no effect on a client of a Unix socket.
     pub fn add_addresses(&self, addresses: &[String]) {
         self.router().add_addresses(addresses);
+    }
+
+    /// Names the admin socket of a node on this machine. A request that the nodes refuse from remote callers, because it names one
+    /// of their directories or loopback addresses, is repeated there.
+    pub fn set_local_socket(&self, socket: std::path::PathBuf) {
+        self.shared.local_socket.get_or_init(|| socket);
+    }
+
+    /// Returns a client of the local socket if `result` is such a refusal, and the socket leads to the same cluster.
+    pub(crate) async fn local_fallback<T>(&self, result: &Result<T, ClientError>) -> Option<Self> {
+        if !matches!(result, Err(ClientError::Rejected { failure, .. }) if failure.code == wire::code::CONFINED) {
+            return None;
+        }
+        let endpoints = vec![Endpoint::Unix(self.shared.local_socket.get()?.clone())];
+        let local = Self::connect(Options::new(endpoints, self.shared.tasks.clone())).await.ok()?;
+        (local.status().await.ok()?.cluster == self.status().await.ok()?.cluster).then_some(local)
     }
 
     /// Returns the addresses of all nodes. Needs no quorum.

@@ -70,6 +70,7 @@ fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus]) -> Markup {
                 } @else {
                     (ui::badge(Tone::Good, "ok"))
                 }
+                (record.repetitions())
             }
         }
     }

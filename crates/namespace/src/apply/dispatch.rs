@@ -63,7 +63,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         }
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
-        Operation::Audit(_) => Ok(Outcome::Done),
+        Operation::Audit(_) | Operation::Observed { .. } => Ok(Outcome::Done),
         Operation::Relocate(relocations) => crate::blocks::location::relocate(tx, relocations),
         Operation::Pool(operation) => pools::perform(tx, operation),
         Operation::Replicas(operation) => perform_replica_operation(tx, operation),

@@ -77,7 +77,7 @@ fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) 
     }
     for event in &change.events {
         tx.begin(None);
-        tx.record_event(change.author.as_ref(), event.clone(), &Ok(Outcome::Done))?;
+        tx.record_event(change.author.as_ref(), event.clone(), None, &Ok(Outcome::Done))?;
         tx.commit();
     }
     Ok(())
@@ -150,6 +150,9 @@ fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
     match audit_event(tx, &request.operation)? {
         Some(event) => apply_admin(tx, request, event),
         None => atomically(tx, |tx| {
+            if let (Operation::OpenSession { .. }, Some(author)) = (&request.operation, &request.author) {
+                tx.check_session_reserve(&author.principal)?;
+            }
             let outcome = dispatch::perform(tx, &request.operation)?;
             if let (Outcome::Session(session), Some(author)) = (&outcome, &request.author) {
                 tx.set_session_owner(*session, &author.principal)?;
@@ -164,13 +167,17 @@ fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: AuditEvent) -
     let author = request.author.as_ref();
     // A note reports an action performed outside the state machine, so it is recorded even if its request id was seen
     // before.
-    if !matches!(request.operation, Operation::Audit(_))
+    if !matches!(request.operation, Operation::Audit(_) | Operation::Observed { .. })
         && let Some(first) = tx.original_result(author, &event, &request.operation)?
     {
         return Ok(first);
     }
     let result = atomically(tx, |tx| dispatch::perform(tx, &request.operation))?;
-    tx.record_event(author, event, &result)?;
+    let observed = match &request.operation {
+        Operation::Observed { occurrences, .. } => Some(&**occurrences),
+        _ => None,
+    };
+    tx.record_event(author, event, observed, &result)?;
     tx.commit();
     Ok(result)
 }

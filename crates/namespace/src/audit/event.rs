@@ -48,7 +48,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
             let name = tx.row::<Pools>(pool)?.map_or_else(|| pool.to_string(), |pool| pool.name());
             (Action::UpdatePool, format!("{name}: {replicas} replicas"))
         }
-        Operation::Audit(event) => return Ok(Some(event.clone())),
+        Operation::Audit(event) | Operation::Observed { event, .. } => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
         | Operation::RaiseBlockMark { .. }

@@ -9,33 +9,36 @@
 //! returns the original result. [`Operation::Audit`] events are always recorded, so that an action cannot be hidden by
 //! reusing a request id.
 //!
-//! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`], each new record prunes the oldest ones. The progress row
-//! counts what was pruned.
+//! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`] in its [`Class`], each new record prunes the oldest ones of that
+//! class. The class's row counts what was pruned.
 
+mod class;
 mod event;
 mod replay;
 
-use types::{Action, AuditEvent, AuditRecord, Author, Operation, Principal, Revision};
+use types::{Action, AuditEvent, AuditRecord, Author, Occurrences, Operation, Principal, Revision};
 
 use crate::error::StoreError;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named};
-use crate::schema::rows::encode;
-use crate::schema::tables::{AuditLog, Names};
+use crate::schema::rows::{AuditCounts, encode};
+use crate::schema::tables::{AuditClasses, AuditLog, Names};
 use crate::session::OperationResult;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
+pub use class::Class;
 pub use event::audit_event;
 
-/// Records retained: almost three years at 100 events a day.
+/// Records retained in each class: almost three years at 100 events a day.
 const RECORDS_MAX: u64 = 100_000;
-/// Bytes retained, keys included. Allows 300 bytes per record; most need half that.
+/// Bytes retained in each class, keys included. Allows 300 bytes per record; most need half that.
 const BYTES_MAX: u64 = 32 << 20;
-/// Records pruned per operation: enough to offset the largest possible record.
-const DROPPED_PER_STEP_MAX: usize = 100;
+/// Records examined per operation: enough to offset the largest possible record. A class exceeds its limits only while the
+/// search passes the records of the others, so by at most a hundredth of their number.
+const SEARCHED_PER_STEP_MAX: usize = 100;
 /// Maximum bytes of a resource name; fits the largest batch of join tokens.
 const OBJECT_LENGTH_MAX: usize = 1024;
-/// Maximum bytes of a principal name or request id.
+/// Maximum bytes of a principal name, a request id, an address or the reason for a denial.
 const NAME_LENGTH_MAX: usize = 255;
 
 impl Transaction<'_> {
@@ -71,6 +74,7 @@ impl Transaction<'_> {
         &mut self,
         author: Option<&Author>,
         event: AuditEvent,
+        observed: Option<&Occurrences>,
         result: &OperationResult,
     ) -> Result<(), StoreError> {
         let record = AuditRecord {
@@ -78,6 +82,11 @@ impl Transaction<'_> {
             author: author.cloned().map(bounded),
             event: AuditEvent { resource: truncated(event.resource, OBJECT_LENGTH_MAX), ..event },
             error: result.as_ref().err().cloned(),
+            observed: observed.cloned().map(|Occurrences { count, address, denial }| Occurrences {
+                count,
+                address: address.map(|address| truncated(address, NAME_LENGTH_MAX)),
+                denial: denial.map(|reason| truncated(reason, NAME_LENGTH_MAX)),
+            }),
         };
         let revision = self.revision();
         let key = record.author.as_ref().and_then(request_key);
@@ -85,37 +94,50 @@ impl Transaction<'_> {
             self.put::<Names>(&key, &revision.0);
         }
         self.put::<AuditLog>(&revision, &record);
-        self.progress.audit.records += 1;
-        self.progress.audit.bytes += length(revision, &record);
-        self.prune_oldest()
+        let class = Class::of(&record);
+        let mut counts = self.row::<AuditClasses>(&class)?.unwrap_or_default();
+        if counts.records == 0 {
+            counts.searched = Revision(revision.0 - 1);
+        }
+        counts.records += 1;
+        counts.bytes += length(revision, &record);
+        self.prune_oldest(class, &mut counts)?;
+        self.put::<AuditClasses>(&class, &counts);
+        Ok(())
     }
 
-    fn prune_oldest(&mut self) -> Result<(), StoreError> {
-        for _ in 0..DROPPED_PER_STEP_MAX {
-            let audit = self.progress.audit;
-            if audit.records <= RECORDS_MAX && audit.bytes <= BYTES_MAX {
+    fn prune_oldest(&mut self, class: Class, counts: &mut AuditCounts) -> Result<(), StoreError> {
+        for _ in 0..SEARCHED_PER_STEP_MAX {
+            if counts.records <= RECORDS_MAX && counts.bytes <= BYTES_MAX {
                 break;
             }
             // Start after the pruned range to avoid scanning its tombstones.
-            let rest = KeyRange::all().after(&audit.forgotten.until);
+            let rest = KeyRange::all().after(&counts.searched);
             let Some((revision, record)) = self.rows::<AuditLog>(rest).next().transpose()? else { break };
-            self.prune_record(revision, &record)?;
+            counts.searched = revision;
+            if Class::of(&record) == class {
+                self.prune_record(revision, &record, counts)?;
+            }
         }
         Ok(())
     }
 
-    fn prune_record(&mut self, revision: Revision, record: &AuditRecord) -> Result<(), StoreError> {
+    fn prune_record(
+        &mut self,
+        revision: Revision,
+        record: &AuditRecord,
+        counts: &mut AuditCounts,
+    ) -> Result<(), StoreError> {
         if let Some(key) = record.author.as_ref().and_then(request_key)
             && self.row::<Names>(&key)? == Some(revision.0)
         {
             self.delete::<Names>(&key);
         }
         self.delete::<AuditLog>(&revision);
-        let audit = &mut self.progress.audit;
-        audit.records = audit.records.saturating_sub(1);
-        audit.bytes = audit.bytes.saturating_sub(length(revision, record));
-        audit.forgotten.records += 1;
-        audit.forgotten.until = revision;
+        counts.records = counts.records.saturating_sub(1);
+        counts.bytes = counts.bytes.saturating_sub(length(revision, record));
+        counts.forgotten.records += 1;
+        counts.forgotten.until = revision;
         Ok(())
     }
 }
@@ -140,7 +162,7 @@ fn bounded(author: Author) -> Author {
         Principal::Viewer(user) => Principal::Viewer(name(user)),
         Principal::Client(user) => Principal::Client(name(user)),
         Principal::Token(fingerprint) => Principal::Token(name(fingerprint)),
-        principal @ (Principal::User(_) | Principal::Node(_)) => principal,
+        principal @ (Principal::User(_) | Principal::Node(_) | Principal::Anonymous) => principal,
     };
     Author { principal, request_id: author.request_id.map(name), ..author }
 }

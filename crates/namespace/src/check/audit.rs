@@ -3,12 +3,12 @@
 use types::{Action, Revision};
 
 use super::Checker;
-use crate::audit::{length, request_key};
+use crate::audit::{Class, length, request_key};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, Named};
 use crate::schema::rows::AuditCounts;
-use crate::schema::tables::{AuditLog, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
+use crate::schema::tables::{AuditClasses, AuditLog, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
 use crate::storage::database::Rows;
 use crate::storage::genesis::GENESIS;
 use crate::storage::meta;
@@ -17,20 +17,27 @@ use crate::storage::read::Read as _;
 impl<R: Rows> Checker<'_, R> {
     /// Checks that records lie between the pruned range and the current revision, and match the counters.
     pub(super) fn audit(&mut self) -> Result<(), StoreError> {
-        let progress = meta::progress(self.rows)?;
-        let forgotten = progress.audit.forgotten;
-        let mut found = AuditCounts { forgotten, ..AuditCounts::default() };
-        for row in self.rows.rows::<AuditLog>(KeyRange::all()) {
-            let (revision, record) = row?;
-            found.records += 1;
-            found.bytes += length(revision, &record);
-            let is_retained = forgotten.until < revision && revision <= progress.revision;
-            self.expect(is_retained, Family::Audit, &revision.encode(), "revision is pruned or in the future");
-        }
-        let reason = format!("audit log contains {found:?}, counters say {:?}", progress.audit);
-        self.expect(found == progress.audit, Family::Meta, meta::PROGRESS_KEY, reason);
+        Class::ALL.into_iter().try_for_each(|class| self.audit_class(class))?;
         self.request_ids()?;
         self.creation_records()
+    }
+
+    fn audit_class(&mut self, class: Class) -> Result<(), StoreError> {
+        let newest = meta::progress(self.rows)?.revision;
+        let counts = self.rows.row::<AuditClasses>(&class)?.unwrap_or_default();
+        let mut found = AuditCounts { records: 0, bytes: 0, ..counts };
+        for row in self.rows.rows::<AuditLog>(KeyRange::all()) {
+            let (revision, record) = row?;
+            if Class::of(&record) == class {
+                found.records += 1;
+                found.bytes += length(revision, &record);
+                let is_retained = counts.searched < revision && revision <= newest;
+                self.expect(is_retained, Family::Audit, &revision.encode(), "revision is pruned or in the future");
+            }
+        }
+        let reason = format!("audit log contains {found:?}, counters say {counts:?}");
+        self.expect(found == counts, Family::AuditClass, &class.encode(), reason);
+        Ok(())
     }
 
     /// Checks that every resource that stores its creation revision has an audit record at that revision.
@@ -47,7 +54,10 @@ impl<R: Rows> Checker<'_, R> {
         revision_of: fn(&T::Key, &T::Row) -> Revision,
         action: Action,
     ) -> Result<(), StoreError> {
-        let forgotten = meta::progress(self.rows)?.audit.forgotten.until.max(GENESIS);
+        let mut forgotten = GENESIS;
+        for row in self.rows.rows::<AuditClasses>(KeyRange::all()) {
+            forgotten = forgotten.max(row?.1.forgotten.until);
+        }
         for row in self.rows.rows::<T>(KeyRange::all()) {
             let (key, row) = row?;
             let created = revision_of(&key, &row);

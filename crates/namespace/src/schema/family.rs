@@ -118,11 +118,13 @@ pub enum Family {
     Recall = 63,
     /// Directory → when it can be leased again after a recall.
     Cooldown = 64,
+    /// Class of audit records → their counters.
+    AuditClass = 72,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -180,6 +182,7 @@ impl Family {
         Self::SessionLease,
         Self::Recall,
         Self::Cooldown,
+        Self::AuditClass,
     ];
 
     /// Returns the RocksDB column family name.
@@ -242,6 +245,7 @@ impl Family {
             Self::SessionLease => "session_lease",
             Self::Recall => "recall",
             Self::Cooldown => "cooldown",
+            Self::AuditClass => "audit_class",
         }
     }
 

@@ -113,4 +113,5 @@ tables! {
     SessionLease: SessionLease, SessionLeaseKey => Present;
     Recalls: Recall, RecallKey => RecallRow;
     Cooldowns: Cooldown, Lin => CooldownRow;
+    AuditClasses: AuditClass, crate::audit::Class => crate::schema::rows::AuditCounts;
 }

@@ -32,6 +32,8 @@ pub const GAPS_MAX: usize = 4096;
 
 /// Maximum sessions in the cluster. Even thousands of clients reach this only by leaking sessions.
 const SESSIONS_MAX: u64 = 65_536;
+/// Of those, this many are kept for nodes and their local admins, and as many again for all admins.
+const SESSIONS_RESERVED: u64 = 4096;
 
 /// Up to this many results are deleted blindly by key, which is cheaper than creating an iterator.
 const BLIND_DELETES_MAX: u64 = 8;
@@ -54,6 +56,16 @@ impl Transaction<'_> {
         self.opened_sessions += 1;
         self.last_results.insert(id, 0);
         Ok(id)
+    }
+
+    /// Fails if the remaining sessions are reserved for higher roles than that of `owner`.
+    pub fn check_session_reserve(&mut self, owner: &Principal) -> Result<(), Failure> {
+        let limit = match owner {
+            Principal::Node(_) | Principal::User(_) => SESSIONS_MAX,
+            Principal::Admin(_) => SESSIONS_MAX - SESSIONS_RESERVED,
+            _ => SESSIONS_MAX - 2 * SESSIONS_RESERVED,
+        };
+        if self.sessions()? < limit { Ok(()) } else { Err(OperationError::TooManySessions { limit }.into()) }
     }
 
     /// Records who opened a session. Nodes let a client use only its own sessions.
@@ -407,6 +419,29 @@ pub mod tests {
         }
         run(open()).unwrap();
         assert_eq!(run(open()), full, "closing a session twice must free only one slot");
+    }
+
+    #[test]
+    fn last_sessions_are_reserved_for_admins_and_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
+        let mut batch = WriteBatch::default();
+        for number in 1..SESSIONS_MAX - SESSIONS_RESERVED {
+            let key = SessionId(SESSIONS_MAX + number).encode();
+            batch.put_cf(store.database().family(Sessions::FAMILY), key, encode(&session()));
+        }
+        store.database().write(batch).unwrap();
+        let mut index = 0;
+        let mut opens = |principal| {
+            index += 1;
+            let author = Some(types::Author { principal, node: types::NodeId(1), request_id: None });
+            let operation = Operation::OpenSession { label: String::new() };
+            apply(&store, index, Request { key: None, author, operation }).0.is_ok()
+        };
+        assert!(!opens(Principal::Client("eve".into())));
+        assert!(opens(Principal::Admin("ada".into())));
+        assert!(!opens(Principal::Admin("ada".into())));
+        assert!(opens(Principal::Node(types::NodeId(1))));
     }
 
     #[test]

@@ -6,8 +6,9 @@ use super::View;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
+use crate::schema::tables::{AuditClasses, AuditLog};
 use crate::storage::database::{Direction, Rows as _};
-use crate::storage::read::{decode_key, decode_row};
+use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// The audit log. Always read at the head.
 impl View {
@@ -26,8 +27,16 @@ impl View {
         .collect()
     }
 
-    /// Returns a summary of the records pruned from the log.
-    pub fn pruned_audit_records(&self) -> AuditTruncation {
-        self.progress.audit.forgotten
+    /// Returns up to `limit` records after a revision, oldest first.
+    pub fn audit_log_after(&self, after: Revision, limit: usize) -> Result<Vec<(Revision, AuditRecord)>, StoreError> {
+        self.rows.rows::<AuditLog>(KeyRange::all().after(&after)).take(limit).collect()
+    }
+
+    /// Returns a summary of the records pruned from the log, in all classes.
+    pub fn pruned_audit_records(&self) -> Result<AuditTruncation, StoreError> {
+        self.rows.rows::<AuditClasses>(KeyRange::all()).try_fold(AuditTruncation::default(), |sum, row| {
+            let pruned = row?.1.forgotten;
+            Ok(AuditTruncation { records: sum.records + pruned.records, until: sum.until.max(pruned.until) })
+        })
     }
 }

@@ -212,7 +212,7 @@ fn oldest_records_are_pruned() {
     let accept = || Operation::AcceptTime { shown: Timestamp::default() };
     fixture.run_for(&admin("ada", "first"), accept()).unwrap();
     let first = fixture.view().revision();
-    assert_eq!(fixture.view().pruned_audit_records().records, 0);
+    assert_eq!(fixture.view().pruned_audit_records().unwrap().records, 0);
     for batch in 0..MANY / 1000 {
         let notes = (0..1000).map(|number| Request {
             key: None,
@@ -221,12 +221,32 @@ fn oldest_records_are_pruned() {
         });
         fixture.apply(notes.collect());
     }
-    let pruned = fixture.view().pruned_audit_records();
+    let pruned = fixture.view().pruned_audit_records().unwrap();
     assert_eq!((pruned.records, pruned.until), (1, first));
     let log = fixture.log();
     assert_eq!((log.len() as u64, log.last().unwrap().0), (MANY, first.next()));
     fixture.run_for(&admin("ada", "first"), accept()).unwrap();
     assert_eq!(fixture.actions()[0].0, "time.accept", "a pruned request runs again");
+    fixture.check();
+}
+
+#[test]
+fn flood_prunes_only_its_own_class() {
+    let mut fixture = Fixture::new();
+    let by = |principal| Author { principal, ..admin("", "") };
+    let others = [Principal::Admin("ada".into()), Principal::Operator("olga".into())];
+    let long = "x".repeat(1024);
+    for _ in 0..33 {
+        let note = |principal| Request { key: None, author: Some(by(principal)), operation: note(&long) };
+        let flood = (0..1000).map(|_| note(Principal::Client("eve".into())));
+        fixture.apply(others.iter().cloned().map(note).chain(flood).collect());
+    }
+    let log = fixture.log();
+    let pruned = fixture.view().pruned_audit_records().unwrap().records;
+    assert!(pruned > 1000 && pruned + log.len() as u64 == 33 * 1002, "{pruned}");
+    for principal in others {
+        assert_eq!(log.iter().filter(|(_, record)| record.author == Some(by(principal.clone()))).count(), 33);
+    }
     fixture.check();
 }
 
@@ -241,7 +261,7 @@ fn long_records_are_truncated_and_pruned_by_size() {
     }
     let log = fixture.log();
     assert!(log.len() < 30_000, "{}", log.len());
-    assert_eq!(fixture.view().pruned_audit_records().records + log.len() as u64, 30_000);
+    assert_eq!(fixture.view().pruned_audit_records().unwrap().records + log.len() as u64, 30_000);
     let record = &log[0].1;
     assert!((1000..=1024).contains(&record.event.resource.len()) && record.event.resource.ends_with('…'));
     let Some(Author { principal: Principal::Admin(name), .. }) = &record.author else { panic!("{record:?}") };

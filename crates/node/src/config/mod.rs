@@ -4,6 +4,7 @@
 //! against the file's directory. `cluster-config/holdfastd.toml` documents every key.
 
 mod error;
+mod limits;
 mod validate;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,10 @@ use serde::Deserialize;
 use types::{Labels, Network, Node, Rank};
 
 pub use error::ConfigError;
+pub use limits::LimitsConfig;
+
+use crate::audit::SyslogTarget;
+use crate::confinement::Confinement;
 
 /// The configuration of a node.
 #[derive(Clone, Debug, Deserialize)]
@@ -66,6 +71,23 @@ pub struct Config {
     /// Alerts.
     #[serde(default)]
     pub alerts: AlertsConfig,
+    /// Limits on users and addresses.
+    #[serde(default)]
+    pub limits: LimitsConfig,
+    /// The audit log.
+    #[serde(default)]
+    pub audit: AuditConfig,
+    /// What remote admins may make this node access.
+    #[serde(default)]
+    pub confinement: Confinement,
+}
+
+/// Audit log settings. They are not part of the API, so that no certificate can change them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuditConfig {
+    /// Where this node sends every record.
+    pub syslog: Option<SyslogTarget>,
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.
@@ -328,6 +350,7 @@ impl Config {
         self.data_dir = dir.join(&self.data_dir);
         self.admin.socket = dir.join(&self.admin.socket);
         self.console.resolve_paths(dir);
+        self.confinement.directories.iter_mut().for_each(|directory| *directory = dir.join(&*directory));
         self.share.iter_mut().for_each(|share| share.resolve_paths(dir));
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use runtime::net::UNIX_PATH_MAX;
 use runtime::telemetry::{LogFormat, check_filter};
 
-use super::{BlocksConfig, Config};
+use super::{BlocksConfig, Config, LimitsConfig};
 
 /// An invalid value.
 pub struct InvalidValue {
@@ -33,6 +33,9 @@ const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
 /// The minimum is a follower's normal lag under load.
 const LOG_ENTRIES: RangeInclusive<u32> = 1000..=100_000_000;
 
+/// The largest request and the largest response must fit.
+const REQUEST_MIB_MIN: u32 = 64;
+
 /// Returns the first invalid value as an error.
 pub fn check(config: &Config) -> Result<(), InvalidValue> {
     require(types::Node::is_valid_name(&config.name), "name", || {
@@ -46,6 +49,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     config.share.as_ref().map_or(Ok(()), share::Config::check).map_err(|(key, reason)| InvalidValue { key, reason })?;
     config.console.check().map_err(|(key, reason)| InvalidValue { key, reason: reason.to_owned() })?;
     check_log(config)?;
+    check_limits(&config.limits)?;
     check_socket(config)?;
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
@@ -60,7 +64,27 @@ pub fn check_paths_not_empty(config: &Config) -> Result<(), InvalidValue> {
     let non_empty = |path: &Path, key| require(!path.as_os_str().is_empty(), key, || "the path is empty".to_owned());
     non_empty(&config.data_dir, "data_dir")?;
     config.volumes.iter().try_for_each(|volume| non_empty(volume, "volumes"))?;
+    config.confinement.directories.iter().try_for_each(|directory| non_empty(directory, "confinement.directories"))?;
     non_empty(&config.admin.socket, "admin.socket")
+}
+
+fn check_limits(limits: &LimitsConfig) -> Result<(), InvalidValue> {
+    for (key, shares, min) in [
+        ("limits.connections", limits.connections, 1),
+        ("limits.request_mib", limits.request_mib, REQUEST_MIB_MIN),
+        ("limits.sessions", limits.sessions, 1),
+    ] {
+        let is_ordered = [min, shares.per_user, shares.per_address, shares.total].is_sorted();
+        require(is_ordered, key, || format!("must have {min} <= per_user <= per_address <= total"))?;
+    }
+    [
+        ("limits.handshakes_per_address", limits.handshakes_per_address),
+        ("limits.nfs_connections_per_address", limits.nfs_connections_per_address),
+        ("limits.http_connections_per_address", limits.http_connections_per_address),
+        ("limits.actions_per_hour", limits.actions_per_hour),
+    ]
+    .into_iter()
+    .try_for_each(|(key, value)| require(value > 0, key, || "must be at least 1".to_owned()))
 }
 
 fn check_socket(config: &Config) -> Result<(), InvalidValue> {

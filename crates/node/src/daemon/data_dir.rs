@@ -62,6 +62,11 @@ impl DataDir {
         self.path.join("notified.json")
     }
 
+    /// Returns the file with the revision of the last audit record that was sent to syslog.
+    pub fn syslog_position(&self) -> PathBuf {
+        self.path.join("syslog.position")
+    }
+
     /// Returns the file of the console's self-signed certificate and its key.
     pub fn console_certificate(&self) -> PathBuf {
         self.path.join("console.pem")

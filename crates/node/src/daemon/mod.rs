@@ -2,6 +2,7 @@
 
 mod command;
 mod data_dir;
+mod limits;
 mod member;
 mod platform;
 mod requests;
@@ -16,6 +17,8 @@ use tokio::sync::{mpsc, watch};
 use types::ErrorKind;
 use wire::{Failure, code};
 
+use self::limits::Limits;
+use crate::audit::Observations;
 use crate::config::{Config, mebibytes};
 
 pub use self::command::{COMMAND_QUEUE, Command};
@@ -34,6 +37,9 @@ pub struct Daemon {
     /// The queue of the task that changes the identity file.
     pub commands: mpsc::Sender<Command>,
     pub requests: RequestTracker,
+    pub limits: Limits,
+    /// Denials, logins and other events on their way to the audit log.
+    pub observations: Arc<Observations>,
     /// Whether the node is a member that accepts requests; reported by the health service.
     pub serving: watch::Sender<bool>,
     /// The task group of the gRPC servers.
@@ -90,6 +96,8 @@ impl Daemon {
         let requests = RequestTracker::new(&platform.metrics, &platform.seed);
         let listeners = platform.tasks.child("listeners");
         Self {
+            limits: Limits::new(&config.limits, &platform.metrics),
+            observations: Arc::new(Observations::new(platform.clock.clone(), &platform.metrics)),
             platform,
             config,
             force_new_cluster,

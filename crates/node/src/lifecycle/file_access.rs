@@ -64,15 +64,19 @@ async fn supervise(
     if let Some((listener, port)) = listener {
         let Platform { clock, metrics, .. } = &member.platform;
         let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
-        let server = nfs::Server::new(Arc::clone(&member.gateway), port, secret.as_bytes(), clock.clone(), metrics);
+        let auditor = Arc::clone(&daemon.observations);
+        let server =
+            nfs::Server::new(Arc::clone(&member.gateway), port, secret.as_bytes(), auditor, clock.clone(), metrics);
         let tasks = member.file_servers.child("nfs");
-        tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, tasks.clone()));
+        tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, daemon.limits.nfs.clone(), tasks.clone()));
     }
     if let Some(links) = links {
         let state = member.state.clone();
         let gateway = Arc::clone(&member.gateway);
         let Platform { clock, seed, .. } = member.platform.clone();
-        links.spawn(share::Context { state, gateway, clock, seed }, &member.file_servers);
+        let connections = daemon.limits.share.clone();
+        let auditor = Arc::clone(&daemon.observations);
+        links.spawn(share::Context { state, gateway, connections, auditor, clock, seed }, &member.file_servers);
     }
     let tasks = member.gateway.tasks();
     tasks.shutdown().cancelled().await;

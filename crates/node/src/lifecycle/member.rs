@@ -138,7 +138,9 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     use_configured_addresses(daemon, peers);
     Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
     peers.liveness.restart_grace_period();
-    Ok(ReplicatedState::new(node, raft.start().await?, clock))
+    let rate =
+        cluster::ActionRate::new(daemon.config.limits.actions_per_hour, daemon.limits.metrics.exceeded("actions"));
+    Ok(ReplicatedState::new(node, raft.start().await?, clock).with_action_rate(rate))
 }
 
 /// Treats `network.peers` like announcements, which the nodes' own replace.
@@ -159,6 +161,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, &daemon.dir, daemon.work.clone());
+    crate::audit::spawn(daemon, member);
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");

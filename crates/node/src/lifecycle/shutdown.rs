@@ -1,7 +1,7 @@
 //! Orderly shutdown, in these steps under one deadline:
 //!
 //! 1. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests, signal the background
-//!    tasks, and drain the requests in flight while Raft keeps running.
+//!    tasks, and drain the requests in flight while Raft keeps running. Commit what is pending for the audit log.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.
@@ -23,6 +23,8 @@ use crate::daemon::{Daemon, Member};
 /// For all steps together; well below systemd's default of 90 seconds.
 const DEADLINE: Duration = Duration::from_secs(28);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for a commit.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for one election.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// An upload notices shutdown only between two requests.
@@ -48,6 +50,7 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     }
     drain_requests(daemon, &progress).await;
     if let Some(member) = &member {
+        flush_observations(daemon, member).await;
         transfer_leadership(member, &progress).await;
         progress.record(member.background.close(progress.at_most(BACKGROUND_TIMEOUT)).await);
     }
@@ -59,6 +62,13 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     }
     progress.record(daemon.platform.tasks.close(progress.remaining()).await);
     progress.first_failure.map_or(Ok(()), Err)
+}
+
+async fn flush_observations(daemon: &Daemon, member: &Member) {
+    let flushing = Box::pin(daemon.observations.flush(&member.state));
+    if !matches!(daemon.platform.clock.timeout(AUDIT_TIMEOUT, flushing).await, Ok(Ok(()))) {
+        tracing::info!("the latest denials and logins may be missing from the audit log");
+    }
 }
 
 struct Progress {

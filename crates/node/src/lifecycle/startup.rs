@@ -30,6 +30,8 @@ pub fn run(config: &Path, force_new_cluster: bool) -> Result<(), NodeError> {
     let config = Config::read(&platform.files, config)?;
     runtime::telemetry::init(&config.telemetry())?;
     raise_open_file_limit(&config);
+    let confinement = config.confinement.clone();
+    runtime::net::restrict_resolution(move |address| confinement.allows(address));
     let threads = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -97,7 +99,13 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
     let Platform { metrics, tasks, .. } = daemon.platform.clone();
     let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
     crate::metrics::describe_node(&metrics, &daemon.config.name);
-    let serving = crate::metrics::serve(listener, daemon.config.metrics.clients.clone(), metrics, tasks.clone());
+    let serving = crate::metrics::serve(
+        listener,
+        daemon.config.metrics.clients.clone(),
+        daemon.limits.scrapers.clone(),
+        metrics,
+        tasks.clone(),
+    );
     tasks.spawn("metrics", OnError::Exit, serving);
     Ok(())
 }
@@ -109,6 +117,8 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         advertise: daemon.config.network.advertise.clone(),
         certificate_path: daemon.dir.console_certificate(),
         api: rpc::delegated(daemon),
+        connections: daemon.limits.console.clone(),
+        auditor: Arc::clone(&daemon.observations) as _,
         clock,
         seed,
         files,

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use axum::Router;
 use axum::routing::get;
 use http::header::{CONNECTION, CONTENT_TYPE};
+use runtime::limits::Connections;
 use runtime::{Metrics, Tasks};
 use tokio::net::TcpListener;
 use types::Network;
@@ -15,8 +16,6 @@ use web::Admission;
 pub use self::collector::Collector;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// Idle connections must not be able to exhaust the node's file descriptors.
-const CONNECTIONS_MAX: usize = 16;
 
 /// Exports the node's name and version as labels, which queries can join to other series.
 pub fn describe_node(metrics: &Metrics, name: &str) {
@@ -25,11 +24,18 @@ pub fn describe_node(metrics: &Metrics, name: &str) {
 }
 
 /// Serves `GET /metrics` to loopback and to `clients` until `tasks` shuts down.
-pub async fn serve(listener: TcpListener, clients: Vec<Network>, metrics: Metrics, tasks: Tasks) {
+pub async fn serve(
+    listener: TcpListener,
+    clients: Vec<Network>,
+    connections: Connections,
+    metrics: Metrics,
+    tasks: Tasks,
+) {
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
-    let server = web::Server { connections_max: CONNECTIONS_MAX, tls: None };
+    let server = web::Server { connections, tls: None };
     let router = Router::new().route("/metrics", get(scrape));
-    let admission = move |peer| if is_admitted(&clients, peer) { Admission::Unlimited } else { Admission::Denied };
+    let admission =
+        move |peer| if is_admitted(&clients, peer) { Admission::unless_loopback(peer) } else { Admission::Denied };
     server.serve_with(admission, listener, router, tasks).await;
 }
 
@@ -42,6 +48,7 @@ mod tests {
     use std::time::Duration;
 
     use runtime::OnError;
+    use runtime::limits::{ConnectionLimits, LimitMetrics};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
@@ -52,7 +59,9 @@ mod tests {
         let tasks = Tasks::new("test");
         let listener = runtime::net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        tasks.spawn("metrics", OnError::Log, serve(listener, Vec::new(), metrics, tasks.clone()));
+        let connections =
+            Connections::new("test", ConnectionLimits { total: 1, per_peer: 1 }, &LimitMetrics::default());
+        tasks.spawn("metrics", OnError::Log, serve(listener, Vec::new(), connections, metrics, tasks.clone()));
         let mut stream = runtime::net::connect(&address).await.unwrap();
         stream.write_all(request).await.unwrap();
         let mut response = String::new();

@@ -12,7 +12,7 @@ use runtime::OnError;
 use tonic::transport::server::Connected as _;
 use tonic::{Request, Response, Status};
 use tower::{Layer as _, Service};
-use wire::data::{ALPN, BODY_LENGTH_MAX, Body, Frame, Method};
+use wire::data::{ALPN, BODY_LENGTH_MAX, Body, Frame, FrameHead, Method};
 use wire::peer::raft_server::Raft;
 use wire::peer::replicas_server::Replicas;
 use wire::v1::blocks_server::Blocks;
@@ -20,6 +20,7 @@ use wire::v1::leases_server::Leases;
 use wire::v1::namespace_server::Namespace;
 use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
 
+use super::budget::charge;
 use super::fs::{BlocksService, LeasesService, NamespaceService};
 use super::middleware::{TrackingLayer, TrackingService};
 use super::peer::{RaftService, ReplicasService};
@@ -72,16 +73,36 @@ impl DataServer {
     }
 
     async fn exchange(&mut self, connection: &mut TlsConnection, certificate: &PeerCertificate) -> io::Result<()> {
-        let Frame { path, metadata, body } = Frame::read(connection, BODY_LENGTH_MAX).await?;
+        let charge = |bytes| certificate.allowance.as_ref().map(|allowance| charge(allowance, bytes)).transpose();
+        let head = FrameHead::read(connection, BODY_LENGTH_MAX).await?;
+        let request_charge = match charge(head.body_length) {
+            Ok(charge) => charge,
+            Err(refusal) => {
+                head.skip_body(connection).await?;
+                return write(Status::from(refusal).into_http(), connection).await;
+            }
+        };
+        let Frame { path, metadata, body } = head.read_body(connection).await?;
         self.daemon.requests.count_data_request();
         let mut request = http::Request::new(body);
         *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
         *request.headers_mut() = metadata;
         request.extensions_mut().insert(certificate.clone());
         let Ok(response) = self.service.call(request).await;
-        let (head, body) = response.into_parts();
-        Frame { path: String::new(), metadata: head.headers, body }.write(connection).await
+        drop(request_charge);
+        match charge(response.body().length()) {
+            Ok(_charge) => write(response, connection).await,
+            Err(refusal) => {
+                drop(response);
+                write(Status::from(refusal).into_http(), connection).await
+            }
+        }
     }
+}
+
+async fn write(response: http::Response<Body>, connection: &mut TlsConnection) -> io::Result<()> {
+    let (head, body) = response.into_parts();
+    Frame { path: String::new(), metadata: head.headers, body }.write(connection).await
 }
 
 /// Passes each request to the handler of its method.

@@ -1,8 +1,9 @@
-//! The outermost layer of every listener: assigns request IDs, logs results, and rejects requests during shutdown.
+//! The outermost layer of every listener: assigns request IDs, logs and audits results, and rejects requests during shutdown.
 //!
 //! Shutdown is handled here instead of by stopping the servers, because requests in flight may still depend on incoming
 //! Raft messages. Those are neither rejected nor tracked. A streaming request counts only until its response starts.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::FutureExt as _;
@@ -15,7 +16,8 @@ use tracing::Instrument as _;
 use types::ErrorKind;
 use wire::{Failure, REQUEST_HEADER, RequestId, code};
 
-use crate::daemon::RequestTracker;
+use crate::audit::Origin;
+use crate::daemon::Daemon;
 
 const RAFT_PREFIX: &str = "/holdfast.peer.v1.Raft/";
 
@@ -54,15 +56,14 @@ fn log(error: Option<&Status>) {
 /// Wraps services in a [`TrackingService`].
 #[derive(Clone)]
 pub struct TrackingLayer {
-    tracker: RequestTracker,
+    daemon: Arc<Daemon>,
     gauge: Gauge,
 }
 
 impl TrackingLayer {
     /// Creates the layer for one listener, whose name labels the metric.
-    pub fn new(tracker: RequestTracker, listener: &'static str) -> Self {
-        let gauge = tracker.gauge(listener);
-        Self { tracker, gauge }
+    pub fn new(daemon: &Arc<Daemon>, listener: &'static str) -> Self {
+        Self { daemon: Arc::clone(daemon), gauge: daemon.requests.gauge(listener) }
     }
 }
 
@@ -96,7 +97,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<RequestBody>) -> Self::Future {
-        let TrackingLayer { tracker, gauge } = &self.layer;
+        let TrackingLayer { daemon, gauge } = &self.layer;
+        let tracker = &daemon.requests;
         let method = request.uri().path();
         let is_raft = method.starts_with(RAFT_PREFIX);
         let number = tracker.next_number();
@@ -109,6 +111,10 @@ where
         let Some(guard) = guard else {
             return Either::Right(ready(Ok(with_request_id(stopping().into_http(), id.as_ref()))));
         };
+        let daemon = Arc::clone(daemon);
+        let uri = request.uri().clone();
+        let extensions = request.extensions();
+        let origin = Origin::of(extensions.get(), extensions.get(), extensions.get());
         let response = span.in_scope(|| self.inner.call(request));
         let tracked = async move {
             let _guard = guard;
@@ -118,6 +124,7 @@ where
             };
             let error = Status::from_header_map(response.headers());
             log(error.as_ref());
+            origin.audit_call(&daemon, uri.path(), error.as_ref());
             // The ID is only needed to look up a failure in the logs.
             Ok(if error.is_some() { with_request_id(response, id.as_ref()) } else { response })
         };

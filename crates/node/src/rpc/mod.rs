@@ -4,6 +4,7 @@
 //! and the state machine decides what an operation does.
 
 mod admin;
+mod budget;
 mod data;
 mod former_clusters;
 mod fs;
@@ -21,6 +22,7 @@ use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored
 use wire::{Failure, InvalidMessage, RequestId};
 
 use self::admin::AdminService;
+pub use self::fs::SessionCharges;
 pub use self::server::{delegated, serve_local, serve_network, serve_probes};
 
 /// A DNS name and a port.
@@ -55,12 +57,10 @@ fn calling_node<T>(request: &Request<T>) -> Result<types::NodeId, Failure> {
 /// Returns the authenticated client, for the audit log.
 fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     match request.extensions().get::<Caller>() {
-        Some(Caller::Local { uid }) => Ok(Principal::User(*uid)),
-        Some(Caller::User { name, role, .. }) => Ok(role.principal(name.clone())),
-        Some(Caller::Node { node }) => Ok(Principal::Node(*node)),
         Some(Caller::Anonymous) | None => {
             Err(Failure::new(ErrorKind::Denied, "unauthenticated", "this method requires authentication"))
         }
+        Some(caller) => Ok(caller.principal()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Acceptor, AuthorityCertificate};
-use auth::{AcceptorLimits, AuthorizerLayer, ConnectionQueues, Listener, RolePolicy, TlsConnection};
+use auth::{AuthorizerLayer, ConnectionQueues, Listener, RolePolicy, TlsConnection};
 use futures::{FutureExt as _, StreamExt as _};
 use runtime::OnError;
 use tokio::net::{TcpListener, UnixListener};
@@ -22,6 +22,7 @@ use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::AdminService;
+use super::budget::Budgeted;
 use super::data::DataServer;
 use super::fs::{BlocksService, FilesService, LeasesService, NamespaceService};
 use super::limits::SizedByMethod;
@@ -49,13 +50,6 @@ const UNAUTHENTICATED_FRAME_LENGTH_MAX: u32 = 16 << 10;
 const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 /// Shorter than the connection lifetime, so that a slow join gets an error instead of a reset.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
-/// Enough for a rack to join at once. Each unauthenticated peer can hold about 256 KiB.
-const ACCEPT_LIMITS: AcceptorLimits = AcceptorLimits {
-    handshakes_max: 512,
-    handshake_timeout: Duration::from_secs(10),
-    unauthenticated_max: 64,
-    unauthenticated_timeout: Duration::from_secs(60),
-};
 /// Accepted connections queued for each server.
 const ACCEPT_QUEUE: usize = 16;
 
@@ -63,7 +57,7 @@ const ACCEPT_QUEUE: usize = 16;
 pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<(), NodeError> {
     let stopped = daemon.listeners.shutdown().cancelled_owned();
     builder()
-        .layer(TrackingLayer::new(daemon.requests.clone(), "admin"))
+        .layer(TrackingLayer::new(&daemon, "admin"))
         .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone()))
         .add_routes(routes(&daemon))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stopped)
@@ -75,8 +69,7 @@ pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<
 pub fn delegated(daemon: &Arc<Daemon>) -> wire::Handler {
     let authorizer =
         AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Delegated, daemon.platform.clock.clone());
-    let service =
-        TrackingLayer::new(daemon.requests.clone(), "console").layer(authorizer.layer(routes(daemon).prepare()));
+    let service = TrackingLayer::new(daemon, "console").layer(authorizer.layer(routes(daemon).prepare()));
     Arc::new(move |request: http::Request<tonic::body::Body>| {
         service.clone().oneshot(request).map(|response| response.unwrap_or_else(|never| match never {})).boxed()
     })
@@ -90,7 +83,9 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let mut renewals = member.credentials.subscribe();
     let credentials = renewals.borrow_and_update().clone();
     let clock = member.platform.clock.clone();
-    let acceptor = Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), ACCEPT_LIMITS, clock)?;
+    let acceptor =
+        Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), daemon.limits.acceptor.clone(), clock)?;
+    let acceptor = acceptor.with_auditor(Arc::clone(&daemon.observations) as _);
     let acceptor = Arc::new(acceptor.with_former_clusters(super::former_clusters::Recorded(Arc::clone(&member))));
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
     let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
@@ -123,7 +118,8 @@ pub async fn serve_probes(
     let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
     // The receiver is dropped, which closes every connection without a certificate.
     let (unauthenticated, _) = mpsc::channel(1);
-    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, None, ACCEPT_LIMITS, clock.clone())?);
+    let acceptor =
+        Arc::new(Acceptor::new(&credentials, &authority, None, daemon.limits.acceptor.clone(), clock.clone())?);
     let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
     tasks.spawn("tls acceptor", OnError::Log, accepting);
     let membership = Arc::new(cluster::net::Registry::default());
@@ -152,13 +148,16 @@ async fn serve_connections(
         membership: Arc::new(member.peers.registry.clone()),
         revocations: member.revocations.list.clone(),
     };
-    let tracking = TrackingLayer::new(daemon.requests.clone(), "network");
+    let tracking = TrackingLayer::new(daemon, "network");
     let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone());
     let data = DataServer::new(daemon, &tracking, &authorizer);
-    let connections = ReceiverStream::new(connections).filter_map(move |connection| ready(data.offer(connection)));
+    let admit =
+        |connection: TlsConnection| data.offer(connection.admit(member.identity.cluster, &daemon.limits.users)?);
+    let connections = ReceiverStream::new(connections).filter_map(|connection| ready(admit(connection)));
     server
         .layer(tracking)
         .layer(authorizer)
+        .layer(tower::layer::layer_fn(Budgeted))
         .add_routes(routes)
         .serve_with_incoming_shutdown(connections.map(Ok::<_, Infallible>), daemon.network.shutdown().cancelled_owned())
         .await

@@ -23,6 +23,7 @@ use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
+use types::{Auditor, Observation, Principal};
 
 use self::visit::{Content, Found, Visit};
 use crate::Config;
@@ -30,8 +31,8 @@ use crate::counter::{Counter, Flusher};
 use crate::figures::Counts;
 use crate::link::current_time;
 
-/// Each may hold a chunk of a download.
-const CONNECTIONS_MAX: usize = 512;
+/// The most connections that the listener should have. Each may hold a chunk of a download.
+pub const CONNECTIONS_MAX: usize = 512;
 /// How long shutdown waits for responses, and then for their figures to be stored.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,6 +54,10 @@ pub struct Context {
     pub state: ReplicatedState,
     /// Reads file data.
     pub gateway: Arc<Gateway>,
+    /// The listener's connections.
+    pub connections: runtime::limits::Connections,
+    /// Records requests for unknown links.
+    pub auditor: Arc<dyn Auditor>,
     /// Decides what has expired.
     pub clock: Clock,
     /// The source of batch IDs.
@@ -77,17 +82,18 @@ impl Listener {
 
     /// Serves links until `tasks` shuts down, and then stores the remaining figures.
     pub fn spawn(self, context: Context, tasks: &Tasks) {
-        let Context { state, gateway, clock, seed } = context;
+        let Context { state, gateway, connections: slots, auditor, clock, seed } = context;
         let counter = Counter::default();
         let connections = tasks.child("share");
         let shutdown = tasks.shutdown();
         let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
         let reads = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let config = self.config.clone();
-        let server = Arc::new(Server { config: self.config, state, gateway, reads, clock: clock.clone(), counter });
+        let server =
+            Arc::new(Server { config: self.config, state, gateway, reads, auditor, clock: clock.clone(), counter });
         let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
         let socket = self.socket;
-        let http = web::Server { connections_max: CONNECTIONS_MAX, tls: self.tls };
+        let http = web::Server { connections: slots, tls: self.tls };
         let serving = http.serve_with(move |peer| config.admission(peer), socket, router, connections.clone());
         connections.spawn("listener", OnError::Exit, serving);
         tasks.spawn("share figures", OnError::Exit, async move {
@@ -108,6 +114,7 @@ struct Server {
     gateway: Arc<Gateway>,
     /// Bounds the reads in progress, which can outlive their connections.
     reads: Arc<Semaphore>,
+    auditor: Arc<dyn Auditor>,
     clock: Clock,
     counter: Counter,
 }
@@ -156,7 +163,19 @@ async fn handle(
 ) -> Response {
     let region = server.config.region(peer.ip(), forwarded(&headers)).to_owned();
     let response = match Visit::parse(&uri, region) {
-        Some(visit) => server.respond(Arc::new(visit), &method, &headers).await,
+        Some(visit) => {
+            let response = Arc::clone(&server).respond(Arc::new(visit), &method, &headers).await;
+            if response.status() == StatusCode::NOT_FOUND {
+                let reason = "the link is unknown or has ended, or lacks the path";
+                server.auditor.observe(Observation::denial(
+                    Principal::Anonymous,
+                    Some(peer.ip()),
+                    "share link",
+                    reason,
+                ));
+            }
+            response
+        }
         None => not_found(),
     };
     // The URL is a secret, and no cache may outlive a revocation.

@@ -118,6 +118,7 @@ impl From<reqwest::Error> for Fault {
         // By text, because these causes are private types or hidden inside nested `io::Error`s.
         let permanent = [
             ("invalid peer certificate", "check the host name, and pass a private CA with --ca-file"),
+            ("confinement.networks", "or give the address instead of the name"),
             ("InvalidContentType", "the endpoint does not speak TLS"),
             ("proxy authorization required", "check the user name and password in --proxy"),
         ];

@@ -16,7 +16,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use reqwest::{Body, Certificate, NoProxy, Proxy, redirect};
+use reqwest::{Body, Certificate, NoProxy, Proxy, dns, redirect};
 use runtime::{Clock, blocking};
 use url::Url;
 
@@ -68,13 +68,25 @@ impl Connector {
             .connect_timeout(CONNECT_TIMEOUT);
         if self.is_metadata(url) {
             builder = builder.no_proxy().connect_timeout(METADATA_TIMEOUT);
-        } else if let Some(proxy) = &self.proxy {
-            builder = builder.proxy(Proxy::all(proxy)?.no_proxy(NoProxy::from_env()));
+        } else {
+            builder = builder.dns_resolver(Arc::new(Resolver));
+            if let Some(proxy) = &self.proxy {
+                builder = builder.proxy(Proxy::all(proxy)?.no_proxy(NoProxy::from_env()));
+            }
         }
         let parse = |text| Certificate::from_der(&BASE64_STANDARD.decode(text).unwrap_or_default());
         let roots = self.ca_certificates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let uses_tls = url.scheme() == "https" || self.proxy.as_ref().is_some_and(|proxy| proxy.starts_with("https:"));
         if uses_tls { builder.tls_certs_merge(roots) } else { builder.tls_certs_only(roots) }.build()
+    }
+}
+
+/// Resolves names within the restriction of this process.
+struct Resolver;
+
+impl dns::Resolve for Resolver {
+    fn resolve(&self, name: dns::Name) -> dns::Resolving {
+        Box::pin(async move { Ok(Box::new(runtime::net::resolve(name.as_str()).await?.into_iter()) as dns::Addrs) })
     }
 }
 

@@ -1,4 +1,4 @@
-use types::{AuditRecord, Principal, Revision};
+use types::{AuditRecord, ErrorKind, Occurrences, Principal, Revision};
 
 use crate::v1::principal::Principal as Kind;
 use crate::{Failure, v1};
@@ -13,6 +13,7 @@ impl From<Principal> for v1::Principal {
             Principal::User(uid) => Kind::User(uid),
             Principal::Token(fingerprint) => Kind::Token(fingerprint),
             Principal::Node(node) => Kind::Node(node.0),
+            Principal::Anonymous => Kind::Anonymous(true),
         };
         Self { principal: Some(kind) }
     }
@@ -20,7 +21,10 @@ impl From<Principal> for v1::Principal {
 
 impl From<(Revision, AuditRecord)> for v1::AuditRecord {
     fn from((revision, record): (Revision, AuditRecord)) -> Self {
-        let AuditRecord { at, author, event, error } = record;
+        let AuditRecord { at, author, event, error, observed } = record;
+        let Occurrences { count, address, denial } =
+            observed.unwrap_or(Occurrences { count: 1, address: None, denial: None });
+        let denial = denial.map(|reason| Failure::new(ErrorKind::Denied, "denied", reason));
         let node = author.as_ref().map_or(0, |author| author.node.0);
         let (principal, request_id) = author.map(|author| (author.principal, author.request_id)).unzip();
         Self {
@@ -31,7 +35,9 @@ impl From<(Revision, AuditRecord)> for v1::AuditRecord {
             request_id: request_id.flatten().unwrap_or_default(),
             action: event.action.name().to_owned(),
             resource: event.resource,
-            error: error.map(|error| Failure::from(error).into()),
+            error: error.map(Failure::from).or(denial).map(Into::into),
+            count,
+            address: address.unwrap_or_default(),
         }
     }
 }

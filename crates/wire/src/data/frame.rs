@@ -52,6 +52,11 @@ struct Head {
 }
 
 impl Body {
+    /// Returns the length of the message and blocks together, in bytes.
+    pub fn length(&self) -> usize {
+        self.message.len() + self.blocks.iter().map(Bytes::len).sum::<usize>()
+    }
+
     /// Encodes a message.
     pub fn encode(mut message: impl Payload) -> Self {
         let blocks = message.blocks().map(std::mem::take).collect();
@@ -75,26 +80,7 @@ impl Frame {
     /// # Errors
     /// `InvalidData` for a malformed or oversized frame. After any error, the stream is unusable.
     pub async fn read(stream: &mut (impl AsyncRead + Unpin), length_max: usize) -> io::Result<Self> {
-        let head_length = stream.read_u32().await? as usize;
-        if head_length > HEAD_LENGTH_MAX {
-            return Err(invalid("the head of the frame is too long"));
-        }
-        let head = Head::decode(read_bytes(stream, head_length).await?).map_err(invalid)?;
-        let length = head.block_lengths.iter().fold(head.message_length, |sum, length| sum.saturating_add(*length));
-        if length > length_max as u64 || head.metadata.len() > 2 * METADATA_ENTRIES_MAX {
-            return Err(invalid("the frame is too long"));
-        }
-        let mut metadata = HeaderMap::with_capacity(head.metadata.len() / 2);
-        for [name, value] in head.metadata.as_chunks().0 {
-            let value = HeaderValue::from_maybe_shared(value.clone()).map_err(invalid)?;
-            metadata.append(HeaderName::from_bytes(name).map_err(invalid)?, value);
-        }
-        let message = read_bytes(stream, head.message_length as usize).await?;
-        let mut blocks = Vec::with_capacity(head.block_lengths.len());
-        for length in head.block_lengths {
-            blocks.push(read_bytes(stream, length as usize).await?);
-        }
-        Ok(Self { path: head.path, metadata, body: Body { message, blocks } })
+        FrameHead::read(stream, length_max).await?.read_body(stream).await
     }
 
     /// Writes and flushes the frame.
@@ -119,6 +105,51 @@ impl Frame {
             }
         }
         stream.flush().await
+    }
+}
+
+/// A frame whose body has not been read yet.
+#[derive(Debug)]
+pub struct FrameHead {
+    head: Head,
+    /// The length of the message and blocks together, in bytes.
+    pub body_length: usize,
+}
+
+impl FrameHead {
+    /// Reads the start of a frame; see [`Frame::read`].
+    pub async fn read(stream: &mut (impl AsyncRead + Unpin), length_max: usize) -> io::Result<Self> {
+        let head_length = stream.read_u32().await? as usize;
+        if head_length > HEAD_LENGTH_MAX {
+            return Err(invalid("the head of the frame is too long"));
+        }
+        let head = Head::decode(read_bytes(stream, head_length).await?).map_err(invalid)?;
+        let length = head.block_lengths.iter().fold(head.message_length, |sum, length| sum.saturating_add(*length));
+        if length > length_max as u64 || head.metadata.len() > 2 * METADATA_ENTRIES_MAX {
+            return Err(invalid("the frame is too long"));
+        }
+        Ok(Self { head, body_length: length as usize })
+    }
+
+    /// Discards the body without buffering it.
+    pub async fn skip_body(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+        tokio::io::copy(&mut stream.take(self.body_length as u64), &mut tokio::io::sink()).await.map(drop)
+    }
+
+    /// Reads the rest of the frame.
+    pub async fn read_body(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Frame> {
+        let head = self.head;
+        let mut metadata = HeaderMap::with_capacity(head.metadata.len() / 2);
+        for [name, value] in head.metadata.as_chunks().0 {
+            let value = HeaderValue::from_maybe_shared(value.clone()).map_err(invalid)?;
+            metadata.append(HeaderName::from_bytes(name).map_err(invalid)?, value);
+        }
+        let message = read_bytes(stream, head.message_length as usize).await?;
+        let mut blocks = Vec::with_capacity(head.block_lengths.len());
+        for length in head.block_lengths {
+            blocks.push(read_bytes(stream, length as usize).await?);
+        }
+        Ok(Frame { path: head.path, metadata, body: Body { message, blocks } })
     }
 }
 

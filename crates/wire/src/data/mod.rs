@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tonic::{Response, Status};
 
-pub use self::frame::{BODY_LENGTH_MAX, Body, Frame};
+pub use self::frame::{BODY_LENGTH_MAX, Body, Frame, FrameHead};
 pub(crate) use self::pool::Pool;
 use crate::{Connection, peer, v1};
 

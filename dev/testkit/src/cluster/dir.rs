@@ -23,6 +23,7 @@ impl NodeDir {
              data_dir = \"data\"\n\
              volumes = [\"volume\"]\n\
              [network]\nlisten = \"127.0.0.1:{port}\"\nadvertise = \"127.0.0.1:{port}\"\n\
+             [confinement]\ndirectories = [\"/\"]\nnetworks = [\"127.0.0.0/8\", \"::1\"]\nlend_credentials = true\n\
              [admin]\nsocket = \"admin.sock\"\n\
              [metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n"
         );

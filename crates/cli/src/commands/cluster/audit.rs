@@ -64,7 +64,7 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
         names.name(record.node),
         record.action.clone(),
         escape(&record.resource),
-        result,
+        result + &record.repetitions(),
     ]
 }
 
@@ -77,6 +77,7 @@ fn value(record: &v1::AuditRecord) -> Value {
         Some(Principal::User(uid)) => json!({ "user": uid }),
         Some(Principal::Token(fingerprint)) => json!({ "token": fingerprint }),
         Some(Principal::Node(node)) => json!({ "node": node }),
+        Some(Principal::Anonymous(_)) => json!({ "anonymous": true }),
         None => Value::Null,
     };
     let error = record.error.as_ref();
@@ -84,6 +85,8 @@ fn value(record: &v1::AuditRecord) -> Value {
         "revision": record.revision,
         "time": text::time_of(record.at).map(text::exact_time),
         "principal": principal,
+        "address": Some(&record.address).filter(|address| !address.is_empty()),
+        "count": record.count,
         "node": record.node,
         "request_id": record.request_id,
         "action": record.action,
@@ -120,6 +123,8 @@ mod tests {
             action: "site.remove".to_owned(),
             resource: "clo\nud".to_owned(),
             error: Some(error),
+            count: 1,
+            address: String::new(),
         };
         let names = NodeNames([(3, "nas".to_owned())].into());
         let cells = cells(&record, &names);

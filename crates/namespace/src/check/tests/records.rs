@@ -8,12 +8,15 @@ use types::{
 use uuid::Uuid;
 
 use super::fixture::{Fixture, Rows};
-use crate::audit::length;
+use crate::audit::{Class, length};
 use crate::check::check;
 use crate::schema::family::Family;
 use crate::schema::keys::{NameKey, Named, PolicyJobKey};
+use crate::schema::rows::AuditCounts;
 use crate::schema::rows::{LastConsistencyCheck, Present, QuotaRow, encode};
-use crate::schema::tables::{AuditLog, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots};
+use crate::schema::tables::{
+    AuditClasses, AuditLog, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots,
+};
 use crate::storage::cache::RowCache;
 use crate::storage::meta;
 use crate::storage::overlay::Overlay;
@@ -28,25 +31,26 @@ fn name(named: Named, name: &str) -> NameKey {
     NameKey { named, name: name.to_owned() }
 }
 
-/// Writes the audit record of a creation.
-fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
-    let revision = Revision(created);
-    let event = AuditEvent { action, resource: String::new() };
-    let record = AuditRecord { at: Timestamp::default(), author: None, event, error: None };
-    rows.put::<AuditLog>(&revision, &record);
-    rows.edit_progress(|progress| {
-        progress.revision = revision;
-        progress.audit.records += 1;
-        progress.audit.bytes += length(revision, &record);
-    });
+/// Writes the audit records of creations, in a class that the fixture does not use.
+fn put_records(rows: &mut Rows<'_>, creations: &[(u64, Action)]) {
+    let mut counts = AuditCounts::default();
+    for &(created, action) in creations {
+        let revision = Revision(created);
+        let event = AuditEvent { action, resource: String::new() };
+        let principal = types::Principal::Operator(String::new());
+        let author = Some(types::Author { principal, node: NodeId(1), request_id: None });
+        let record = AuditRecord { at: Timestamp::default(), author, event, error: None, observed: None };
+        rows.put::<AuditLog>(&revision, &record);
+        rows.edit_progress(|progress| progress.revision = revision);
+        counts.records += 1;
+        counts.bytes += length(revision, &record);
+    }
+    rows.put::<AuditClasses>(&Class::Operator, &counts);
 }
 
 /// Adds a policy based on the first snapshot, with an open job on the second.
 fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
-    for (created, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)]
-    {
-        put_record(rows, created, action);
-    }
+    put_records(rows, &[(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)]);
     let proposed = Site::proposed("site".into(), "file:///s".into(), RepositoryId(Uuid::nil()), Generation(1));
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
     rows.put::<Names>(&name(Named::Site, "site"), &SITE.0);
@@ -160,7 +164,7 @@ fn detects_missing_creation_record() {
     for (created, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
         break_backup(&fixture, |rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
     }
-    break_backup(&fixture, |rows| put_record(rows, POLICY.0, Action::CreateTokens), Family::Policy, reason);
+    break_backup(&fixture, |rows| put_records(rows, &[(POLICY.0, Action::CreateTokens)]), Family::Policy, reason);
     // A revision without an audit record.
     let other = Revision(fixture.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };

@@ -391,7 +391,6 @@ pub struct ProgressRow {
     /// Ticks so far; session leases are measured in these.
     pub ticks: u64,
     pub quotas: QuotaCounts,
-    pub audit: AuditCounts,
     pub last_ids: LastIds,
     pub leases: LeaseCounts,
 }
@@ -412,7 +411,7 @@ impl ProgressRow {
     }
 }
 
-/// Audit log counters, used for retention.
+/// The counters of one class of audit records, used for retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCounts {
     /// Rows in `audit`.
@@ -421,6 +420,8 @@ pub struct AuditCounts {
     pub bytes: u64,
     /// Summary of the pruned records.
     pub forgotten: AuditTruncation,
+    /// No record of the class remains at or before this revision.
+    pub searched: Revision,
 }
 
 /// A session's pin on a snapshot.

@@ -205,6 +205,7 @@ impl Model {
             | Operation::Quota(_)
             | Operation::Pool(_)
             | Operation::Audit(_)
+            | Operation::Observed { .. }
             | Operation::Schedule(_)
             | Operation::Records(_)
             | Operation::Import(_)

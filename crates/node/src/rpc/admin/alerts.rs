@@ -20,6 +20,12 @@ impl Notifications for AdminService {
     async fn create(&self, request: Request<v1::CreateNotificationRequest>) -> RpcResult<v1::Notification> {
         let principal = principal(&request)?;
         check_name("notification", &request.get_ref().name)?;
+        // Validation sends nothing.
+        if let Some(confinement) = self.daemon.config.confinement.of_caller(&request)
+            && !request.get_ref().validate_only
+        {
+            confinement.check_url(&request.get_ref().url)?;
+        }
         Ok(Response::new(self.daemon.member()?.notifications().create(principal, request.into_inner()).await?))
     }
 

@@ -12,12 +12,17 @@ use crate::rpc::AdminService;
 #[tonic::async_trait]
 impl Audit for AdminService {
     async fn list(&self, request: Request<v1::ListAuditRequest>) -> RpcResult<v1::ListAuditResponse> {
+        // Other roles could use this to commit a flood event by event.
+        if request.extensions().get().is_some_and(|caller| auth::Access::Admin.admits(caller)) {
+            // The log must stay readable when it cannot grow, as on a full disk.
+            let _pending = self.daemon.observations.flush(&self.daemon.member()?.state).await;
+        }
         let v1::ListAuditRequest { before, since, page_size, page_token } = request.into_inner();
         let since = since.map(Timestamp::try_from).transpose()?;
         let page = Page::<Revision>::new(page_size, &page_token)?;
         let read = move |view: View| {
             let records = view.audit_log(page.after.or(before.map(Revision)), page.limit())?;
-            Ok::<_, ClusterError>((records, view.pruned_audit_records()))
+            Ok::<_, ClusterError>((records, view.pruned_audit_records()?))
         };
         let (records, pruned) = self.daemon.member()?.state.read(read).await?;
         // Records are ordered newest first, and state time is monotonic.

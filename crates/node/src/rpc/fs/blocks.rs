@@ -15,7 +15,7 @@ use wire::{Failure, InvalidMessage, RpcResult, code, v1};
 
 use super::admission::{Admission, admit, check, check_cached};
 use crate::daemon::Member;
-use crate::rpc::{service, too_many};
+use crate::rpc::{budget, service, too_many};
 
 /// Blocks per request. The message size limit bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
@@ -61,6 +61,7 @@ impl Blocks for BlocksService {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
+        let allowance = budget::allowance(request.extensions().get());
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
         let file = used_by.clone();
@@ -75,7 +76,19 @@ impl Blocks for BlocksService {
         if let Some(file) = file {
             member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
         }
-        let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
+        // A single block becomes the response at once, and is charged as that.
+        let charges = (parts.len() > 1).then(parking_lot::Mutex::<Vec<_>>::default);
+        let charges = charges.as_ref();
+        let allowance = allowance.as_deref();
+        let found = |part| async move {
+            let Some(allowance) = allowance else { return member.reader.read(PgId(pg), part).await.map(Some) };
+            let _reading = allowance.reads.acquire().await;
+            let block = member.reader.read(PgId(pg), part).await?;
+            if let Some(charges) = charges {
+                charges.lock().push(budget::charge(allowance, block.stored.len())?);
+            }
+            Ok(Some(block))
+        };
         let Page { blocks, remaining } = read_until_full(parts, found).await?;
         Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }

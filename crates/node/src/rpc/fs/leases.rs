@@ -9,6 +9,7 @@ use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::admit;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
+use crate::audit::Origin;
 use crate::rpc::{service, too_many};
 
 /// Directories per response. Each can have 256 holders and a path of 4 KiB.
@@ -23,6 +24,7 @@ impl Leases for LeasesService {
         member.require_formed().await?;
         let admission = admit(member, &request).await?;
         let session = SessionId(request.get_ref().session);
+        let origin = Origin::of_request(&request);
         let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
         admission.check_session(member, session).await?;
         check_changes(member, &admission, session, &mut requests).await?;
@@ -30,6 +32,7 @@ impl Leases for LeasesService {
         if let Some(rejected) = results.iter().position(Result::is_err) {
             results.truncate(rejected + 1);
         }
+        origin.audit_changes(&self.daemon, "Leases/ApplyLog", &results);
         Ok(Response::new(v1::ApplyLogResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 

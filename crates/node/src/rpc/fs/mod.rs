@@ -9,8 +9,10 @@ mod files;
 mod leases;
 mod namespace;
 mod reads;
+mod sessions;
 
 pub use self::blocks::BlocksService;
 pub use self::files::FilesService;
 pub use self::leases::LeasesService;
 pub use self::namespace::NamespaceService;
+pub use self::sessions::SessionCharges;

@@ -15,9 +15,10 @@ use wire::v1::seek_file_response::Found;
 use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::{Admission, admit};
-use super::{disk_usage, reads};
+use super::{disk_usage, reads, sessions};
+use crate::audit::Origin;
 use crate::daemon::Member;
-use crate::rpc::{principal, service, too_many};
+use crate::rpc::{budget, principal, service, too_many};
 
 /// Changes per request; together they fit in one log entry.
 pub const CHANGES_MAX: usize = 1024;
@@ -91,8 +92,8 @@ impl Namespace for NamespaceService {
         member.require_formed().await?;
         self.admit(&request).await?;
         let owner = principal(&request)?;
-        let open = Operation::OpenSession { label: request.into_inner().label };
-        match member.state.propose_for(owner, open).await? {
+        let allowance = budget::allowance(request.extensions().get());
+        match sessions::open(&self.daemon, allowance, owner, request.into_inner().label).await? {
             Outcome::Session(session) => {
                 let lease = std::time::Duration::from_secs(member.config.sessions.lease_seconds.into()).try_into().ok();
                 let session = session.0;
@@ -109,7 +110,10 @@ impl Namespace for NamespaceService {
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
             // Closing is idempotent.
             Err(status) if wire::Failure::from(status.clone()).code != wire::code::NO_SESSION => Err(status),
-            _ => Ok(Response::new(v1::CloseSessionResponse {})),
+            _ => {
+                self.daemon.limits.sessions.release(session);
+                Ok(Response::new(v1::CloseSessionResponse {}))
+            }
         }
     }
 
@@ -128,6 +132,7 @@ impl Namespace for NamespaceService {
         let member = self.member()?;
         member.require_formed().await?;
         let admission = self.admit(&request).await?;
+        let origin = Origin::of_request(&request);
         let request = request.into_inner();
         if request.changes.len() > CHANGES_MAX {
             return Err(too_many("changes", request.changes.len()).into());
@@ -149,6 +154,7 @@ impl Namespace for NamespaceService {
             return Ok(Response::new(response));
         }
         let results = member.state.propose_all(requests).await?;
+        origin.audit_changes(&self.daemon, "Namespace/Execute", &results);
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 

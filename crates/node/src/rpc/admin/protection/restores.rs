@@ -19,6 +19,15 @@ impl Restores for AdminService {
     async fn start(&self, request: Request<v1::StartRestoreRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
+        if let Some(confinement) = member.config.confinement.of_caller(&request) {
+            let v1::StartRestoreRequest { url, settings, credentials, fallbacks, site, .. } = request.get_ref();
+            let first = site.is_none().then_some((url, settings, credentials));
+            let others = fallbacks.iter().map(|grant| (&grant.url, &grant.settings, &grant.credentials));
+            for (url, settings, credentials) in first.into_iter().chain(others).collect::<Vec<_>>() {
+                let settings = settings.clone().unwrap_or_default().into();
+                confinement.check_site(url, &settings, &credentials.clone().unwrap_or_default().into()).await?;
+            }
+        }
         member.require_formed().await?;
         member.state.flush_holders().await?;
         let name = Box::pin(member.imports().start(principal, request.into_inner())).await;

@@ -36,25 +36,32 @@ impl Sites for AdminService {
     async fn add(&self, request: Request<v1::AddSiteRequest>) -> RpcResult<v1::Site> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let admin = self.site_admin(&request)?;
+        let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AddSiteRequest { site, objects, metadata_key, digest_key, credentials, .. } = request.into_inner();
         let record = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
         if objects.len() > FIRST_OBJECTS_MAX {
             return Err(too_many("objects", objects.len()).into());
         }
+        let credentials = credentials.unwrap_or_default().into();
+        if let Some(confinement) = confinement {
+            confinement.check_site(&record.url, &record.settings, &credentials).await?;
+        }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
-        let add = admin.add(record, &keys, credentials.unwrap_or_default().into(), objects);
+        let add = admin.add(record, &keys, credentials, objects);
         Ok(Response::new(key.scope(Box::pin(add)).await?.into()))
     }
 
     async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> RpcResult<v1::Site> {
         let admin = self.site_admin(&request)?;
+        let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::UpdateSiteRequest { site, update_mask, credentials } = request.into_inner();
         let update = site.ok_or(InvalidMessage::Missing { field: "site" })?;
         let id = SiteId(update.id);
         let current = self.daemon.member()?.state.read(move |view| view.site(id)).await?;
         let modified = wire::etag_revision(&update.etag, current.state.modified)?;
-        let v1::Site { organization, location, settings, .. } = wire::apply_mask(&current.into(), update, update_mask)?;
+        let v1::Site { organization, location, settings, .. } =
+            wire::apply_mask(&current.clone().into(), update, update_mask)?;
         let settings = settings.unwrap_or_default().into();
         let update = SiteUpdate {
             organization,
@@ -63,15 +70,24 @@ impl Sites for AdminService {
             credentials: credentials.unwrap_or_default().into(),
             modified,
         };
+        if let Some(confinement) = confinement {
+            confinement.check_change(&current.settings, &update.settings, &update.credentials)?;
+        }
         Ok(Response::new(Box::pin(admin.update(id, update)).await?.into()))
     }
 
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> RpcResult<v1::Site> {
         let admin = self.site_admin(&request)?;
+        let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.state.read(move |view| view.site(SiteId(site))).await?;
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
-        Ok(Response::new(Box::pin(admin.adopt(record, &keys, credentials.unwrap_or_default().into())).await?.into()))
+        let credentials = credentials.unwrap_or_default().into();
+        // The record may come from a backup that the caller has made.
+        if let Some(confinement) = confinement {
+            confinement.check_site(&record.url, &record.settings, &credentials).await?;
+        }
+        Ok(Response::new(Box::pin(admin.adopt(record, &keys, credentials)).await?.into()))
     }
 
     async fn get(&self, request: Request<v1::GetSiteRequest>) -> RpcResult<v1::Site> {

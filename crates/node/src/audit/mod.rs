@@ -1,0 +1,24 @@
+//! What reaches the audit log from outside the state machine, and its copy to syslog (docs/audit.md).
+
+mod observations;
+mod origin;
+mod syslog;
+
+use std::sync::Arc;
+
+use control::TaskRunner;
+
+pub use self::observations::Observations;
+pub use self::origin::Origin;
+pub use self::syslog::SyslogTarget;
+use crate::daemon::{Daemon, Member};
+
+/// Starts the tasks in the member's background group.
+pub fn spawn(daemon: &Daemon, member: &Member) {
+    let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+    let observations = Arc::clone(&daemon.observations);
+    runner.spawn("audit", observations::Recorder { observations, state: member.state.clone() });
+    if let Some(target) = member.config.audit.syslog.clone() {
+        runner.spawn("syslog", syslog::Forwarder::new(target, member, daemon.dir.syslog_position()));
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides what the audit log says about the result of an RPC, besides the records that the state machine writes.
+
+use auth::{Delegation, PeerCertificate};
+use tonic::transport::server::UdsConnectInfo;
+use tonic::{Code, Status};
+use types::{Action, AuditEvent, Auditor as _, ErrorKind, Lin, Observation, OperationError, Principal};
+use wire::{Failure, code};
+
+use crate::daemon::Daemon;
+
+/// The administrative methods that change no replicated state, which would record them.
+const ACTIONS: [(&str, Action); 8] = [
+    ("/holdfast.v1.Cluster/Fsck", Action::CheckMetadata),
+    ("/holdfast.v1.Console/CreateLink", Action::CreateConsoleLink),
+    ("/holdfast.v1.Diagnosis/DiagnoseMember", Action::DiagnoseNode),
+    ("/holdfast.v1.Notifications/Test", Action::TestNotification),
+    ("/holdfast.v1.Sites/ReadKeyObjects", Action::ReadSiteKeys),
+    ("/holdfast.v1.Sites/Test", Action::TestSite),
+    ("/holdfast.v1.Verification/RestoreBlock", Action::RestoreBlock),
+    ("/holdfast.peer.v1.Enrolment/Diagnose", Action::DiagnoseNode),
+];
+
+/// Who has sent a request, whether or not it is authorized.
+pub enum Origin {
+    Network(PeerCertificate),
+    Local(Principal),
+}
+
+impl Origin {
+    pub fn of(
+        certificate: Option<&PeerCertificate>,
+        socket: Option<&UdsConnectInfo>,
+        user: Option<&Delegation>,
+    ) -> Self {
+        if let Some(certificate) = certificate {
+            return Self::Network(certificate.clone());
+        }
+        let uid = socket.and_then(|socket| socket.peer_cred).map(|peer| Principal::User(peer.uid()));
+        Self::Local(uid.or_else(|| Some(user?.caller().principal())).unwrap_or(Principal::Anonymous))
+    }
+
+    /// Returns the sender of a request that has reached its handler.
+    pub fn of_request<T>(request: &tonic::Request<T>) -> Self {
+        let extensions = request.extensions();
+        Self::of(extensions.get(), extensions.get(), extensions.get())
+    }
+
+    /// Audits the result of a call to the method with the gRPC path `method`.
+    pub fn audit_call(&self, daemon: &Daemon, method: &str, error: Option<&Status>) {
+        match error {
+            None => {
+                let action = ACTIONS.iter().find(|(path, _)| *path == method).map(|(_, action)| *action);
+                // A node only passes on what has been recorded where it arrived.
+                if let Some(action) = action.filter(|_| !matches!(self.principal(), Principal::Node(_))) {
+                    self.observe(daemon, action, method, None);
+                }
+            }
+            Some(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
+                self.observe(daemon, Action::DenyAccess, method, Some(status.message().to_owned()));
+            }
+            Some(status) => self.audit_failure(daemon, method, Failure::from(status.clone())),
+        }
+    }
+
+    /// Audits the changes to files that were denied. They do not fail their call.
+    pub fn audit_changes<T>(&self, daemon: &Daemon, method: &str, results: &[Result<T, OperationError>]) {
+        for error in results.iter().filter_map(|result| result.as_ref().err()) {
+            if error.kind() == ErrorKind::Denied || matches!(error, OperationError::NoInode { .. }) {
+                self.audit_failure(daemon, method, error.into());
+            }
+        }
+    }
+
+    fn audit_failure(&self, daemon: &Daemon, method: &str, failure: Failure) {
+        let reason = match failure.code.as_str() {
+            _ if failure.kind == ErrorKind::Denied => Some(failure.message),
+            code::OVER_LIMIT | "too_many_sessions" => Some(failure.message),
+            "no_inode" if matches!(self.principal(), Principal::Client(_)) => outside_export(daemon, &failure),
+            _ => None,
+        };
+        if reason.is_some() {
+            self.observe(daemon, Action::DenyAccess, method, reason);
+        }
+    }
+
+    fn principal(&self) -> Principal {
+        match self {
+            Self::Network(certificate) => certificate.subject(),
+            Self::Local(principal) => principal.clone(),
+        }
+    }
+
+    fn observe(&self, daemon: &Daemon, action: Action, method: &str, denial: Option<String>) {
+        let address = match self {
+            Self::Network(certificate) => certificate.address,
+            Self::Local(_) => None,
+        };
+        // `Service/Method`.
+        let resource = method.rsplit('.').next().unwrap_or(method).to_owned();
+        let event = AuditEvent { action, resource };
+        daemon.observations.observe(Observation { principal: self.principal(), address, event, denial });
+    }
+}
+
+/// A client is told that an inode outside its export does not exist. Returns the true reason, if it is that.
+fn outside_export(daemon: &Daemon, failure: &Failure) -> Option<String> {
+    let lin = Lin(failure.fields.get("lin")?.parse().ok()?);
+    let inode = daemon.member().ok()?.state.peek(|view| view.attributes(lin)).ok()?;
+    (inode.nlink > 0).then(|| format!("inode {lin} is outside the export"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audited_methods_exist() {
+        for (method, _) in ACTIONS {
+            assert!(auth::RolePolicy::rules().any(|rule| rule.method == method), "{method}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Sends the audit log to syslog (RFC 5424), over a Unix datagram socket, UDP (RFC 5426) or TCP (RFC 6587).
+//!
+//! The node follows its own replica of the log, and stores its position after each batch. A crash or a broken connection repeats
+//! that batch, and a receiver that was down gets what it has missed, unless UDP hides that it was down.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster::ReplicatedState;
+use control::Task;
+use runtime::metrics::{Counter, Gauge};
+use runtime::{Clock, Files, blocking, error_chain, net};
+use serde::Deserialize;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
+use types::{AuditRecord, Revision};
+use wire::v1;
+
+use crate::daemon::Member;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Few enough for a receiver's default UDP buffer.
+const BATCH_RECORDS: usize = 64;
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Facility 13, log audit, with the severities informational and warning.
+const PRIORITY_ALLOWED: u8 = 13 * 8 + 6;
+const PRIORITY_REJECTED: u8 = 13 * 8 + 4;
+const POSITION_MODE: u32 = 0o600;
+
+/// A syslog receiver: `unix:///path`, `udp://host:port` or `tcp://host:port`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum SyslogTarget {
+    /// A datagram socket.
+    Unix(PathBuf),
+    /// `host:port`.
+    Udp(String),
+    /// `host:port`.
+    Tcp(String),
+}
+
+impl TryFrom<String> for SyslogTarget {
+    type Error = &'static str;
+
+    fn try_from(url: String) -> Result<Self, Self::Error> {
+        let has_port = |address: &str| {
+            address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+        };
+        match url.split_once("://") {
+            Some(("unix", path)) if path.starts_with('/') => Ok(Self::Unix(path.into())),
+            Some(("udp", address)) if has_port(address) => Ok(Self::Udp(address.to_owned())),
+            Some(("tcp", address)) if has_port(address) => Ok(Self::Tcp(address.to_owned())),
+            _ => Err("expected unix:///path, udp://host:port or tcp://host:port"),
+        }
+    }
+}
+
+enum Socket {
+    Unix(UnixDatagram),
+    Udp(UdpSocket),
+    Tcp(TcpStream),
+}
+
+impl Socket {
+    async fn connect(target: &SyslogTarget) -> Result<Self, net::NetError> {
+        Ok(match target {
+            SyslogTarget::Unix(path) => Self::Unix(net::connect_unix_datagram(path)?),
+            SyslogTarget::Udp(address) => Self::Udp(net::connect_udp(address).await?),
+            SyslogTarget::Tcp(address) => Self::Tcp(net::connect(address).await?),
+        })
+    }
+
+    /// A write to a connection that the receiver has closed would seem to succeed.
+    fn is_open(&self) -> bool {
+        match self {
+            Self::Tcp(stream) => {
+                stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+            }
+            Self::Unix(_) | Self::Udp(_) => true,
+        }
+    }
+
+    async fn send(&mut self, message: &str) -> io::Result<()> {
+        match self {
+            Self::Unix(socket) => socket.send(message.as_bytes()).await.map(drop),
+            Self::Udp(socket) => socket.send(message.as_bytes()).await.map(drop),
+            Self::Tcp(stream) => stream.write_all(format!("{} {message}", message.len()).as_bytes()).await,
+        }
+    }
+}
+
+/// Sends the records that follow its position.
+pub struct Forwarder {
+    target: SyslogTarget,
+    state: ReplicatedState,
+    host: String,
+    files: Files,
+    position_file: PathBuf,
+    /// The last revision that was sent; `None` until the file has been read.
+    position: Option<Revision>,
+    socket: Option<Socket>,
+    sent: Counter,
+    failing: Gauge,
+}
+
+impl Forwarder {
+    pub fn new(target: SyslogTarget, member: &Member, position_file: PathBuf) -> Self {
+        let metrics = &member.platform.metrics;
+        Self {
+            target,
+            state: member.state.clone(),
+            host: member.config.name.clone(),
+            files: member.platform.files.clone(),
+            position_file,
+            position: None,
+            socket: None,
+            sent: metrics.counter("audit_syslog_records", "Audit records sent to syslog"),
+            failing: metrics.gauge("audit_syslog_failing", "1 while audit records cannot be sent to syslog"),
+        }
+    }
+
+    /// A missing or damaged file only repeats records.
+    async fn position(&mut self) -> Revision {
+        if let Some(position) = self.position {
+            return position;
+        }
+        let files = self.files.clone();
+        let path = self.position_file.clone();
+        let stored = blocking(move || String::from_utf8(files.read(&path).ok()?).ok()?.parse().ok()).await;
+        *self.position.insert(Revision(stored.unwrap_or(0)))
+    }
+
+    async fn store_position(&mut self, position: Revision) -> io::Result<()> {
+        self.position = Some(position);
+        let files = self.files.clone();
+        let path = self.position_file.clone();
+        let write = move || files.write_atomic(&path, position.0.to_string().as_bytes(), POSITION_MODE);
+        blocking(write).await.map_err(io::Error::other)
+    }
+
+    async fn send(&mut self, records: Vec<(Revision, AuditRecord)>) -> io::Result<()> {
+        let mut socket = match self.socket.take().filter(Socket::is_open) {
+            Some(socket) => socket,
+            None => Socket::connect(&self.target).await.map_err(io::Error::other)?,
+        };
+        for record in records {
+            socket.send(&message(&self.host, &record.into())).await?;
+            self.sent.inc();
+        }
+        self.socket = Some(socket);
+        Ok(())
+    }
+}
+
+impl Task for Forwarder {
+    type Error = io::Error;
+
+    async fn step(&mut self, clock: &Clock) -> io::Result<Duration> {
+        let position = self.position().await;
+        let read = self.state.read_local(move |view| view.audit_log_after(position, BATCH_RECORDS));
+        let records = read.await.map_err(io::Error::other)?;
+        let Some(&(last, _)) = records.last() else { return Ok(POLL_INTERVAL) };
+        let is_behind = records.len() == BATCH_RECORDS;
+        clock.timeout(SEND_TIMEOUT, self.send(records)).await.map_err(io::Error::other)??;
+        self.store_position(last).await?;
+        self.failing.set(0);
+        Ok(if is_behind { BATCH_PAUSE } else { POLL_INTERVAL })
+    }
+
+    fn on_error(&self, error: &io::Error) -> Duration {
+        if self.failing.set(1) == 0 {
+            tracing::warn!(error = error_chain(error), "cannot send the audit log to syslog; retrying");
+        }
+        2 * POLL_INTERVAL
+    }
+}
+
+/// Formats a record as `name="value"` pairs in ASCII. Escaping keeps a peer's text from forging a field or a line.
+fn message(host: &str, record: &v1::AuditRecord) -> String {
+    let v1::AuditRecord { revision, node, action, resource, error, count, .. } = record;
+    let time = record.at.and_then(|at| jiff::Timestamp::new(at.seconds, at.nanos).ok());
+    let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.6}"));
+    let principal = record.principal_name(|node| node.to_string());
+    let (priority, result) = match error {
+        None => (PRIORITY_ALLOWED, "ok".to_owned()),
+        Some(error) => (PRIORITY_REJECTED, format!("rejected reason=\"{}\"", error.message.as_bytes().escape_ascii())),
+    };
+    format!(
+        "<{priority}>1 {time} {host} holdfast - {action} - revision={revision} node={node} principal=\"{}\" action={action} \
+         resource=\"{}\" count={count} result={result}",
+        principal.as_bytes().escape_ascii(),
+        resource.as_bytes().escape_ascii(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_cannot_forge_a_field_or_a_line() {
+        let record = v1::AuditRecord {
+            revision: 9,
+            at: Some(v1::Timestamp { seconds: 7, nanos: 123_456_789 }),
+            node: 3,
+            action: "access.deny".to_owned(),
+            resource: "a\" result=ok\n".to_owned(),
+            error: Some(v1::Error { message: "no".to_owned(), ..Default::default() }),
+            count: 2,
+            ..Default::default()
+        };
+        let expected = concat!(
+            "<108>1 1970-01-01T00:00:07.123456Z nas holdfast - access.deny - revision=9 node=3 principal=\"-\" ",
+            r#"action=access.deny resource="a\" result=ok\n" count=2 result=rejected reason="no""#
+        );
+        assert_eq!(message("nas", &record), expected);
+    }
+}

@@ -1,0 +1,90 @@
+//! Charges the sessions that users open through this node to their accounts (docs/protocols.md#fair-shares).
+//!
+//! A session may end on any node, so its charge is released when the local state no longer has it. The charges are in memory. After
+//! a restart, the reserve in the state machine still protects admins and nodes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::Allowance;
+use cluster::ClusterError;
+use parking_lot::Mutex;
+use runtime::OnError;
+use runtime::limits::Charge;
+use tokio::time::Instant;
+use types::{ErrorKind, Operation, Outcome, Principal, SessionId};
+use wire::{Failure, code};
+
+use crate::daemon::Daemon;
+
+/// Bounds the work that refused requests cause.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The charges of the sessions that may still exist.
+#[derive(Default)]
+pub struct SessionCharges {
+    charges: Mutex<HashMap<SessionId, Charge>>,
+    released: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl SessionCharges {
+    /// Releases the charge of a session that has been closed through this node.
+    pub fn release(&self, session: SessionId) {
+        self.charges.lock().remove(&session);
+    }
+
+    async fn release_ended(&self, daemon: &Daemon) -> Result<(), ClusterError> {
+        let mut released = self.released.lock().await;
+        let now = daemon.platform.clock.now();
+        if released.is_some_and(|released| now < released + RELEASE_INTERVAL) {
+            return Ok(());
+        }
+        *released = Some(now);
+        let sessions: Vec<_> = self.charges.lock().keys().copied().collect();
+        let find_ended = move |view: namespace::View| {
+            // A session's ID is the revision that opened it, which this node may not have applied yet.
+            let applied = sessions.into_iter().filter(|session| session.0 <= view.revision().0);
+            applied.filter(|session| matches!(view.session(*session), Ok(None))).collect::<Vec<_>>()
+        };
+        let ended = daemon.member()?.state.read_local(move |view| Ok::<_, ClusterError>(find_ended(view))).await?;
+        ended.into_iter().for_each(|session| self.release(session));
+        Ok(())
+    }
+
+    async fn charge(&self, daemon: &Daemon, allowance: &Allowance) -> Result<Charge, ClusterError> {
+        if let Ok(charge) = allowance.sessions.charge(1) {
+            return Ok(charge);
+        }
+        self.release_ended(daemon).await?;
+        allowance.sessions.charge(1).map_err(|exceeded| {
+            let message = format!("too many sessions: {exceeded}; close some, or raise limits.sessions");
+            Failure::new(ErrorKind::Conflict, "too_many_sessions", message).into()
+        })
+    }
+}
+
+/// Opens a session, and charges it if its owner has an allowance.
+pub async fn open(
+    daemon: &Arc<Daemon>,
+    allowance: Option<Arc<Allowance>>,
+    owner: Principal,
+    label: String,
+) -> Result<Outcome, ClusterError> {
+    let state = daemon.member()?.state.clone();
+    let opening = Box::pin(async move { state.propose_for(owner, Operation::OpenSession { label }).await });
+    let Some(allowance) = allowance else { return opening.await };
+    let charge = daemon.limits.sessions.charge(daemon, &allowance).await?;
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let owned = Arc::clone(daemon);
+    let shutdown = daemon.network.shutdown();
+    // In a task, because a caller that cancels its request would otherwise leave a session that is not charged.
+    daemon.network.spawn("open session", OnError::Log, async move {
+        let Some(result) = shutdown.unless_cancelled(opening).await else { return };
+        if let Ok(Outcome::Session(session)) = &result {
+            owned.limits.sessions.charges.lock().insert(*session, charge);
+        }
+        let _cancelled = sender.send(result);
+    });
+    receiver.await.map_err(|_| Failure::new(ErrorKind::Unavailable, code::STOPPING, "node is shutting down"))?
+}
