@@ -247,6 +247,8 @@ impl Attack {
             NewExtent { extent, ..stored }
         };
         let mut changes = vec![write(lin, (0..2000).map(byte).collect()), resize(lin, 1 << 34)];
+        let longest = NewInode { size: i64::MAX.cast_unsigned(), ..empty_file() };
+        changes.push(Change::Create(Create::new(parent, name("longest"), longest)));
         changes.extend((0..8).map(|number| set_xattr(lin, number)));
         let long_name = |number| Name::new([&[0xff; 254][..], &[number]].concat()).unwrap();
         changes.extend((100..200).map(|number| Change::Link { lin, parent, name: long_name(number) }));

@@ -34,7 +34,30 @@ pub struct Membership {
     excludes: Excludes,
     cache: HashMap<Lin, Scope>,
     cache_bytes: usize,
-    first_links: HashMap<Lin, Option<(Lin, Name)>>,
+    first_links: FirstLinks,
+}
+
+/// Caches one name of each inode that has many. A walk asks for it at every name, which must not take quadratic time.
+#[derive(Default)]
+pub(super) struct FirstLinks(HashMap<Lin, Option<Link>>);
+
+type Link = (Lin, Name);
+
+impl FirstLinks {
+    pub(super) fn get(&self, lin: Lin) -> Option<&Option<Link>> {
+        self.0.get(&lin)
+    }
+
+    /// Returns `first`.
+    pub(super) fn remember(&mut self, view: &View, lin: Lin, first: Option<Link>) -> Result<Option<Link>, Failure> {
+        if optional(view.attributes(lin))?.is_some_and(|inode| inode.nlink >= CACHED_LINKS_MIN) {
+            if self.0.len() >= FIRST_LINKS_MAX {
+                self.0.clear();
+            }
+            self.0.insert(lin, first.clone());
+        }
+        Ok(first)
+    }
 }
 
 /// Everything about a directory that affects which of its entries are in the set. While scope and definition stay the
@@ -87,7 +110,7 @@ impl Membership {
             excludes: Excludes::new(&definition.excludes, &definition.paths)?,
             cache: HashMap::new(),
             cache_bytes: 0,
-            first_links: HashMap::new(),
+            first_links: FirstLinks::default(),
         })
     }
 
@@ -117,19 +140,13 @@ impl Membership {
         Ok(inside)
     }
 
-    /// Returns the first of [`Self::links`]. A walk asks for it at every name, which must not take quadratic time.
+    /// Returns the first of [`Self::links`].
     pub(crate) fn first_link(&mut self, lin: Lin) -> Result<Option<(Lin, Name)>, Failure> {
-        if let Some(first) = self.first_links.get(&lin) {
+        if let Some(first) = self.first_links.get(lin) {
             return Ok(first.clone());
         }
         let first = self.links(lin)?.into_iter().next();
-        if optional(self.view.attributes(lin))?.is_some_and(|inode| inode.nlink >= CACHED_LINKS_MIN) {
-            if self.first_links.len() >= FIRST_LINKS_MAX {
-                self.first_links.clear();
-            }
-            self.first_links.insert(lin, first.clone());
-        }
-        Ok(first)
+        self.first_links.remember(&self.view, lin, first)
     }
 
     /// Returns whether an existing directory entry for `lin` is in the set.

@@ -14,11 +14,14 @@ use control::optional;
 use namespace::{Failure, View};
 use types::{FileKind, Job, Lin, Name, NodeId, PolicyTarget, SnapshotId};
 
+use super::membership::FirstLinks;
 use super::walk::{Descent, Visit, walk};
 use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, resolve_roots};
 
 /// Change index rows read per page.
 const PAGE: usize = 4096;
+/// A file with more extents is planned by its size, whatever its holes.
+const SPARSE_EXTENTS_MAX: usize = 1024;
 /// Nominations sorted per batch: about 32 MiB.
 const BATCH: usize = 1 << 18;
 
@@ -59,6 +62,9 @@ pub struct Planner<'a> {
     base_snapshot: Option<SnapshotId>,
     replicas: ReplicaMap,
     builder: UnitBuilder,
+    range_length: u64,
+    /// For inodes with many names, the first that entered or left the set.
+    first_affected: FirstLinks,
     batch: Vec<Candidate>,
     totals: PlanTotals,
     emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
@@ -110,6 +116,8 @@ impl<'a> Planner<'a> {
             base_snapshot,
             replicas: ReplicaMap::load(view)?,
             builder: UnitBuilder::new(options, &nodes),
+            range_length: options.range_length,
+            first_affected: FirstLinks::default(),
             batch: Vec::new(),
             totals: PlanTotals::default(),
             emit,
@@ -208,13 +216,21 @@ impl<'a> Planner<'a> {
             if base.contains_entry(link.0, &link.1, lin)? == self.now.contains_entry(link.0, &link.1, lin)? {
                 is_directory && base.contains_all_entries(lin)? != self.now.contains_all_entries(lin)?
             } else {
-                let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
-                before.symmetric_difference(&now).next() == Some(link)
+                self.first_affected_link(base, lin)?.as_ref() == Some(link)
             };
         if is_affected {
             self.nominate(base, lin)?;
         }
         Ok(if is_directory && self.is_rescoped(base, lin)? { Descent::Into } else { Descent::Skip })
+    }
+
+    fn first_affected_link(&mut self, base: &mut Membership, lin: Lin) -> Result<Option<(Lin, Name)>, Failure> {
+        if let Some(first) = self.first_affected.get(lin) {
+            return Ok(first.clone());
+        }
+        let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
+        let first = before.symmetric_difference(&now).next().cloned();
+        self.first_affected.remember(self.now.view(), lin, first)
     }
 
     /// Returns whether the change index lists the inode.
@@ -249,7 +265,19 @@ impl<'a> Planner<'a> {
         batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes))
     }
 
-    fn push(&mut self, lin: Lin, bytes: u64) -> Result<(), PlanError> {
+    /// Returns the bytes to plan for a file. A long one with little data is not split, or creating empty files of 8 EiB would
+    /// add thousands of units each.
+    fn content_length(&self, lin: Lin, size: u64) -> Result<u64, Failure> {
+        if size <= self.range_length {
+            return Ok(size);
+        }
+        let first = self.now.view().list_extents(lin, 0, SPARSE_EXTENTS_MAX)?;
+        let data = first.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
+        Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
+    }
+
+    fn push(&mut self, lin: Lin, size: u64) -> Result<(), PlanError> {
+        let bytes = self.content_length(lin, size)?;
         let replicas = if bytes == 0 { Vec::new() } else { self.replicas.of(self.now.view(), lin)? };
         self.totals.lins += 1;
         for unit in self.builder.push(&Nomination { lin, bytes, replicas }) {

@@ -58,6 +58,21 @@ fn set(lins: &[Lin]) -> BTreeSet<Lin> {
 }
 
 #[test]
+fn file_with_many_names_and_huge_holes_is_one_item() {
+    let mut fixture = Fixture::new();
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let moved = fixture.mkdir(Lin::ROOT, "moved");
+    let file = fixture.create(moved, "file", FileKind::File, Content::Empty, i64::MAX.cast_unsigned());
+    (0..70).for_each(|number| fixture.link(file, moved, &number.to_string()));
+    let base = fixture.snapshot("base");
+    fixture.rename(Lin::ROOT, "moved", inside, "moved");
+    let snapshot = fixture.snapshot("now");
+    for base in [None, Some(base)] {
+        assert_eq!(nominated(&fixture, &["/in"], base, snapshot).iter().filter(|lin| **lin == file).count(), 1);
+    }
+}
+
+#[test]
 fn full_backup_nominates_set_once_in_directory_order() {
     let mut fixture = Fixture::new();
     let inside = fixture.mkdir(Lin::ROOT, "in");
@@ -237,13 +252,14 @@ fn changes_after_snapshot_do_not_affect_plan() {
 fn large_file_spans_several_units() {
     let mut fixture = Fixture::new();
     let root = fixture.mkdir(Lin::ROOT, "in");
-    let large = fixture.create(root, "large", FileKind::File, Content::Empty, 600 << 20);
+    let large = fixture.file(root, "large", &[1; 600]);
     let snapshot = fixture.snapshot("s");
-    let units = units(&fixture, &["/in"], &job(None, snapshot), UnitOptions::default()).unwrap();
+    let options = UnitOptions { bytes_target: 64, range_length: 256, ..UnitOptions::default() };
+    let units = units(&fixture, &["/in"], &job(None, snapshot), options).unwrap();
     let items: Vec<_> = units.iter().flat_map(|unit| &unit.items).filter(|item| item.lin == large).collect();
     assert_eq!(items.len(), 3);
     assert!(units.len() >= 3);
-    assert_eq!(items[2], &Item { lin: large, from: 512 << 20, until: None });
+    assert_eq!(items[2], &Item { lin: large, from: 512, until: None });
 }
 
 #[test]
