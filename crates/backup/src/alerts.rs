@@ -9,7 +9,7 @@ use wire::{AlertCode, v1};
 
 use crate::exposures;
 use crate::scheduler::ScheduleStatus;
-use crate::sites::{SiteSpace, Verification};
+use crate::sites::{SiteHistory, SiteSpace, Verification};
 
 /// Directory entries that the search for files in no policy reads. Beyond them, the counts are lower bounds.
 const ENTRIES_MAX: usize = 2000;
@@ -26,9 +26,12 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
             alerts.push(AlertCode::ProtectionLagging.alert("", summary));
         }
     }
+    alerts.extend(SiteHistory::deletion_alerts(view)?);
     for site in view.sites()? {
+        let history = SiteHistory::of(view, site.id)?;
+        alerts.extend(history.object_lock_alert(&site));
         let space = SiteSpace::of(view, site.id)?;
-        alerts.extend(space.alerts(&site.name));
+        alerts.extend(space.alerts(&site.name, history.held_space()));
         let mut problems = Verification::of(view, &site)?.problems();
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {

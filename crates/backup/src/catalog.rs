@@ -72,8 +72,14 @@ impl v1::catalog_server::Catalog for CatalogService {
         let site = context.state.read(move |view| view.site(site)).await.map_err(failure)?;
         let repository = Box::pin(open_repository(&context, &site)).await.map_err(failure)?;
         let backups = repository.backups().iter().map(describe).collect();
+        let manifest = repository.manifest();
+        let describe_deleted = |info: &BackupInfo| {
+            let purge_time = Some(manifest.deletion(info.epoch)?.purge_time().into());
+            Some(v1::RetainedBackup { purge_time, ..describe(info) })
+        };
+        let deleted = manifest.backups.iter().rev().filter_map(describe_deleted).collect();
         let lost = repository.lost().iter().map(|lost| lost.error().to_string()).collect();
-        Ok(Response::new(v1::ListRetainedResponse { backups, lost }))
+        Ok(Response::new(v1::ListRetainedResponse { backups, lost, deleted }))
     }
 
     async fn browse(&self, request: Request<v1::BrowseRequest>) -> Result<Response<v1::BrowseResponse>, Status> {
@@ -114,6 +120,7 @@ fn describe(info: &BackupInfo) -> v1::RetainedBackup {
         bytes_uploaded: info.totals.bytes_uploaded,
         held: info.held,
         files_unreadable: info.unreadable.len() as u64,
+        purge_time: None,
     }
 }
 

@@ -17,7 +17,7 @@ use types::{
 };
 
 use crate::BackupContext;
-use crate::sites::{GrantedKey, SiteSpace, TieringKey, Verification};
+use crate::sites::{GrantedKey, SiteHistory, SiteSpace, TieringKey, Verification};
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -71,6 +71,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("reset of last accesses", Recovery::Dropped),
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
+    (SiteHistory::KIND, Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
     (TieringKey::KIND, Recovery::Dropped),
     (GrantedKey::KIND, Recovery::Dropped),

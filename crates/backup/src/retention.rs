@@ -71,20 +71,21 @@ impl Reason {
     }
 }
 
-/// Removes the expired backups and journals of `policies` from a manifest, and returns the decisions for all backups.
-pub(crate) fn apply(manifest: &mut Manifest, policies: &[PolicyTarget]) -> Vec<Decision> {
-    let decisions = decide(&manifest.backups, policies);
+/// Deletes the expired backups and journals of `policies`, and returns the decisions for all retained backups.
+pub(crate) fn apply(manifest: &mut Manifest, policies: &[PolicyTarget], now: Timestamp) -> Vec<Decision> {
+    let backups: Vec<_> = manifest.retained().cloned().collect();
+    let decisions = decide(&backups, policies);
     for policy in policies {
         // A rebuild gives old backups new epochs.
         if let Some(oldest) =
-            anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.target.base).min()
+            anchors(policy, &newest_first(&backups, policy)).into_iter().chain(policy.target.base).min()
         {
-            let from = manifest.journals_from.entry(policy.spec.name.clone()).or_default();
-            *from = (*from).max(oldest);
+            manifest.expire_journals(&policy.spec.name, oldest, now);
         }
     }
-    let mut kept = decisions.iter().map(Decision::is_kept);
-    manifest.backups.retain(|_| kept.next().unwrap_or(true));
+    for expired in decisions.iter().filter(|decision| !decision.is_kept()) {
+        manifest.delete(expired.epoch, now);
+    }
     decisions
 }
 

@@ -69,6 +69,9 @@ impl Grant {
             let site = if job.scope.adopts() { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
             let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;
+            let is_deleted = |source: &Source| head.manifest().deletion(source.epoch).is_some();
+            let uses_deleted = job.scope.uses_deleted() || job.sources.iter().any(is_deleted);
+            let head = if uses_deleted { head.with_deleted() } else { head };
             let is_retained = |source: &Source| head.backups().iter().any(|backup| backup.epoch == source.epoch);
             let Some(commit) = job.commit.filter(|_| !job.sources.iter().all(is_retained)) else { return Ok(head) };
             match Repository::open(&site, Unlock::Kit(kit)).await?.list_at(commit).await {

@@ -61,7 +61,7 @@ pub async fn run(
     describe_sources(job, &configuration);
     let promoted = Box::pin(journal::extend_sources(context, scratch, &repository, job, &mut configuration)).await?;
     if !job.site.is_read_only() {
-        let ticket = Box::pin(prepare_adoption(context, &job.site, &repository, promoted, &configuration)).await?;
+        let ticket = Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?;
         job.commit = Some(ticket.commit.number);
         job.site.state.head = Some(ticket.commit.clone());
         job.adoption = Some(ticket);
@@ -163,14 +163,16 @@ pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
 
 async fn prepare_adoption(
     context: &ImportContext,
-    site: &types::Site,
+    job: &Job,
     repository: &Repository<Listed>,
     promoted: Promoted,
     configuration: &Configuration,
 ) -> Result<CommitTicket, ImportError> {
-    let writer = writer(context, site);
+    let writer = writer(context, &job.site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
+    // The next backups build on them.
+    job.sources.iter().for_each(|source| commit.manifest.undelete(source.epoch));
     if !promoted.backups.is_empty() {
         let json = serde_json::to_vec(configuration).expect("the configuration serializes to JSON");
         let reference = repository.write_state(writer, &context.seed, &json).await?;
@@ -224,7 +226,9 @@ pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>)
     let sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     if sources.is_empty() {
         let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
-        let message = format!("the repository has no backups to recover from{when}");
+        let has_deleted = repository.manifest().backups.len() > repository.backups().len();
+        let deleted = if has_deleted { "; pass --deleted to use its deleted backups" } else { "" };
+        let message = format!("the repository has no backups to recover from{when}{deleted}");
         return Err(ImportError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)

@@ -37,17 +37,20 @@ impl ImportContext {
             None => parse(&request)?,
         };
         // Opened as a rehearsal, which cannot write.
-        let rehearsal =
-            Job::new(Scope::Cluster { adopt: false, instant: false, at: None, new_authority: false }, site.clone());
+        let rehearsal = Job::new(
+            Scope::Cluster { adopt: false, instant: false, at: None, new_authority: false, deleted: false },
+            site.clone(),
+        );
         let repository = grant.open(&rehearsal, &self.clock).await?;
         let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
-            Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority }) => {
+            Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted }) => {
+                let repository = if deleted { repository.with_deleted() } else { repository };
                 let at = at.map(types::Timestamp::try_from).transpose()?;
                 prepare::choose_sources(&repository, at)?;
                 site.state.kit_exported = has_kit;
-                Job::new(Scope::Cluster { adopt, instant, at, new_authority }, site)
+                Job::new(Scope::Cluster { adopt, instant, at, new_authority, deleted }, site)
             }
-            Requested::Path(path) => self.path_job(path, site, &repository).await?,
+            Requested::Path(path) => self.path_job(path, site, &repository.with_deleted()).await?,
         };
         let job = Job { request: RequestId::current().map(|request| request.to_string()), ..job };
         let jobs = self.jobs().await?;

@@ -141,6 +141,9 @@ impl Notifications {
             record.transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock, SHORT_TIMEOUT).await;
         sent.map_err(|reason| undelivered(&record.server, &reason))?;
 
+        if let Some(old) = old {
+            self.announce_removal(old, "replaced").await;
+        }
         let id = self.seed.u64();
         record.secret = id;
         self.distributor.distribute(SharedSecret::Notification(id), encoded).await?;
@@ -158,8 +161,28 @@ impl Notifications {
         Ok(records.into_iter().map(|stored| stored.value.describe(stored.name)).collect())
     }
 
-    /// Deletes a notification. The nodes then delete its secret.
+    /// Tells a destination that it will get no more alerts, so that nobody can silence it unnoticed. One that is
+    /// unreachable must still be removable, and a heartbeat's monitor notices by itself.
+    async fn announce_removal(&self, stored: &Stored<Notification>, how: &str) {
+        let Stored { name, value, .. } = stored;
+        if value.transport == Transport::Heartbeat {
+            return;
+        }
+        let summary = format!("Notification {name} is being {how} by an administrator.");
+        let now = control::wall_time(&self.clock);
+        let alert = AlertCode::NotificationRemoved.alert(name, summary).since(Some(now.into()));
+        let message = Message::new(self.cluster, vec![Notice::new(&alert, value)], Vec::new(), &self.seed);
+        if let Err(error) = self.send(value, &message, SHORT_TIMEOUT).await {
+            tracing::warn!(notification = name, error, "failed to announce the removal of the notification");
+        }
+    }
+
+    /// Deletes a notification, after telling its destination. The nodes then delete its secret.
     pub async fn delete(&self, principal: Principal, name: &str) -> Result<(), StateError> {
+        let key = name.to_owned();
+        if let Some(stored) = self.state.read(move |view| view.record::<Notification>(&key)).await? {
+            self.announce_removal(&stored, "deleted").await;
+        }
         let update = RecordUpdate::default()
             .delete::<Notification>(name, Condition::Present)
             .delete::<NotificationSecret>(name, Condition::Any)

@@ -62,6 +62,7 @@ pub use metadata::manifest::{
     BackupInfo, CommitTotals, Manifest, ManifestReference, Origin, RootRecord, StateReference, definition_hash,
 };
 pub use metadata::owner::OwnerObject;
+pub use metadata::soft_delete::{Deletion, SoftDelete};
 pub use names::{Interval, JournalId, Writer};
 pub use object::{
     BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,

@@ -129,7 +129,7 @@ pub enum SiteError {
     /// The file system has no space left, or the bucket is over its quota.
     #[error(
         "site {site} is full: cannot put {name} ({reason}); enlarge it, or free space with `holdfast repo prune --grace \
-         0s` as in docs/runbooks.md"
+         0s` as in docs/runbooks.md (deleted backups keep theirs until the times in `holdfast backup list --deleted`)"
     )]
     Full { site: String, name: String, reason: String },
     /// The object is intact, but in an offline storage class.

@@ -1,6 +1,7 @@
 //! Validation of [`SiteSettings`], and their form in a recovery kit.
 
 use std::path::Path;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use runtime::{Files, error_chain};
@@ -16,6 +17,8 @@ use crate::{Location, Provider, SiteError};
 const CA_CERTIFICATES_MAX: usize = 8;
 /// Each upload holds an object in memory.
 const UPLOAD_CONCURRENCY_MAX: u32 = 64;
+/// Nobody can shorten the period, so a typing error must not keep data for ever.
+const SOFT_DELETE_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Checks that the settings are well-formed and apply to the location.
 ///
@@ -23,13 +26,14 @@ const UPLOAD_CONCURRENCY_MAX: u32 = 64;
 /// [`SiteError::Config`] names the option.
 pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), SiteError> {
     let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(SiteError::config(message)) };
-    let SiteSettings { upload_concurrency, .. } = *settings;
+    let SiteSettings { upload_concurrency, soft_delete_seconds, .. } = *settings;
+    require(settings.soft_delete() <= SOFT_DELETE_MAX, "--soft-delete must be at most 365d")?;
     require(
         upload_concurrency.is_none_or(|uploads| (1..=UPLOAD_CONCURRENCY_MAX).contains(&uploads)),
         &format!("--upload-concurrency must be between 1 and {UPLOAD_CONCURRENCY_MAX}"),
     )?;
     let Some(provider) = location.provider() else {
-        let plain = SiteSettings { upload_concurrency, ..SiteSettings::default() };
+        let plain = SiteSettings { upload_concurrency, soft_delete_seconds, ..SiteSettings::default() };
         return require(*settings == plain, "object store options such as --endpoint do not apply to a file:// site");
     };
     for (option, value, applies) in [

@@ -239,6 +239,8 @@ actions! {
     DiagnoseNode = "node.diagnose",
     /// A lost block was restored.
     RestoreBlock = "block.restore",
+    /// A deleted backup was brought back.
+    UndeleteBackup = "backup.undelete",
 }
 
 /// An action and the resource that it targets.

@@ -109,6 +109,10 @@ alert_codes! {
         "Backups to the site fail.",
         "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT --grace 0s`. Then back up again: \
          see docs/runbooks.md.";
+    BackupsDeleted = "backups_deleted", Error,
+        "These backups are lost for good when their soft-delete period ends.",
+        "If that was not intended, find who did it with `holdfast audit`, and bring them back with \
+         `holdfast backup undelete`: see docs/retention.md.";
     JobFailed = "job_failed", Error,
         "The job's work is not done.",
         "See `holdfast job show SUBJECT`.";
@@ -160,6 +164,13 @@ alert_codes! {
     NotificationFailing = "notification_failing", Warning,
         "Alerts do not reach this destination.",
         "Check it with `holdfast notify test SUBJECT`.";
+    NotificationRemoved = "notification_removed", Warning,
+        "Alerts no longer reach this destination.",
+        "If that was not intended, find who did it with `holdfast audit`, and check `holdfast status`.";
+    NoObjectLock = "no_object_lock", Info,
+        "Whoever has the site's credentials or controls a node can destroy its backups at once, despite soft delete.",
+        "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite: \
+         see docs/sites.md.";
     NoPolicy = "no_policy", Info,
         "These files are lost if the cluster is.",
         "See `holdfast policy create --help`.";

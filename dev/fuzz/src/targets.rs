@@ -287,6 +287,7 @@ fn commits() -> Vec<Vec<u8>> {
         kind: repo::CommitKind::Backup,
         time: types::Timestamp { seconds: 1_700_000_000, nanoseconds: 5 },
         manifest: repo::ManifestReference { writer, hash: [6; 32] },
+        soft_delete: std::time::Duration::from_hours(24),
     };
     let manifest = repo::Manifest { backups: vec![repo::BackupInfo::default()], ..repo::Manifest::default() };
     // A stored manifest is a struct of two fields.

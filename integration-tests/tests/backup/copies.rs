@@ -37,7 +37,7 @@ impl Fixture {
 
     /// Adds a site, and exports its kit as `NAME.kit`.
     fn add_site(&self, name: &str, options: &str) {
-        self.cli.rows(&format!("site add {name} {options}"));
+        self.cli.rows(&format!("site add {name} {options} --soft-delete 0s"));
         self.cli.rows(&format!("repo kit {name} --output DIR/{name}.kit"));
     }
 

@@ -183,3 +183,24 @@ fn bucket_over_its_quota_raises_an_alert_and_can_be_pruned() {
     fixture.assert_restores("");
     fixture.cli.ok("repo check --kit DIR/kit");
 }
+
+#[test]
+fn full_bucket_keeps_deleted_backups_and_says_until_when() {
+    let Some(store) = ObjectStore::s3() else { return };
+    let fixture = Fixture::new(1, &store);
+    fixture.cli.all_ok(&["site update cloud --soft-delete 7d", "policy update daily --keep-last 1"]);
+    for name in ["a", "b"] {
+        fixture.put(name, 1);
+        fixture.back_up();
+        fixture.remove(name);
+    }
+    fixture.put("c", 1);
+    fixture.exceed_quota_by(2);
+    fixture.proxy.take_requests();
+    fixture.cli.fails("backup run daily", "backup list --deleted");
+    fixture.cli.exits(1, "status").assert_stdout("deleted backups keep their space until");
+    fixture.cli.exits(8, "repo prune cloud --grace 0s").assert_stderr("deleted backups keep their space until");
+    fixture.cli.ok("policy delete daily");
+    fixture.cli.exits(8, "backup delete 2").assert_stderr("deleted backups keep their space until");
+    assert!(!fixture.proxy.take_requests().iter().any(|request| is_data(request, "DELETE")));
+}

@@ -429,6 +429,9 @@ fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
     fixture.cli.ok("backup run daily");
     fixture.cli.ok("policy update daily --keep-last 1");
 
+    assert_eq!(fixture.cli.json("site test cloud")["object_lock"], true);
+    assert!(!fixture.cli.ok("status").contains("no_object_lock"));
+
     // The node dies when its commit is prepared in Raft, but not yet at the site.
     let is_commit = |request: &Request| request.method == "PUT" && request.target.contains("/commits/");
     proxy.set(move |request| if is_commit(request) { Action::CutRequest } else { Action::Forward });

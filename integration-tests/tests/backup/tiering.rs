@@ -30,7 +30,7 @@ impl Fixture {
         let proxy = FaultProxy::start(&store.endpoint);
         let fixture = Self { cluster, cli, proxy, _store: store, seed: testkit::seed() };
         let endpoint = fixture.proxy.endpoint();
-        fixture.cli.ok(&format!("site add cloud {url} --endpoint {endpoint} --allow-http"));
+        fixture.cli.ok(&format!("site add cloud {url} --endpoint {endpoint} --allow-http --soft-delete 0s"));
         fixture.cli.ok("repo kit cloud --output DIR/kit");
         fixture.cli.ok("fs mkdir /data");
         fixture.cli.ok("policy create p --site cloud /data");

@@ -150,6 +150,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo sweep --kit DIR/kit --grace 0", &["bytes_deferred", "bytes_deleted", "bytes_waiting"]),
     (1, "policy delete daily", &[]),
     (1, "backup delete 2", &["backup", "site", "state"]),
+    (1, "backup undelete 2", &["backup", "site", "state"]),
     (1, "site remove cloud", &["name", "url"]),
     (1, "audit --since 1h", &["action", "error", "node", "principal", "resource", "revision", "time"]),
     (1, "fsck", &["complete", "errors", "inodes", "node", "revision"]),

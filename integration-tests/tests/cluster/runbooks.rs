@@ -279,7 +279,8 @@ fn full_site_is_reported_and_pruned_without_any_free_space() {
     webhook.wait_for("resolved", "site_full cloud");
     disk.remove_filler();
     eventually("the warning to clear", || !cli.run("--json status").text().contains("site_nearly_full"));
-    cli.all_ok(&["status", "repo check --kit DIR/kit"]);
+    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
+    cli.ok("repo check --kit DIR/kit");
     let restored = cli.download("restore --kit DIR/kit");
     assert!(fs::read(restored.join("e")).unwrap() == fs::read(cluster.path("e")).unwrap());
 }

@@ -60,7 +60,11 @@ fn instant_recovery_serves_at_once_and_recalls_across_a_restart() {
     let proxy = FaultProxy::start(&store.endpoint);
     let variables = store.variables.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ");
     let prelude = format!("export {variables} HOLDFAST_PASSPHRASE='correct horse battery' OLD={:?}", old.cluster.dir());
-    let site = format!("holdfast site add cloud {} --endpoint {} --allow-http", store.url("instant"), proxy.endpoint());
+    let site = format!(
+        "holdfast site add cloud {} --endpoint {} --allow-http --soft-delete 0s",
+        store.url("instant"),
+        proxy.endpoint()
+    );
     old.shell(&format!("{prelude}\n{site}{POPULATE}"));
     old.cluster.destroy().unwrap();
 

@@ -8,7 +8,7 @@ fn tiered_files_are_read_and_changed_or_fail_with_eio() {
     fixture.shell(
         "export HOLDFAST_PASSPHRASE='correct horse battery'
         mkdir site a/data
-        holdfast site add cloud file://$PWD/site
+        holdfast site add cloud file://$PWD/site --soft-delete 0s
         holdfast repo kit cloud --output kit
         holdfast policy create p --site cloud /data
         for name in changed unreachable; do head -c 6000000 /dev/urandom > $name; holdfast fs put $name /data; done

@@ -20,7 +20,10 @@ fn tiered_file_is_read_from_any_site_that_has_it() {
     fixture.cluster.cli(1).ok(&format!("fs put {dir}/file /home"));
     for site in ["a", "b"] {
         fs::create_dir(fixture.cluster.path(site)).unwrap();
-        fixture.cluster.cli(1).ok(&format!("site add {site} file://{dir}/{site} --passphrase-file {dir}/passphrase"));
+        fixture
+            .cluster
+            .cli(1)
+            .ok(&format!("site add {site} file://{dir}/{site} --passphrase-file {dir}/passphrase --soft-delete 0s"));
         fixture
             .cluster
             .cli(1)

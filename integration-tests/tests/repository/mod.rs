@@ -35,7 +35,10 @@ impl Fixture {
         let fixture =
             Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cli: cluster.cli(1), cluster };
         fixture.shell("mkdir tree repository; echo correct horse battery > passphrase");
-        fixture.cli.ok(&format!("site add cloud file://{} --passphrase-file passphrase", fixture.repository.display()));
+        fixture.cli.ok(&format!(
+            "site add cloud file://{} --passphrase-file passphrase --soft-delete 0s",
+            fixture.repository.display()
+        ));
         fixture.cli.ok("repo kit cloud --passphrase-file passphrase --output kit");
         fixture.cli.ok("fs mkdir /tree");
         fixture.cli.ok("policy create p --site cloud /tree");

@@ -4,5 +4,6 @@ mod audit;
 mod clients;
 mod confinement;
 mod limits;
+mod history;
 mod nfs;
 mod nodes;

@@ -15,11 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use control::job::Progress;
-use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, PruneReport, Writer};
+use repo::{Amount, Head, Manifest, ObjectNumber, PruneOptions, Writer};
 use types::{Epoch, JobPhase};
 
-use super::{Purpose, sweep};
-use crate::retention::Decision;
+use super::{Pruned, Purpose, sweep};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
 use crate::sites::{SiteSpace, Verification, space};
@@ -28,7 +27,7 @@ use crate::sites::{SiteSpace, Verification, space};
 const DISCARDED_MAX: usize = 10_000;
 
 impl Maintainer {
-    /// Deletes a backup together with the data that no other needs.
+    /// Makes room for the deletion of a backup. Without soft delete, that includes the data that no other backup needs.
     pub(super) async fn delete_from_full_site(&self, lock: &Lock<'_>, backup: Epoch) -> Result<(), MaintenanceError> {
         match lock.wait_for_jobs().await {
             Err(MaintenanceError::CommitDoesNotFit { .. }) => {}
@@ -51,7 +50,7 @@ impl Maintainer {
         grace: Duration,
         progress: &Progress,
         deleted: &mut Amount,
-    ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
+    ) -> Result<Pruned, MaintenanceError> {
         let record = &lock.session.record;
         let mut discarded = BTreeSet::new();
         let mut repacks = !matches!(purpose, Purpose::Deletion(_));
@@ -74,7 +73,7 @@ impl Maintainer {
                 Err(error) if error.is_site_full() && repacks => repacks = false,
                 Err(error) => {
                     SiteSpace::note_refusal(&self.context, record.id, error.refusal()).await;
-                    return Err(error);
+                    return Err(Box::pin(explain_held_space(lock.session, purpose, error)).await);
                 }
             }
         }
@@ -118,9 +117,9 @@ impl Maintainer {
             _ => return Ok(deleted),
         };
         let mut manifest = head.as_ref().map(|head| head.manifest.clone()).unwrap_or_default();
-        let listed = epochs(&manifest);
-        purpose.expire(&mut manifest, &policies, &record.name)?;
-        let removed = &listed - &epochs(&manifest);
+        let retained: BTreeSet<_> = manifest.retained().map(|backup| backup.epoch).collect();
+        purpose.expire(&mut manifest, &policies, record, &lock.session.view().await?)?;
+        let removed = &retained - &epochs(&manifest);
         let mut heads = Vec::from_iter(head);
         if let Some(ticket) = job_ticket.or(own_ticket.as_ref()) {
             let prepared = Box::pin(Head::prepared(site, ticket, record.repository, keys)).await?;
@@ -159,6 +158,19 @@ impl Maintainer {
         let unused = prune.unused().iter().filter(|(writer, _)| !writer.is_journal());
         Ok(unused.take(DISCARDED_MAX).map(|(writer, number)| (*writer, *number)).collect())
     }
+}
+
+/// Adds to the error of a full site when its deleted backups release their space, if it has any.
+async fn explain_held_space(session: &ClaimedSite, purpose: Purpose, error: MaintenanceError) -> MaintenanceError {
+    if error.is_site_full()
+        && let Ok((Some(Head { mut manifest, .. }), policies)) = session.head().await
+        && let Ok(view) = session.view().await
+        && purpose.expire(&mut manifest, &policies, &session.record, &view).is_ok()
+        && let Some(next_purge) = manifest.soft_delete.next_purge_time()
+    {
+        return MaintenanceError::SpaceHeld { source: Box::new(error), next_purge };
+    }
+    error
 }
 
 fn epochs(manifest: &Manifest) -> BTreeSet<Epoch> {

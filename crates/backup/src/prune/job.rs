@@ -37,7 +37,7 @@ impl Prune {
         Self { site: site.id, site_name: site.name.clone(), grace, mode: Mode::Automatic }
     }
 
-    fn report(&self, Pruned { decisions, objects, sweep }: Pruned) -> v1::PruneReport {
+    fn report(&self, Pruned { decisions, objects, sweep, soft_delete }: Pruned) -> v1::PruneReport {
         let amount = |repo::Amount { objects, bytes }| Some(v1::ObjectAmount { objects, bytes });
         v1::PruneReport {
             backups: decisions.into_iter().map(Into::into).collect(),
@@ -52,6 +52,8 @@ impl Prune {
             deferral: sweep.deferral,
             dry_run: self.mode == Mode::DryRun,
             grace: self.grace.try_into().ok(),
+            soft_deleted: soft_delete.backups.len() as u64,
+            next_purge_time: soft_delete.next_purge_time().map(Into::into),
         }
     }
 }

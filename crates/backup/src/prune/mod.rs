@@ -14,16 +14,18 @@ use std::time::Duration;
 use control::job::Progress;
 use namespace::View;
 use repo::{
-    Amount, CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SweepOptions, SweepReport,
+    Amount, CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
+    SweepReport,
 };
-use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, SiteId};
+use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
 
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
 use crate::retention::{self, Decision, Reason};
+use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
-use crate::sites::{GrantedKey, SiteSpace};
+use crate::sites::{GrantedKey, SiteHistory, SiteSpace};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
@@ -31,12 +33,14 @@ const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
 /// A change to one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Exempts it from expiry and deletion.
+    /// Exempts it from expiry and deletion, and undeletes it if necessary.
     Hold,
     /// Ends that exemption.
     Release,
-    /// Removes it. The next prune reclaims its space.
+    /// Deletes it. The first prune after the soft-delete period reclaims its space.
     Delete,
+    /// Reverses a deletion or an expiry within that period.
+    Undelete,
 }
 
 /// Why the tables are rewritten.
@@ -50,18 +54,23 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Removes backups from a manifest, and returns the decisions of retention if that applies.
+    /// Purges and deletes backups in a manifest, and returns the decisions of retention if that applies.
     fn expire(
         self,
         manifest: &mut Manifest,
         policies: &[PolicyTarget],
-        site: &str,
+        site: &Site,
+        view: &View,
     ) -> Result<Vec<Decision>, MaintenanceError> {
+        if self == Self::Healing {
+            return Ok(Vec::new());
+        }
+        let now = apply_soft_delete(manifest, view, site.id)?;
         match self {
-            Self::ManualPrune | Self::AutomaticPrune => return Ok(retention::apply(manifest, policies)),
+            Self::ManualPrune | Self::AutomaticPrune => return Ok(retention::apply(manifest, policies, now)),
             // An earlier attempt may have committed the deletion.
             Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {
-                Edit::Delete.apply(manifest, policies, site, epoch)?;
+                Edit::Delete.apply(manifest, policies, &site.name, epoch, now)?;
             }
             Self::Deletion(_) | Self::Healing => {}
         }
@@ -78,6 +87,8 @@ pub struct Pruned {
     pub objects: PruneReport,
     /// What was deleted.
     pub sweep: SweepReport,
+    /// What is deleted but keeps its space.
+    pub soft_delete: SoftDelete,
 }
 
 impl Maintainer {
@@ -104,7 +115,7 @@ impl Maintainer {
         }
         Box::pin(self.forget_deleted(&lock)).await;
         lock.release(result.is_ok()).await?;
-        let (decisions, objects) = result?;
+        let pruned = result?;
         Box::pin(tiered::update_addresses(&session)).await;
         progress.begin("deleting");
         let mut sweep = Box::pin(sweep(&session, grace, false)).await?;
@@ -112,7 +123,7 @@ impl Maintainer {
         if sweep.deleted.objects > 0 {
             SiteSpace::clear_refusal(&self.context, site).await;
         }
-        Ok(Pruned { decisions, objects, sweep })
+        Ok(Pruned { sweep, ..pruned })
     }
 
     /// Returns what [`Maintainer::prune`] would do, without changing anything.
@@ -120,13 +131,15 @@ impl Maintainer {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let (head, policies) = session.head().await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
-        let decisions = retention::apply(&mut manifest, &policies);
+        let decisions =
+            Purpose::ManualPrune.expire(&mut manifest, &policies, &session.record, &session.view().await?)?;
         let roots = Box::pin(tiered::roots(&session)).await?;
         let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options()))
             .await?
             .report()
             .clone();
-        Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
+        let sweep = Box::pin(sweep(&session, grace, true)).await?;
+        Ok(Pruned { decisions, objects, sweep, soft_delete: manifest.soft_delete })
     }
 
     /// Returns what retention would decide for the backups of `spec.name` at the site `id`, oldest first, if the policy
@@ -138,8 +151,7 @@ impl Maintainer {
         let head = Box::pin(Head::read(&open.site, &head.name, record.repository, &open.keys)).await?;
         let stored = policies.iter().find(|policy| policy.spec.name == spec.name);
         let target = stored.map(|policy| policy.target.clone()).unwrap_or_default();
-        let mut backups = head.manifest.backups;
-        backups.retain(|backup| backup.policy == spec.name);
+        let backups: Vec<_> = head.manifest.retained().filter(|backup| backup.policy == spec.name).cloned().collect();
         let policy = PolicyTarget { id: PolicyId::default(), spec, target };
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
@@ -156,7 +168,7 @@ impl Maintainer {
         result.map(drop)
     }
 
-    /// Holds, releases or deletes a backup. Does not wait for running backups, except to delete from a full site.
+    /// Changes a backup. Does not wait for running backups, except to delete from a full site.
     ///
     /// # Errors
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
@@ -165,7 +177,8 @@ impl Maintainer {
         let lock = session.lock().await?;
         let name = &session.record.name;
         let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
-            edit.apply(&mut commit.manifest, policies, name, backup)
+            let now = commit.time();
+            edit.apply(&mut commit.manifest, policies, name, backup, now)
         };
         let mut result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
         if edit == Edit::Delete && result.as_ref().is_err_and(MaintenanceError::is_site_full) {
@@ -173,24 +186,30 @@ impl Maintainer {
         }
         Box::pin(self.forget_deleted(&lock)).await;
         lock.release(false).await?;
-        result
+        result?;
+        if matches!(edit, Edit::Hold | Edit::Undelete) {
+            SiteHistory::note_undeleted(&self.context, site, backup).await?;
+        }
+        Ok(())
     }
 
-    /// Marks, repacks and commits.
+    /// Marks, repacks and commits. Sweeps nothing.
     async fn rewrite(
         &self,
         lock: &Lock<'_>,
         options: PruneOptions,
         purpose: Purpose,
         progress: &Progress,
-    ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
+    ) -> Result<Pruned, MaintenanceError> {
         progress.begin("waiting for backups");
         lock.wait_for_jobs().await?;
         progress.begin("marking");
         let (head, policies) = lock.session.head().await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
-        let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
-        let decisions = purpose.expire(&mut manifest, &policies, &lock.session.record.name)?;
+        let record = &lock.session.record;
+        let before = head.map(|head| head.manifest);
+        let mut manifest = before.clone().unwrap_or_default();
+        let decisions = purpose.expire(&mut manifest, &policies, record, &lock.session.view().await?)?;
         let unused_keys = Box::pin(tiered::unused_keys(lock.session)).await?;
         let roots = Box::pin(tiered::roots(lock.session)).await?;
         let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
@@ -198,9 +217,10 @@ impl Maintainer {
         let rewrites = match purpose {
             Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),
             Purpose::AutomaticPrune => planned.bytes_freed() > planned.bytes_live / 100 * AUTOMATIC_GAIN_PERCENT_MIN,
-            Purpose::Healing | Purpose::Deletion(_) => true,
+            Purpose::Healing => true,
+            Purpose::Deletion(backup) => manifest.deletion(backup).is_none(),
         };
-        let (pruned, report) = if rewrites {
+        let (pruned, objects) = if rewrites {
             let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
             progress.begin_transfer("repacking", planned.bytes_uploaded);
             let mut second = tiered::second_recipient(lock.session).await?;
@@ -214,8 +234,10 @@ impl Maintainer {
             // The commit is still needed, to release superseded runs and the leftovers of failed jobs.
             (manifest.clone(), PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() })
         };
+        let result =
+            Pruned { decisions, objects, sweep: SweepReport::default(), soft_delete: pruned.soft_delete.clone() };
         if purpose == Purpose::Healing && pruned == manifest {
-            return Ok((decisions, report));
+            return Ok(result);
         }
         let replace = |commit: &mut NewCommit<'_>, _: &[PolicyTarget]| {
             commit.manifest.clone_from(&pruned);
@@ -223,9 +245,12 @@ impl Maintainer {
         };
         progress.begin("committing");
         lock.forget_failed_jobs().await?;
+        let expiring =
+            if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
+        SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &pruned, expiring }).await?;
         Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
         tiered::delete_keys(lock.session, &unused_keys).await;
-        Ok((decisions, report))
+        Ok(result)
     }
 
     fn prune_options(&self) -> PruneOptions {
@@ -247,21 +272,29 @@ impl Edit {
         policies: &[PolicyTarget],
         site: &str,
         epoch: Epoch,
+        now: Timestamp,
     ) -> Result<(), MaintenanceError> {
         let Some(backup) = manifest.backups.iter_mut().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: site.to_owned(), epoch });
         };
-        if self != Self::Delete {
-            backup.held = self == Self::Hold;
-            return Ok(());
+        match self {
+            Self::Hold => {
+                backup.held = true;
+                manifest.undelete(epoch);
+            }
+            Self::Release => backup.held = false,
+            Self::Undelete => manifest.undelete(epoch),
+            Self::Delete => {
+                let retained: Vec<_> = manifest.retained().cloned().collect();
+                let decision =
+                    retention::decide(&retained, policies).into_iter().find(|decision| decision.epoch == epoch);
+                let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
+                if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
+                    return Err(MaintenanceError::Protected { epoch, reason });
+                }
+                manifest.delete(epoch, now);
+            }
         }
-        let decision =
-            retention::decide(&manifest.backups, policies).into_iter().find(|decision| decision.epoch == epoch);
-        let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
-        if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
-            return Err(MaintenanceError::Protected { epoch, reason });
-        }
-        manifest.backups.retain(|backup| backup.epoch != epoch);
         Ok(())
     }
 }

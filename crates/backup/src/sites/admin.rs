@@ -10,15 +10,16 @@ use auth::Keystore;
 use bytes::Bytes;
 use control::StateError;
 use control::secrets::{Distributor, SharedSecret};
-use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
-use repo::{Bootstrap, RepoError, Secret, WriterKeys};
+use repo::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, OWNER_PREFIX};
+use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
 use wire::{Failure, InvalidMessage, v1};
 
-use super::maintenance::Maintainer;
-use super::{OpenError, Repositories, site_credentials};
+use super::maintenance::session::ClaimedSite;
+use super::maintenance::{Maintainer, MaintenanceError};
+use super::{OpenError, Repositories, SiteHistory, site_credentials};
 use crate::BackupContext;
 
 /// A key object has about 1 KiB; anything much longer is foreign.
@@ -87,14 +88,28 @@ impl SiteAdmin {
         if sites.iter().any(|site| site.name == record.name && site.repository != record.repository) {
             return Err(OperationError::RecordExists { what: RecordKind::Site, name: record.name }.into());
         }
+        // Other keys for a known repository would replace its own, and make all of its objects look unreferenced.
+        let known = sites.iter().find(|site| site.repository == record.repository);
+        if known.is_some_and(|site| site.name != record.name || site.keys_fingerprint != record.keys_fingerprint) {
+            return Err(occupied(&record.url));
+        }
+        if let Some((name, _)) = objects.iter().find(|(name, _)| !is_initial_object(name)) {
+            let message = format!("{name:?} is not one of the first objects of a repository");
+            return Err(Failure::new(ErrorKind::InvalidRequest, "invalid_setting", message));
+        }
         // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
         let site = self.open_unless_occupied(&record, credentials.clone()).await?;
+        if known.is_none() && !self.in_time(site.list(COMMITS_PREFIX, None, 1)).await?.is_empty() {
+            return Err(occupied(&record.url));
+        }
         self.in_time(self.probe(&site)).await?;
         record.credentials = self.distribute(&record, keys, &credentials).await?;
         for (name, bytes) in objects {
             self.in_time(site.put_same(&name, bytes)).await?;
         }
-        self.register(Registration::AddSite(record.into())).await
+        let added = self.register(Registration::AddSite(record.into())).await?;
+        self.check_object_lock(added.id, &site).await;
+        Ok(added)
     }
 
     /// Changes a site, if it is usable afterwards.
@@ -120,8 +135,32 @@ impl SiteAdmin {
             return Ok(current);
         }
         let types::Site { organization, location, settings, .. } = record;
-        self.register(Registration::UpdateSite { site: id, organization, location, settings, credentials, modified })
-            .await
+        let update = Registration::UpdateSite { site: id, organization, location, settings, credentials, modified };
+        let updated = self.register(update).await?;
+        let has_new_period = updated.settings.soft_delete() != current.settings.soft_delete();
+        if has_new_period
+            && updated.state.head.is_some()
+            && let Err(error) = Box::pin(self.commit_soft_delete(id)).await
+        {
+            tracing::warn!(site = %updated.name, %error, "the next commit will record the soft-delete period");
+        }
+        Ok(updated)
+    }
+
+    /// Records the soft-delete setting in the repository, which starts the wait for a lower one. Every commit does that.
+    async fn commit_soft_delete(&self, id: SiteId) -> Result<(), MaintenanceError> {
+        let session = Box::pin(ClaimedSite::open(&self.maintainer, id)).await?;
+        let lock = session.lock().await?;
+        let result = Box::pin(lock.commit(CommitKind::Catalog, |_, _| Ok(()))).await;
+        lock.release(false).await?;
+        result
+    }
+
+    /// Returns whether the site is known to have Object Lock, and records the store's answer if it gives one.
+    async fn check_object_lock(&self, id: SiteId, site: &Site) -> bool {
+        let Ok(lock) = self.in_time(site.default_lock()).await else { return false };
+        SiteHistory::note_object_lock(self.context(), id, lock.is_some()).await;
+        lock.is_some()
     }
 
     /// Tests whether this node can use a site.
@@ -134,12 +173,14 @@ impl SiteAdmin {
         if let Some(problem) = context.site_problem(&record, &self.maintainer.options).await {
             return Ok(v1::SiteTest { problem, ..test });
         }
-        let probing =
-            async { Ok::<_, OpenError>(self.probe(&self.repositories().open_unchecked(&record).await?).await?) };
+        let probing = async {
+            let site = self.repositories().open_unchecked(&record).await?;
+            Ok::<_, OpenError>((self.probe(&site).await?, self.check_object_lock(id, &site).await))
+        };
         Ok(match context.clock.timeout(PROBE_TIMEOUT, Box::pin(probing)).await {
-            Ok(Ok(site::ProbeReport { conditional_create, can_overwrite, can_delete })) => {
+            Ok(Ok((site::ProbeReport { conditional_create, can_overwrite, can_delete }, has_object_lock))) => {
                 let problem = if has_keys { "" } else { "the node lacks the repository's keys" }.to_owned();
-                v1::SiteTest { conditional_create, can_overwrite, can_delete, problem, ..test }
+                v1::SiteTest { conditional_create, can_overwrite, can_delete, has_object_lock, problem, ..test }
             }
             Ok(Err(error)) => v1::SiteTest { problem: error.to_string(), ..test },
             Err(timeout) => v1::SiteTest { problem: timeout.to_string(), ..test },
@@ -228,11 +269,7 @@ impl SiteAdmin {
     ) -> Result<Site, Failure> {
         let site = self.in_time(self.open_proposed(record, credentials)).await?;
         if self.in_time(holds_repository(&site, record)).await? == Some(false) {
-            let url = &record.url;
-            let message = format!(
-                "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
-            );
-            return Err(Failure::new(ErrorKind::Conflict, "site", message));
+            return Err(occupied(&record.url));
         }
         Ok(site)
     }
@@ -253,6 +290,20 @@ impl SiteAdmin {
     fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
         Failure::new(kind, "site", format!("node {}: {error}", self.context().node))
     }
+}
+
+fn occupied(url: &str) -> Failure {
+    let message = format!(
+        "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
+    );
+    Failure::new(ErrorKind::Conflict, "site", message)
+}
+
+/// Other names could plant commits in a repository, with the nodes' access to it.
+fn is_initial_object(name: &str) -> bool {
+    let name = name.strip_prefix(MIRROR_PREFIX).unwrap_or(name);
+    let is_in = |prefix| name.strip_prefix(prefix).is_some_and(|rest: &str| !rest.contains('/'));
+    name == BOOTSTRAP_NAME || is_in(KEYS_PREFIX) || is_in(OWNER_PREFIX)
 }
 
 /// Returns whether the site holds the record's repository, or `None` if it holds none.

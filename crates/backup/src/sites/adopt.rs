@@ -165,7 +165,7 @@ impl SiteAdmin {
         let known = record.state.head.as_ref().map(|head| head.number);
         let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);
         let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
-            && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
+            && bases.all(|base| manifest.retained().any(|backup| backup.epoch == base));
         let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
         Ok(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) })
     }
@@ -196,7 +196,7 @@ async fn take_over(
         return Err(lost.error());
     }
     let of_runs = repository.manifest().runs.iter().map(|run| run.epochs.1);
-    let of_backups = repository.backups().iter().map(|backup| backup.epoch);
+    let of_backups = repository.manifest().backups.iter().map(|backup| backup.epoch);
     let epoch = of_runs.chain(of_backups).chain(repository.head().map(|head| head.writer.epoch)).max();
     let head = repository.head().map(|head| CommitReference { number: head.number, name: head.name().to_string() });
     Ok((generation, epoch.unwrap_or_default(), head))

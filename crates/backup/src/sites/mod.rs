@@ -2,6 +2,7 @@
 
 mod admin;
 mod adopt;
+pub(crate) mod history;
 pub(crate) mod maintenance;
 mod open;
 mod read_keys;
@@ -13,6 +14,7 @@ pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
 pub use adopt::UnfencedSite;
+pub(crate) use history::SiteHistory;
 pub(crate) use open::Repositories;
 pub use open::{OpenError, OpenRepository};
 pub use read_keys::ReadKey;

@@ -50,11 +50,12 @@ impl SiteSpace {
     }
 
     /// A full directory is also nearly full, so that the warning does not clear when things get worse.
-    pub fn alerts(&self, site: &str) -> Vec<v1::Alert> {
+    pub fn alerts(&self, site: &str, held_space: Option<String>) -> Vec<v1::Alert> {
         let no_space = (self.used_percent == Some(100)).then_some("its file system has no space left");
-        let full = |reason| AlertCode::SiteFull.alert(site, format!("Site {site} is full: {reason}."));
+        let held = held_space.map(|held| format!("; {held}")).unwrap_or_default();
+        let full = |reason| AlertCode::SiteFull.alert(site, format!("Site {site} is full: {reason}{held}."));
         let nearly_full = |percent| {
-            AlertCode::SiteNearlyFull.alert(site, format!("The file system of site {site} is {percent}% full."))
+            AlertCode::SiteNearlyFull.alert(site, format!("The file system of site {site} is {percent}% full{held}."))
         };
         self.refusal.as_deref().or(no_space).map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
     }

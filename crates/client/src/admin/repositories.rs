@@ -38,7 +38,7 @@ impl Client {
         call!(self, "record the drill", verification.record_drill(request)).await.map(drop)
     }
 
-    /// Holds, releases or deletes a backup.
+    /// Holds, releases, deletes or undeletes a backup.
     ///
     /// # Errors
     /// `NotFound` if the site has no such backup; `Conflict` if it may not be deleted or a prune is running.

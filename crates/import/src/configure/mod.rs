@@ -122,6 +122,7 @@ impl Configurer<'_> {
             if site.url.parse().is_ok_and(|url| site::settings::validate(&url, &tuned).is_ok()) {
                 *site.settings = tuned;
             }
+            site.settings.soft_delete_seconds = saved.settings.soft_delete_seconds;
         }
         host.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
         if grant.credentials != Credentials::default() {

@@ -154,12 +154,13 @@ fn thaw_advice(job: &Job) -> Option<String> {
 impl From<Scope> for restore_job::Scope {
     fn from(scope: Scope) -> Self {
         match scope {
-            Scope::Cluster { adopt, instant, at, new_authority } => Self::Cluster(v1::RecoverCluster {
+            Scope::Cluster { adopt, instant, at, new_authority, deleted } => Self::Cluster(v1::RecoverCluster {
                 adopt,
                 instant,
                 at: at.map(Into::into),
                 has_kit: false,
                 new_authority,
+                deleted,
             }),
             Scope::Path { backup, interval, path, destination, mode, .. } => Self::Path(v1::RestorePath {
                 backup: backup.0,

@@ -89,7 +89,7 @@ impl Record for Job {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     /// The files of all policies under their original LINs, and the configuration.
-    Cluster { adopt: bool, instant: bool, at: Option<Timestamp>, new_authority: bool },
+    Cluster { adopt: bool, instant: bool, at: Option<Timestamp>, new_authority: bool, deleted: bool },
     /// One file or directory of a backup, as `destination`, whose components are `names`.
     Path { backup: Epoch, interval: Option<Timestamp>, path: Bytes, destination: Bytes, names: Vec<Name>, mode: Mode },
 }
@@ -159,6 +159,10 @@ impl Scope {
 
     pub const fn is_instant(&self) -> bool {
         matches!(self, Self::Cluster { instant: true, .. })
+    }
+
+    pub const fn uses_deleted(&self) -> bool {
+        matches!(self, Self::Cluster { deleted: true, .. })
     }
 
     pub const fn has_new_authority(&self) -> bool {

@@ -73,7 +73,7 @@ impl Inventory {
         &self.shared.keys
     }
 
-    /// Returns the retained backups, oldest first.
+    /// Returns the backups, oldest first, including the deleted ones that are not purged yet.
     pub fn backups(&self) -> &[BackupInfo] {
         self.head.as_ref().map_or(&[], |head| &head.manifest.backups)
     }

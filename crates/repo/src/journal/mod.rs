@@ -12,6 +12,7 @@ pub(crate) use entry::VERSION;
 pub use entry::{JournalEntry, JournalObject};
 pub(crate) use replay::Overlay;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::Timestamp;
@@ -52,7 +53,10 @@ pub struct Chain {
 impl Repository<Listed> {
     /// Lists the journals of the retained backups, at two requests per thousand intervals.
     pub async fn journals(&self) -> Result<Journals, RepoError> {
-        Journals::list(Arc::clone(&self.shared), self.manifest()).await
+        let shown: BTreeSet<_> = self.backups().iter().map(|backup| backup.epoch).collect();
+        let mut manifest = self.manifest().clone();
+        manifest.backups.retain(|backup| shown.contains(&backup.epoch));
+        Journals::list(Arc::clone(&self.shared), &manifest).await
     }
 }
 

@@ -4,6 +4,8 @@
 //! A commit references its [manifest](crate::Manifest) and its parent by hash, which makes the chain tamper-evident. It
 //! is sealed only once. Raft stores the bytes, and every coordinator of the job uploads exactly those.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
@@ -41,6 +43,9 @@ pub struct Commit {
     pub time: Timestamp,
     /// The contents of the repository after it.
     pub manifest: ManifestReference,
+    /// The longest soft-delete period in that manifest, so that a sweep need not read those of older commits.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub soft_delete: Duration,
 }
 
 /// What a commit does.
@@ -48,7 +53,7 @@ pub struct Commit {
 pub enum CommitKind {
     /// Adds a backup. It may also expire backups and merge runs.
     Backup,
-    /// Holds, releases or deletes backups.
+    /// Holds, releases, deletes or undeletes backups, or changes the soft-delete period.
     Catalog,
     /// Removes unused rows and moves blocks. No backup was running (docs/protocols.md#mark-and-sweep).
     Prune,

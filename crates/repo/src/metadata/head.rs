@@ -110,6 +110,11 @@ impl<'a> NewCommit<'a> {
         Self { manifest, parent, repository, writer, kind, time }
     }
 
+    /// Returns the commit's time.
+    pub const fn time(&self) -> Timestamp {
+        self.time
+    }
+
     /// Returns the commit's position in the chain.
     pub fn number(&self) -> u64 {
         self.parent.map_or(1, |parent| parent.commit.number.saturating_add(1))
@@ -154,6 +159,7 @@ impl<'a> NewCommit<'a> {
             previous_prune: parent.and_then(Head::last_prune).cloned(),
             kind,
             time,
+            soft_delete: manifest.soft_delete.longest_period(),
             manifest: StoredManifest { checkpoint, manifest }.write(site, writer, repository, keys, seed).await?,
         };
         let reference = CommitReference { number, name: commit.name().to_string() };

@@ -17,7 +17,7 @@ use crate::metadata::sealed::Kind;
 use crate::mirror::{self};
 use crate::names::{Name, ObjectNumber, Writer};
 use crate::repository::Shared;
-use crate::{RepoError, RunReference, WriterKeys};
+use crate::{RepoError, RunReference, SoftDelete, WriterKeys};
 
 /// Manifest format version.
 pub const MANIFEST_VERSION: u8 = 3;
@@ -27,7 +27,7 @@ const KIND: Kind = Kind { magic: b"HFmanif", version: MANIFEST_VERSION, purpose:
 /// The contents of a repository as of one commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The retained backups, oldest first.
+    /// The backups, oldest first, including the deleted ones that are not purged yet.
     pub backups: Vec<BackupInfo>,
     /// The live runs.
     pub runs: Vec<RunReference>,
@@ -42,6 +42,9 @@ pub struct Manifest {
     pub last_repacked: ObjectNumber,
     /// By policy name, the oldest backup whose journals have not expired (docs/protocols.md#continuous-backup).
     pub journals_from: BTreeMap<String, Epoch>,
+    /// What is deleted but still kept.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub soft_delete: SoftDelete,
 }
 
 /// Summary of a backup.
@@ -168,8 +171,10 @@ pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
 impl Manifest {
     /// Returns the backups whose journals are retained.
     pub fn anchors(&self) -> BTreeSet<Epoch> {
-        let is_anchor =
-            |backup: &&BackupInfo| self.journals_from.get(&backup.policy).is_none_or(|from| backup.epoch >= *from);
+        let is_anchor = |backup: &&BackupInfo| {
+            self.journals_from.get(&backup.policy).is_none_or(|from| backup.epoch >= *from)
+                || self.soft_delete.journals.contains_key(&backup.epoch)
+        };
         self.backups.iter().filter(is_anchor).map(|backup| backup.epoch).collect()
     }
 }

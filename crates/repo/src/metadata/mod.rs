@@ -8,4 +8,5 @@ pub(crate) mod head;
 pub(crate) mod manifest;
 pub(crate) mod owner;
 pub(crate) mod sealed;
+pub(crate) mod soft_delete;
 pub(crate) mod state;

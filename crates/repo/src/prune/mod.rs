@@ -4,11 +4,12 @@
 //! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
 //! 3. [`rewrite`] writes tables with only the rows of retained backups, and the blocks' new locations.
 //! 4. The caller commits the new manifest as a prune commit.
-//! 5. After a grace period, [`sweep`] deletes what that commit does not reference.
+//! 5. After a grace period, [`sweep`] deletes what neither that commit nor any of the later [`commits`] references.
 //!
 //! No backup may run during steps 1 to 4. A crash before step 4 leaves only unreferenced objects, which the next prune
 //! deletes. Sorts spill to disk; memory grows only by about 150 bytes per object.
 
+mod commits;
 mod mark;
 mod repack;
 mod rewrite;

@@ -3,11 +3,12 @@
 //! A prune commit is written while no backup runs, so every writer that sorts before its own has finished. What such a
 //! writer left and the commit does not reference, no later commit can reference either: expired data, superseded runs,
 //! manifests and commits, and the leftovers of failed jobs. The sweep therefore needs no lock and no cluster, and can be
-//! interrupted or repeated at any time. The grace period protects readers that opened an older commit.
+//! interrupted or repeated at any time. The grace period protects readers that opened an older commit, and leaves time
+//! to notice a forged one.
 //!
 //! Only [`Repository::sweep_without_commit`], for a full site, needs the lock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -15,15 +16,13 @@ use site::{Site, SiteError};
 use types::{Epoch, ErrorKind, Timestamp};
 
 use super::Amount;
+use super::commits::Commits;
 use crate::error::unless_damaged;
-use crate::names::{COMMITS_PREFIX, MIRROR_PREFIX, Name};
+use crate::names::{MIRROR_PREFIX, Name};
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{
-    Commit, CommitKind, Head, Listed, ManifestReference, ObjectRow, ParentReference, RepoError, Repository,
-    RunReference, Writer,
-};
+use crate::{Head, Listed, ManifestReference, ObjectRow, RepoError, Repository, RunReference, Table, Writer};
 
 /// Options for [`Repository::sweep`].
 #[derive(Clone, Copy, Debug)]
@@ -36,12 +35,18 @@ pub struct SweepOptions {
     pub dry_run: bool,
 }
 
+impl SweepOptions {
+    pub(super) fn has_grace_passed(self, since: Timestamp) -> bool {
+        self.grace.is_zero() || since.plus(self.grace) <= self.now
+    }
+}
+
 /// What became of the objects that the head does not reference. Both copies of an object count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SweepReport {
     /// Deleted, or in a dry run due for deletion.
     pub deleted: Amount,
-    /// Left for a later prune, because of the grace period.
+    /// Left for a later prune, because of the grace period or the soft-delete period.
     pub waiting: Amount,
     /// Left for a later prune, because the site does not allow deleting them.
     pub deferred: Amount,
@@ -72,6 +77,32 @@ impl Garbage {
         })
     }
 
+    /// Returns what the due prune commit has released, and no commit that is still protected references.
+    async fn due(
+        shared: &Shared,
+        commits: &Commits,
+        head: &Head,
+        options: SweepOptions,
+    ) -> Result<Option<Self>, RepoError> {
+        let Some(prune) = commits.due_prune(shared, head, options).await? else { return Ok(None) };
+        let mut garbage = Self::of(shared, &prune).await?;
+        // Most commits share most of their runs, so each is read once.
+        let mut runs = BTreeMap::new();
+        let keep = |older: &Head, successor: Option<Name>| {
+            garbage.except.extend(successor);
+            garbage.except.extend(metadata(older));
+            garbage.anchors.extend(older.manifest.anchors());
+            let objects = older.manifest.runs.iter().filter(|run| run.table == Table::Objects);
+            runs.extend(objects.map(|run| ((run.name(), run.hash), *run)));
+        };
+        commits.visit_protected(shared, head, options, keep).await?;
+        for run in runs.into_values() {
+            // An interrupted sweep with a shorter grace period may have deleted it.
+            unless_damaged(add_objects(shared, vec![run], &mut garbage.except).await)?;
+        }
+        Ok(Some(garbage))
+    }
+
     fn contains(&self, name: &Name) -> bool {
         let is_retained = |writer: Writer| writer.is_journal() && self.anchors.contains(&writer.epoch);
         name.writer().is_some_and(|writer| writer < self.before && !is_retained(writer)) && !self.except.contains(name)
@@ -87,7 +118,8 @@ impl Repository<Listed> {
         }
     }
 
-    /// Deletes what prune commits older than the grace period have released.
+    /// Deletes what prune commits older than the grace period have released, unless any commit within that period
+    /// references it, or a backup that was dropped before the end of its soft-delete period.
     ///
     /// # Errors
     /// The table `objects` is damaged, or a site request failed for a reason other than a lock or a permission.
@@ -97,19 +129,20 @@ impl Repository<Listed> {
         let shared = &*self.shared;
         let site = self.site();
         let unreferenced = &Garbage::of(shared, head).await?;
-        let due = &match Box::pin(due_prune(shared, head, options)).await? {
-            Some(prune) => Some(Garbage::of(shared, &prune).await?),
-            None => None,
-        };
+        let commits = &Box::pin(Commits::read(shared)).await?;
+        let due = &Box::pin(Garbage::due(shared, commits, head, options)).await?;
         let visit = |object: site::Listed| async move {
             let Some(name) = Name::of_copy(&object.name).filter(|name| unreferenced.contains(name)) else {
                 return Ok::<_, SiteError>(None);
             };
             let is_due = due.as_ref().is_some_and(|due| due.contains(&name));
-            let outcome = match (is_due, options.dry_run) {
-                (false, _) => Outcome::Waiting,
-                (true, true) => Outcome::Deleted,
-                (true, false) => delete(site, &object.name).await?,
+            let outcome = match &commits.foreign {
+                _ if !is_due => Outcome::Waiting,
+                Some(commit) => Outcome::Deferred(format!(
+                    "{commit} does not authenticate, so what it needs is unknown: if it is a stray file, delete both copies"
+                )),
+                None if options.dry_run => Outcome::Deleted,
+                None => delete(site, &object.name).await?,
             };
             Ok(Some((outcome, object.size)))
         };
@@ -139,6 +172,9 @@ impl Repository {
         writer: Writer,
         unused: &BTreeSet<Writer>,
     ) -> Result<Amount, RepoError> {
+        if Box::pin(Commits::read(&self.shared)).await?.foreign.is_some() {
+            return Ok(Amount::default());
+        }
         let mut kept = BTreeSet::new();
         for head in heads {
             kept.append(&mut referenced(&self.shared, head).await?);
@@ -167,60 +203,29 @@ impl Repository {
     }
 }
 
-/// Returns the last prune commit of the chain that was the newest when the grace period began.
-///
-/// That goes by the store's clock. A compromised node can append any commit with any time, but cannot backdate its upload.
-async fn last_prune_before_grace(shared: &Shared, options: SweepOptions) -> Result<Option<ParentReference>, RepoError> {
-    let Shared { site, id, keys, .. } = shared;
-    // Stores report whole seconds.
-    let is_old = |seconds: i64| {
-        Timestamp { seconds: seconds.saturating_add(1), nanoseconds: 0 }.plus(options.grace) <= options.now
-    };
-    let mut commits = list_all(site, COMMITS_PREFIX.to_owned(), site.page_max());
-    while let Some(object) = commits.try_next().await? {
-        if Name::of_copy(&object.name).is_some()
-            && object.modified.is_none_or(is_old)
-            && let Some((commit, reference)) = unless_damaged(Commit::read(site, &object.name, *id, keys).await)?
-        {
-            return Ok(if commit.kind == CommitKind::Prune { Some(reference) } else { commit.previous_prune });
-        }
-    }
-    Ok(None)
-}
-
-/// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it.
-async fn due_prune(shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>, RepoError> {
-    let Shared { site, id, keys, .. } = shared;
-    let mut next = if options.grace.is_zero() {
-        head.last_prune().cloned()
-    } else {
-        last_prune_before_grace(shared, options).await?
-    };
-    while let Some(expected) = next {
-        let (commit, reference) = match Commit::read(site, &expected.name().to_string(), *id, keys).await {
-            Ok(read) if read.1 == expected => read,
-            Err(error) if !error.is_damage() => return Err(error),
-            _ => break,
-        };
-        if options.grace.is_zero() || commit.time.plus(options.grace) <= options.now {
-            return unless_damaged(Head::of_commit(shared, commit, reference).await);
-        }
-        next = commit.previous_prune;
-    }
-    Ok(None)
-}
-
 async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>, RepoError> {
+    let mut names = metadata(head);
+    add_objects(shared, head.manifest.runs.clone(), &mut names).await?;
+    Ok(names)
+}
+
+/// Returns what a commit references, except upload objects.
+fn metadata(head: &Head) -> BTreeSet<Name> {
     let mut names = BTreeSet::from([head.commit.name()]);
     names.extend(head.manifests().iter().map(ManifestReference::name));
     names.extend(head.manifest.runs.iter().map(RunReference::name));
     names.extend(head.manifest.backups.iter().filter_map(|backup| Some(Name::State(backup.state?.writer))));
-    let runs = RunSet::new(head.manifest.runs.clone(), None);
+    names
+}
+
+/// Adds the upload objects that `runs` list.
+async fn add_objects(shared: &Shared, runs: Vec<RunReference>, names: &mut BTreeSet<Name>) -> Result<(), RepoError> {
+    let runs = RunSet::new(runs, None);
     let mut objects = runs.merge::<ObjectRow>(shared, &[], Access::Scan).await?;
     while let Some(object) = objects.next().await? {
         names.insert(Name::Object(object.writer));
     }
-    Ok(names)
+    Ok(())
 }
 
 async fn delete(site: &Site, name: &str) -> Result<Outcome, SiteError> {

@@ -41,7 +41,7 @@ impl Fallback {
         lost: Vec<Wanted>,
     ) -> Result<Option<(Backup, Vec<Wanted>)>, RepoError> {
         let open = || async {
-            let repository = (self.open)().await?;
+            let repository = (self.open)().await?.with_deleted();
             let Some(newest) = repository.backups().first() else { return Ok(None) };
             Ok::<_, RepoError>(Some((Inventory::of(&repository), repository.at(newest.set, newest.epoch)?)))
         };

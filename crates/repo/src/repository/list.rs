@@ -26,6 +26,8 @@ pub struct Listed {
     pub(crate) head: Option<Arc<Head>>,
     /// Newest first.
     backups: Arc<Vec<BackupInfo>>,
+    /// Whether `backups` has the deleted ones too.
+    includes_deleted: bool,
     lost: Vec<LostBackup>,
     suspects: Vec<LostBackup>,
     /// Rebuilt runs, if any.
@@ -126,7 +128,7 @@ impl Shared {
             }
         }
         listed.lost.sort_by(|first, second| first.commit.cmp(&second.commit));
-        let backups = listed.head.iter().flat_map(|head| head.manifest.backups.iter().rev());
+        let backups = listed.head.iter().flat_map(|head| head.manifest.retained().rev());
         listed.backups = Arc::new(backups.cloned().collect());
         Ok((listed, head.zip(names.last()).is_some_and(|(head, last)| !head.conflicts_with(last))))
     }
@@ -172,6 +174,15 @@ impl LostBackup {
 }
 
 impl Repository<Listed> {
+    /// Shows the deleted backups that are not purged yet like retained ones. Call it before replaying a journal.
+    #[must_use]
+    pub fn with_deleted(mut self) -> Self {
+        if !std::mem::replace(&mut self.state.includes_deleted, true) {
+            self.state.backups = Arc::new(self.manifest().backups.iter().rev().cloned().collect());
+        }
+        self
+    }
+
     /// Shows the anchor of a replayed journal with the journal's rows, and with `info` as its summary.
     pub(crate) fn with_overlay(mut self, overlay: Arc<Overlay>, info: BackupInfo) -> Self {
         let anchor = overlay.interval.journal.anchor;
@@ -196,6 +207,7 @@ impl Repository<Listed> {
     /// finds objects missing that the newer tables no longer need.
     pub async fn after_prune(&self) -> Result<Option<Self>, RepoError> {
         let newer = Box::pin(Repository { shared: Arc::clone(&self.shared), state: Opened }.list()).await?;
+        let newer = if self.state.includes_deleted { newer.with_deleted() } else { newer };
         Ok((newer.manifest().pruned > self.manifest().pruned).then_some(newer))
     }
 

@@ -14,14 +14,14 @@ use crate::names::{BOOTSTRAP_NAME, KEYS_PREFIX, Name, OWNER_PREFIX};
 use crate::requests::REQUESTS_MAX;
 use crate::{RepoError, WriterKeys, mirror};
 
-/// Extends the locks if that is due. Does nothing, in one request, if the bucket has no default retention.
+/// Extends the locks if that is due. Returns whether the bucket has a default retention, and if not, takes one request.
 ///
 /// A wrong `now` cannot lock objects for too long, because S3 rejects requests signed with a wrong time.
-pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now: Timestamp) -> Result<(), RepoError> {
-    let Some(default) = site.default_lock().await? else { return Ok(()) };
+pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now: Timestamp) -> Result<bool, RepoError> {
+    let Some(default) = site.default_lock().await? else { return Ok(false) };
     let is_recent = |lock: Lock| lock.until >= now.plus(default.period / 10 * 9);
     if site.lock_of(BOOTSTRAP_NAME).await?.is_some_and(is_recent) {
-        return Ok(());
+        return Ok(true);
     }
     let lock = Lock { mode: default.mode, until: Timestamp { nanoseconds: 0, ..now.plus(default.period) } };
     let repository = Box::pin(Repository::with_keys(site, id, keys).list()).await?;
@@ -36,7 +36,8 @@ pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now:
     let [bootstrap, mirror] = mirror::names(BOOTSTRAP_NAME);
     let extensions = stream::iter(names).chain(stream::iter([mirror])).map(|name| extend(site, name, lock));
     extensions.buffer_unordered(REQUESTS_MAX).try_collect::<()>().await?;
-    Ok(extend(site, bootstrap, lock).await?)
+    extend(site, bootstrap, lock).await?;
+    Ok(true)
 }
 
 /// Skips a missing object, which verification reports.

@@ -21,3 +21,4 @@ mod model;
 mod rebuild;
 mod requests;
 mod round_trip;
+mod sweep;

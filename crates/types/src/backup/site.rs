@@ -1,5 +1,7 @@
 //! Sites: backup destinations.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{CommitReference, Epoch, Fence, Generation, JobId, Maintenance, RepositoryId, SiteId, Timestamp};
@@ -122,4 +124,14 @@ pub struct SiteSettings {
     pub checksum: Option<String>,
     /// Uploads in flight per node and job.
     pub upload_concurrency: Option<u32>,
+    /// For how long deleted backups stay restorable.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub soft_delete_seconds: Option<u64>,
+}
+
+impl SiteSettings {
+    /// Returns the configured soft-delete period. The repository keeps to a longer one until that has passed.
+    pub fn soft_delete(&self) -> Duration {
+        self.soft_delete_seconds.map_or(Duration::from_hours(7 * 24), Duration::from_secs)
+    }
 }

@@ -10,7 +10,7 @@ use crate::{InvalidMessage, v1};
 same_fields!(CommitReference: number, name);
 same_fields!(
     SiteSettings: endpoint, region, account, allow_http, ca_certificates, proxy, storage_class, checksum,
-    upload_concurrency
+    upload_concurrency, soft_delete_seconds
 );
 
 impl From<SiteState> for v1::SiteState {

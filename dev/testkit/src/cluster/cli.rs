@@ -249,10 +249,13 @@ impl Cli {
     }
 
     /// Adds the site `cloud`, given its URL and options. Leaves the files `passphrase` and `kit` in the working directory.
+    ///
+    /// Soft delete is off unless the options set it, so that a prune frees space at once.
     #[track_caller]
     pub fn add_site(&self, site: &str) {
         std::fs::write(self.dir.join("passphrase"), format!("{PASSPHRASE}\n")).expect("the directory is writable");
-        self.ok(&format!("site add cloud --passphrase-file DIR/passphrase {site}"));
+        let soft_delete = if site.contains("--soft-delete") { "" } else { " --soft-delete 0s" };
+        self.ok(&format!("site add cloud --passphrase-file DIR/passphrase {site}{soft_delete}"));
         self.ok("repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit");
     }
 

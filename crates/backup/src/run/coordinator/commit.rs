@@ -23,7 +23,8 @@ use crate::Configuration;
 use crate::plan::resolve_roots;
 use crate::retention;
 use crate::run::resumable;
-use crate::sites::{OpenError, SiteSpace};
+use crate::sites::history::{Change, apply_soft_delete};
+use crate::sites::{OpenError, SiteHistory, SiteSpace};
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
@@ -173,9 +174,13 @@ impl Coordinator {
         policy.target.base = Some(job.epoch);
         let mut commit =
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
+        let now = apply_soft_delete(&mut commit.manifest, &view, self.record.id)?;
         drop(view);
         commit.add_backup(backup);
-        let decisions = retention::apply(&mut commit.manifest, &[policy]);
+        let expiring = &[policy];
+        let decisions = retention::apply(&mut commit.manifest, expiring, now);
+        let before = head.as_ref().map(|head| &head.manifest);
+        SiteHistory::note(&self.context, &self.record, Change { before, after: &commit.manifest, expiring }).await?;
         let runs = std::mem::take(&mut commit.manifest.runs);
         let compact = repo::compact(self.resources(&dir), self.reserve_names(job), runs, RunOptions::default());
         commit.manifest.runs = Box::pin(compact).await?;

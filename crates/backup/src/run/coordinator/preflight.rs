@@ -5,8 +5,7 @@ use repo::mirror::Damage;
 use types::{Job, JobPhase, TargetId};
 
 use super::{Coordinator, CoordinatorError};
-use crate::sites::Verification;
-use crate::sites::is_in_cluster;
+use crate::sites::{SiteHistory, Verification, is_in_cluster};
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;
@@ -104,8 +103,13 @@ impl Coordinator {
     /// Keeps what earlier backups wrote under Object Lock. Returns a warning on failure: a backup is still worth having.
     pub(super) async fn extend_locks(&self) -> Option<String> {
         let now = self.context.now();
-        let error = repo::extend_locks(&self.site, self.record.repository, &self.keys, now).await.err()?;
-        Some(format!("the locks on older objects were not extended: {error}"))
+        match repo::extend_locks(&self.site, self.record.repository, &self.keys, now).await {
+            Ok(has_object_lock) => {
+                SiteHistory::note_object_lock(&self.context, self.record.id, has_object_lock).await;
+                None
+            }
+            Err(error) => Some(format!("the locks on older objects were not extended: {error}")),
+        }
     }
 }
 

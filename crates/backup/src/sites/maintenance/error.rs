@@ -6,10 +6,11 @@ use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, JobId, NodeId};
+use types::{Epoch, ErrorKind, JobId, NodeId, Timestamp};
 
 use crate::retention::Reason;
 use crate::sites::OpenError;
+use crate::sites::history::held_space;
 
 /// An error that stops a maintenance operation.
 #[derive(Debug, Error)]
@@ -37,6 +38,9 @@ pub enum MaintenanceError {
          run `holdfast repo prune {site} --grace 0s`, or enlarge it"
     )]
     CommitDoesNotFit { site: String, job: JobId },
+    /// The site is full, and soft delete keeps a prune from changing that.
+    #[error("{source}; {}", held_space(*next_purge))]
+    SpaceHeld { source: Box<Self>, next_purge: Timestamp },
     /// Another node took over the lock.
     #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
     LockLost { site: String },
@@ -67,7 +71,9 @@ pub enum MaintenanceError {
         blocks: usize,
     },
     /// The repository has no such backup.
-    #[error("site {site:?} has no backup {epoch}: `holdfast backup list` shows the retained backups")]
+    #[error(
+        "site {site:?} has no backup {epoch}: `holdfast backup list` shows the retained backups, and with --deleted those that are not purged yet"
+    )]
     NoBackup { site: String, epoch: Epoch },
     /// The backup may not be deleted.
     #[error("backup {epoch} cannot be deleted ({reason}): {}", advice(*reason))]
@@ -138,7 +144,7 @@ impl MaintenanceError {
             Self::State(error) => error.kind(),
             Self::Repository(error) => error.kind(),
             Self::Open(error) => error.kind(),
-            Self::Heal(error) => error.kind(),
+            Self::Heal(error) | Self::SpaceHeld { source: error, .. } => error.kind(),
             Self::LockLost { .. } => ErrorKind::Unavailable,
             Self::CommitDoesNotFit { .. } => ErrorKind::NoSpace,
             Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,

@@ -14,7 +14,8 @@ use site::Site;
 use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState};
 
 use super::{Maintainer, MaintenanceError};
-use crate::sites::{OpenRepository, SiteSpace};
+use crate::sites::history::{Change, apply_soft_delete};
+use crate::sites::{OpenRepository, SiteHistory, SiteSpace};
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -292,9 +293,17 @@ impl Lock<'_> {
         let maintainer = self.session.maintainer();
         loop {
             let (head, policies) = self.session.head().await?;
-            let time = self.session.view().await?.state_time();
+            let view = self.session.view().await?;
+            let time = view.state_time();
             let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), kind, time);
+            apply_soft_delete(&mut commit.manifest, &view, record.id)?;
+            drop(view);
             change(&mut commit, &policies)?;
+            if kind == CommitKind::Catalog {
+                let before = head.as_ref().map(|head| &head.manifest);
+                let change = Change { before, after: &commit.manifest, expiring: &[] };
+                SiteHistory::note(&maintainer.context, record, change).await?;
+            }
             let ticket = commit.prepare(site, keys, &maintainer.context.seed).await?;
             self.session.check_owner().await?;
             // Everything that the commit references must have gone to the same repository as the commit will.

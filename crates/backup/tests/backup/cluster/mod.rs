@@ -87,6 +87,7 @@ impl Cluster {
             faults: Faults::default(),
         };
         let mut proposed = types::Site::proposed("offsite".into(), site.url().into(), REPOSITORY, Generation(1));
+        proposed.settings.soft_delete_seconds = Some(0);
         proposed.data_key_public = shared.keys.keys.writer.data_public;
         proposed.keys_fingerprint = shared.keys.keys.writer.fingerprint();
         let mut cluster = Self {

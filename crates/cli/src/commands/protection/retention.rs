@@ -1,4 +1,4 @@
-//! `holdfast backup hold`, `release` and `delete`.
+//! `holdfast backup hold`, `release`, `delete` and `undelete`.
 
 use clap::Args;
 use client::Client;
@@ -26,7 +26,11 @@ impl Selection {
         let (state, note) = match edit {
             Edit::Hold => ("held", ""),
             Edit::Release | Edit::Unspecified => ("released", ""),
-            Edit::Delete => ("deleted", "; `holdfast repo prune` reclaims its space"),
+            Edit::Delete if site.settings.soft_delete().is_zero() => {
+                ("deleted", "; `holdfast repo prune` reclaims its space")
+            }
+            Edit::Delete => ("deleted", "; `holdfast backup list --deleted` shows until when it can be undeleted"),
+            Edit::Undelete => ("undeleted", "; retention rules apply to it again, unless you hold it"),
         };
         for backup in self.backups {
             client.edit_backup(site.id, Epoch(backup), edit).await?;

@@ -245,6 +245,7 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         storage_class,
         checksum,
         upload_concurrency,
+        soft_delete_seconds,
     } = &spec.settings;
     vec![
         ("url", json!(spec.url)),
@@ -256,6 +257,7 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         ("storage_class", json!(storage_class)),
         ("checksum", json!(checksum)),
         ("upload_concurrency", json!(upload_concurrency)),
+        ("soft_delete", json!(soft_delete_seconds.map(|_| ::policy::exact_duration(spec.settings.soft_delete())))),
         (
             "ca_fingerprint",
             json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| ::policy::fingerprint(&ca.to_string()))),

@@ -21,6 +21,9 @@ pub struct Arguments {
     /// List only the backups of this policy, which may have been deleted
     #[arg(long)]
     policy: Option<String>,
+    /// List the deleted and expired backups that can still be undeleted, with the time of their purge
+    #[arg(long)]
+    deleted: bool,
 }
 
 impl Arguments {
@@ -36,7 +39,8 @@ impl Arguments {
         for site in &sites {
             let problems = match client.retained_backups(site.id).await {
                 Ok(retained) => {
-                    backups.extend(retained.backups.into_iter().map(|backup| (site.name.as_str(), backup)));
+                    let listed = if self.deleted { retained.deleted } else { retained.backups };
+                    backups.extend(listed.into_iter().map(|backup| (site.name.as_str(), backup)));
                     retained.lost
                 }
                 Err(error) if sites.len() == 1 => return Err(error.into()),
@@ -62,6 +66,7 @@ fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
         0 => "complete".to_owned(),
         files => format!("partial ({files} unreadable)"),
     };
+    let deleted = text::time_of(backup.purge_time).map(|time| format!(", deleted, purged after {}", text::time(time)));
     let paths: Vec<_> = backup.paths.iter().map(|path| printable(path)).collect();
     vec![
         backup.backup.to_string(),
@@ -69,7 +74,7 @@ fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
         backup.policy.clone(),
         text::time(time(backup)),
         text::bytes(backup.bytes_uploaded),
-        state + if backup.held { ", held" } else { "" },
+        state + if backup.held { ", held" } else { "" } + &deleted.unwrap_or_default(),
         paths.join(" "),
     ]
 }
@@ -84,6 +89,7 @@ fn value(site: &str, backup: &v1::RetainedBackup) -> Value {
         "partial": backup.files_unreadable > 0,
         "files_unreadable": backup.files_unreadable,
         "held": backup.held,
+        "purge_time": text::time_of(backup.purge_time).map(text::exact_time),
         "paths": backup.paths.iter().map(|path| text::name(path)).collect::<Vec<_>>(),
     })
 }

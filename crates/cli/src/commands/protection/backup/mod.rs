@@ -44,11 +44,16 @@ pub enum Command {
     /// Remove the hold on backups
     #[command(after_help = examples(&["holdfast backup release 7 --site cloud"]))]
     Release(Selection),
-    /// Delete backups; the next prune reclaims their space
+    /// Delete backups; the first prune after the site's soft-delete period reclaims their space
     ///
     /// A held backup cannot be deleted, nor can the newest or the last complete backup of an existing policy.
     #[command(after_help = examples(&["holdfast backup delete 3 4 --site cloud"]))]
     Delete(Selection),
+    /// Bring back deleted or expired backups within the site's soft-delete period
+    ///
+    /// `backup list --deleted` shows them. Retention rules apply to them again; `backup hold` prevents that.
+    #[command(after_help = examples(&["holdfast backup undelete 3 4 --site cloud"]))]
+    Undelete(Selection),
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -69,6 +74,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,
         Command::Release(backups) => backups.edit(Edit::Release, &client, &mut invocation.output).await,
         Command::Delete(backups) => backups.edit(Edit::Delete, &client, &mut invocation.output).await,
+        Command::Undelete(backups) => backups.edit(Edit::Undelete, &client, &mut invocation.output).await,
     }
 }
 

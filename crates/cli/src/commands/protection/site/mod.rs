@@ -13,7 +13,7 @@ use runtime::{Seed, blocking};
 use serde_json::{Value, json};
 use site::{Credentials, Identity};
 use types::{ClusterId, Generation, Policy, RepositoryId, Site};
-use wire::v1;
+use wire::{AlertCode, v1};
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
@@ -21,7 +21,9 @@ use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::notify;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::text;
 
 const FIRST_GENERATION: Generation = Generation(1);
 
@@ -227,6 +229,10 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
         word(changed),
         word(updated.credentials != site.credentials)
     );
+    if updated.settings.soft_delete() < site.settings.soft_delete() && site.state.head.is_some() {
+        let notice = "the shorter soft-delete period takes effect when the previous one has passed";
+        notify(invocation.output.format(), &notice);
+    }
     invocation.output.result(line, &value(&updated))
 }
 
@@ -271,9 +277,14 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let tests = client.test_site(site.id).await?;
     let names = NodeNames::fetch(&client).await.unwrap_or_default();
     let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &names), test_value(test))).collect();
-    invocation
-        .output
-        .table(&["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "HAS KEYS", "RESULT"], &rows)?;
+    invocation.output.table(
+        &["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "OBJECT LOCK", "HAS KEYS", "RESULT"],
+        &rows,
+    )?;
+    if tests.iter().any(|test| test.problem.is_empty() && !test.has_object_lock) {
+        let v1::Alert { risk, remedy, .. } = AlertCode::NoObjectLock.alert(name, "");
+        notify(invocation.output.format(), &format!("site {name} has no Object Lock. {risk} {remedy}"));
+    }
     match tests.iter().filter(|test| !test.problem.is_empty() || !test.has_keys).count() {
         0 => Ok(()),
         failed => Err(CliError::SiteUnusable { failed }),
@@ -289,6 +300,7 @@ fn test_cells(test: &v1::SiteTest, names: &NodeNames) -> Vec<String> {
         capability(test.conditional_create),
         capability(test.can_overwrite),
         capability(test.can_delete),
+        capability(test.has_object_lock),
         word(test.has_keys),
         if test.problem.is_empty() { "ok".to_owned() } else { test.problem.clone() },
     ]
@@ -302,6 +314,7 @@ fn test_value(test: &v1::SiteTest) -> Value {
         "conditional_create": probed(test.conditional_create),
         "can_overwrite": probed(test.can_overwrite),
         "can_delete": probed(test.can_delete),
+        "object_lock": probed(test.has_object_lock),
         "has_keys": test.has_keys,
     })
 }
@@ -330,6 +343,7 @@ fn value(site: &Site) -> Value {
         "name": site.name,
         "url": site.url,
         "settings": site.settings,
+        "soft_delete": text::exact_duration(site.settings.soft_delete()),
         "organization": site.organization,
         "location": site.location,
         "repository": site.repository,
@@ -346,12 +360,12 @@ mod tests {
     #[test]
     fn failed_site_test_shows_the_error_and_no_capabilities() {
         let healthy = v1::SiteTest { node: 1, conditional_create: true, has_keys: true, ..Default::default() };
-        assert_eq!(test_cells(&healthy, &NodeNames::default()), ["1", "yes", "no", "no", "yes", "ok"]);
+        assert_eq!(test_cells(&healthy, &NodeNames::default()), ["1", "yes", "no", "no", "no", "yes", "ok"]);
         let problem = "file:///mnt holds no repository".to_owned();
         let unmounted = v1::SiteTest { node: 2, problem, has_keys: true, ..Default::default() };
         assert_eq!(
             test_cells(&unmounted, &NodeNames::default()),
-            ["2", "-", "-", "-", "yes", "file:///mnt holds no repository"]
+            ["2", "-", "-", "-", "-", "yes", "file:///mnt holds no repository"]
         );
     }
 }

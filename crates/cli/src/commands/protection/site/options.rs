@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use policy::Period;
 use serde::Deserialize;
 use site::settings::{read_certificates, split_proxy, validate};
 use site::{Credentials, Environment, Identity, Location, SiteError};
@@ -51,6 +52,11 @@ pub struct SiteOptions {
     /// Run this many uploads per node and job, each holding one object in memory [default: 2]
     #[arg(long, value_name = "N")]
     pub upload_concurrency: Option<u32>,
+    /// Keep deleted and expired backups restorable for this long; 0s turns that off [default: 7d]
+    ///
+    /// A shorter period takes effect only when the previous one has passed.
+    #[arg(long, value_name = "DURATION")]
+    pub soft_delete: Option<Period>,
     /// Label the site with its operator
     #[arg(long, alias = "organisation")]
     #[serde(alias = "organisation")]
@@ -155,6 +161,11 @@ fn trimmed(label: Option<&str>) -> Option<String> {
     label.map(|label| label.trim().to_owned())
 }
 
+/// Rounds up, so that a short period does not turn soft delete off.
+fn whole_seconds(period: &Period) -> u64 {
+    period.0.as_secs().saturating_add(u64::from(period.0.subsec_nanos() > 0))
+}
+
 impl SiteOptions {
     /// Returns the site that these options declare, with defaults from the environment. Reads only local files.
     pub fn resolve(&self, url: &str) -> Result<SiteSpec, SiteError> {
@@ -228,6 +239,7 @@ impl SiteOptions {
             storage_class: over(&self.storage_class, base.storage_class),
             checksum: over(&self.checksum, base.checksum).map(|kind| kind.to_lowercase()),
             upload_concurrency: self.upload_concurrency.or(base.upload_concurrency),
+            soft_delete_seconds: self.soft_delete.as_ref().map(whole_seconds).or(base.soft_delete_seconds),
         })
     }
 }

@@ -65,6 +65,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         at,
         has_kit: options.kit()?.is_some(),
         new_authority: arguments.new_authority,
+        deleted: options.deleted,
     };
     let mut request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
     request.fallbacks = fallbacks;

@@ -18,14 +18,15 @@ pub mod show;
 pub mod verify;
 
 use clap::Subcommand;
-use repo::BackupInfo;
+use repo::{BackupInfo, Deletion};
 use serde_json::{Value, json};
 use types::{Epoch, Timestamp};
 
-use self::open::{RepositoryOptions, warn_about_damage, warn_about_suspects};
+use self::open::{RepositoryOptions, deleted_backups_hint, warn_about_damage, warn_about_suspects};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::notify;
 use crate::ui::text;
 
 /// Repository commands.
@@ -35,6 +36,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast repo list --kit cloud.kit",
         "holdfast repo list --kit cloud.kit --points",
+        "holdfast repo list --kit cloud.kit --deleted",
         "holdfast repo list --url s3://bucket/prefix",
     ]))]
     List {
@@ -153,11 +155,17 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     warn_about_damage(&repository, &invocation.output);
     warn_about_suspects(&repository, &invocation.output);
     let locked_until = repository.locked_until().await?;
-    let row = |backup| (backup_cells(backup, locked_until), backup_value(backup, locked_until));
+    let row = |backup: &BackupInfo| {
+        let purge_time = repository.manifest().deletion(backup.epoch).map(Deletion::purge_time);
+        (backup_cells(backup, locked_until, purge_time), backup_value(backup, locked_until, purge_time))
+    };
     let rows: Vec<_> = repository.backups().iter().map(row).collect();
     let lock = locked_until.map(|_| "LOCKED UNTIL");
     let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "ORIGINAL", "PATHS"];
     invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
+    if let Some(hint) = deleted_backups_hint(&repository) {
+        notify(invocation.output.format(), &hint);
+    }
     // Print what is readable, but fail so that the list is not mistaken for complete.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
 }
@@ -167,7 +175,8 @@ fn root_paths(backup: &BackupInfo) -> String {
     paths.join(" ")
 }
 
-fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<String> {
+fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time: Option<Timestamp>) -> Vec<String> {
+    let deleted = purge_time.map(|time| format!(", deleted, purged after {}", text::time(time)));
     let cells = [
         backup.epoch.to_string(),
         backup.policy.clone(),
@@ -178,14 +187,15 @@ fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<Str
         match backup.unreadable.len() {
             0 => "complete".to_owned(),
             files => format!("partial ({files} unreadable)"),
-        } + if backup.held { ", held" } else { "" },
+        } + if backup.held { ", held" } else { "" }
+            + &deleted.unwrap_or_default(),
         backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
         root_paths(backup),
     ];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
 }
 
-fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
+fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time: Option<Timestamp>) -> Value {
     json!({
         "backup": backup.epoch,
         "policy": backup.policy,
@@ -196,6 +206,7 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
         "base": backup.base,
         "partial": !backup.unreadable.is_empty(),
         "held": backup.held,
+        "purge_time": purge_time.map(text::exact_time),
         "files_unreadable": backup.unreadable.len(),
         "time": text::exact_time(backup.snapshot_time),
         "locked_until": locked_until.map(text::exact_time),

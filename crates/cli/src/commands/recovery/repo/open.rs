@@ -49,6 +49,9 @@ pub struct RepositoryOptions {
     /// Read the repository as of this commit, which shows backups that later commits removed
     #[arg(long, value_name = "NUMBER")]
     at_commit: Option<u64>,
+    /// Include the deleted backups that are not purged yet; --backup finds those in any case
+    #[arg(long)]
+    pub deleted: bool,
     #[command(flatten)]
     passphrase: PassphraseSource,
     #[command(flatten)]
@@ -242,10 +245,14 @@ impl RepositoryOptions {
     /// Opens the repository and reads its commits.
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
         let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
-        Ok(match self.at_commit {
+        Ok(self.shown(match self.at_commit {
             None => repository.list().await?,
             Some(number) => repository.list_at(number).await?,
-        })
+        }))
+    }
+
+    fn shown(&self, repository: Repository<Listed>) -> Repository<Listed> {
+        if self.deleted { repository.with_deleted() } else { repository }
     }
 
     /// Opens the repository and reads its newest commit, warning about any damage found.
@@ -261,7 +268,7 @@ impl RepositoryOptions {
         };
         warn_about_damage(&repository, output);
         warn_about_suspects(&repository, output);
-        Ok(repository)
+        Ok(self.shown(repository))
     }
 }
 
@@ -296,7 +303,7 @@ impl BackupOptions {
     /// Like [`Self::open`], through a given connection. Unless a backup was named, the newest matching interval of a
     /// journal is replayed over it.
     pub async fn open_at(&self, site: &Site, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
-        let mut repository = self.repository.open_head_at(site, output).await?;
+        let mut repository = self.backup.reveal(self.repository.open_head_at(site, output).await?);
         let mut found = self.backup.find(&repository)?;
         if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
             let journals = Box::pin(repository.journals()).await?;
@@ -315,10 +322,10 @@ impl BackupsOptions {
     /// Opens the repository and returns the matching backups, oldest first. Fails if a condition leaves none.
     pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>), CliError> {
         let BackupOptions { repository, backup: selector } = &self.options;
-        let repository = repository.open_head(output).await?;
+        let repository = selector.reveal(repository.open_head(output).await?);
         let matching: Vec<_> = selector.matching(&repository).into_iter().cloned().collect();
         if matching.is_empty() && (selector.epoch.is_some() || selector.policy.is_some() || selector.at.is_some()) {
-            return Err(selector.not_found());
+            return Err(selector.not_found(deleted_backups_hint(&repository)));
         }
         repository.lost().iter().for_each(|lost| warn(output.format(), &lost.error()));
         Ok((repository, matching))
@@ -329,6 +336,12 @@ impl BackupSelector {
     /// Selects the backup with a number.
     pub fn numbered(number: u64) -> Self {
         Self { epoch: Some(number), ..Self::default() }
+    }
+
+    /// Shows the deleted backups if one of them was asked for by its number.
+    fn reveal(&self, repository: Repository<Listed>) -> Repository<Listed> {
+        let is_deleted = self.epoch.is_some_and(|epoch| repository.manifest().deletion(Epoch(epoch)).is_some());
+        if is_deleted { repository.with_deleted() } else { repository }
     }
 
     /// Returns the matching backups, oldest first. Policies are matched by name, because a recreated policy has a new
@@ -356,7 +369,7 @@ impl BackupSelector {
                 format!("the repository has backups of several policies: choose one with --policy ({policies})");
             return Err(CliError::usage(message));
         }
-        matching.pop().cloned().ok_or_else(|| self.not_found())
+        matching.pop().cloned().ok_or_else(|| self.not_found(deleted_backups_hint(repository)))
     }
 
     /// Returns the policy that has a root at, above or below the wanted path, if there is exactly one.
@@ -386,15 +399,12 @@ impl BackupSelector {
         }
     }
 
-    fn not_found(&self) -> CliError {
+    fn not_found(&self, hint: Option<String>) -> CliError {
+        let hint = hint.unwrap_or_else(|| "`holdfast repo list` shows the available backups".to_owned());
         let of_policy = self.policy.as_ref().map(|policy| format!(" of policy {policy:?}")).unwrap_or_default();
         let number = self.epoch.map(|epoch| format!(" {epoch}")).unwrap_or_default();
         let at = self.at.map(|at| format!(" at or before {}", text::exact_time(at))).unwrap_or_default();
-        CliError::NoMatch {
-            what: format!(
-                "backup{number}{of_policy}{at} in the repository: `holdfast repo list` shows the available backups"
-            ),
-        }
+        CliError::NoMatch { what: format!("backup{number}{of_policy}{at} in the repository: {hint}") }
     }
 }
 
@@ -436,6 +446,18 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
     Ok(site.with_retries(REQUEST_DEADLINE, retry))
 }
 
+/// Says how to get at the deleted backups, if the repository has any that it does not show.
+pub fn deleted_backups_hint(repository: &Repository<Listed>) -> Option<String> {
+    let hidden = repository.manifest().backups.len().saturating_sub(repository.backups().len());
+    (hidden > 0).then(|| {
+        format!(
+            "{} can still be restored: list them with `holdfast repo list --deleted`, and pass `--backup NUMBER` to \
+             `holdfast restore`",
+            text::count(hidden as u64, "deleted backup", "deleted backups")
+        )
+    })
+}
+
 /// Warns about the damaged metadata skipped since the last call.
 pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
     for damage in repository.take_damage() {
@@ -470,7 +492,7 @@ mod tests {
     fn missing_backup_error_repeats_the_selection() {
         let message = |epoch, policy: Option<&str>| {
             let choice = BackupSelector { epoch, policy: policy.map(str::to_owned), ..BackupSelector::default() };
-            choice.not_found().to_string().split(" in the").next().unwrap_or_default().to_owned()
+            choice.not_found(None).to_string().split(" in the").next().unwrap_or_default().to_owned()
         };
         assert_eq!(message(None, None), "no backup");
         assert_eq!(message(Some(4), None), "no backup 4");

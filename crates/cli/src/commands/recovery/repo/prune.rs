@@ -113,13 +113,20 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
     let freed = (unused.bytes + repacked.bytes).saturating_sub(pruned.bytes_uploaded);
     let [live, up, down] = [pruned.bytes_live, pruned.bytes_uploaded, pruned.bytes_downloaded].map(text::bytes);
     let downloaded = if dry_run { String::new() } else { format!(", {down} downloaded") };
-    let lines = vec![
+    let mut lines = vec![
         format!("backups:  {kept} kept, which use {live}; {removed} removed"),
         format!("unused:   {}", describe(unused)),
         format!("repacked: {} into {up}{downloaded}", describe(repacked)),
         format!("freed:    {} of file data, once deleted", text::bytes(freed)),
     ];
+    let next_purge = text::time_of(pruned.next_purge_time);
+    if let Some(time) = next_purge {
+        let count = text::count(pruned.soft_deleted, "backup", "backups");
+        lines.push(format!("soft-deleted: {count}, whose space counts as used until {} or later", text::time(time)));
+    }
     let fields = vec![
+        ("backups_soft_deleted", json!(pruned.soft_deleted)),
+        ("next_purge_time", json!(next_purge.map(text::exact_time))),
         ("job", json!(job)),
         ("backups_kept", json!(kept)),
         ("backups_removed", json!(removed)),

@@ -64,7 +64,8 @@ impl Repositories for AdminService {
             WireEdit::Hold => (Edit::Hold, Action::HoldBackup),
             WireEdit::Release => (Edit::Release, Action::ReleaseBackup),
             WireEdit::Delete => (Edit::Delete, Action::DeleteBackup),
-            WireEdit::Unspecified => return Err(invalid_setting("specify hold, release or delete").into()),
+            WireEdit::Undelete => (Edit::Undelete, Action::UndeleteBackup),
+            WireEdit::Unspecified => return Err(invalid_setting("specify hold, release, delete or undelete").into()),
         };
         let site = SiteId(request.site);
         let backup = Epoch(request.backup);

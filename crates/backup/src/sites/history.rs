@@ -1,0 +1,269 @@
+//! What protects the history at a site, and what has been deleted from it (docs/protocols.md#soft-delete).
+//!
+//! Every node must compute the same alerts without a request to the site, so that knowledge is a record. It is updated
+//! before the commit that deletes, so that no crash or cancellation hides a deletion. It outlives the site, and no request
+//! changes it, so only time and undeleting end an alert.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use control::{By, StateError};
+use namespace::{StoreError, View};
+use policy::schedule::utc;
+use repo::{Deletion, Manifest};
+use serde::{Deserialize, Serialize};
+use types::{Epoch, PolicyTarget, Record, Site, SiteId, Timestamp};
+use wire::{AlertCode, v1};
+
+use crate::BackupContext;
+
+/// This many removals are a mass deletion, however many backups remain.
+const MASS_DELETION_MIN: usize = 10;
+/// A removal counts for its soft-delete period, but at least for this long.
+const REMEMBERED_MIN: Duration = Duration::from_hours(24);
+/// The removals that the record lists.
+const REMOVALS_MAX: usize = 1000;
+
+/// Brings a manifest up to date with the site's soft-delete setting and with cluster time, which it returns.
+pub(crate) fn apply_soft_delete(manifest: &mut Manifest, view: &View, site: SiteId) -> Result<Timestamp, StateError> {
+    let now = view.state_time();
+    manifest.soft_delete.set_period(view.site(site)?.settings.soft_delete(), now);
+    manifest.purge(|deletion| is_over(deletion, view));
+    Ok(now)
+}
+
+fn is_over(deletion: Deletion, view: &View) -> bool {
+    deletion.purge_time() <= view.time_excluding_jumps(deletion.period)
+}
+
+/// The record's name is the site ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SiteHistory {
+    /// The site's name.
+    site: String,
+    has_object_lock: bool,
+    /// The end of the first soft-delete period that is running.
+    next_purge: Option<Timestamp>,
+    /// By policy name, the settings with which retention was last applied.
+    rules: BTreeMap<String, String>,
+    /// The backups that were removed other than by ordinary retention.
+    removals: BTreeMap<Epoch, Removal>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Removal {
+    deletion: Deletion,
+    /// Whether it was part of a mass deletion. Later backups do not change that.
+    is_mass: bool,
+}
+
+impl Removal {
+    fn remembered(self) -> Deletion {
+        Deletion { period: self.deletion.period.max(REMEMBERED_MIN), ..self.deletion }
+    }
+}
+
+/// What a commit is about to do.
+#[derive(Clone, Copy)]
+pub(crate) struct Change<'a> {
+    /// The manifest of its parent, if it has one.
+    pub before: Option<&'a Manifest>,
+    pub after: &'a Manifest,
+    /// The policies whose retention rules it applies.
+    pub expiring: &'a [PolicyTarget],
+}
+
+impl Record for SiteHistory {
+    const KIND: &'static str = "site history";
+}
+
+impl SiteHistory {
+    pub fn of(view: &View, site: SiteId) -> Result<Self, StoreError> {
+        Ok(view.record(&site.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
+
+    /// Records a change. If that fails, the change must not be committed.
+    pub async fn note(context: &BackupContext, site: &Site, change: Change<'_>) -> Result<(), StateError> {
+        let view = context.state.latest().await?;
+        let update = |record: &mut Self| {
+            record.site.clone_from(&site.name);
+            record.removals.retain(|_, removal| !is_over(removal.remembered(), &view));
+            record.add(change, view.state_time());
+        };
+        Box::pin(context.state.update(&site.id.to_string(), By::NODE, update)).await
+    }
+
+    /// Records that a commit has brought a backup back.
+    pub async fn note_undeleted(context: &BackupContext, site: SiteId, backup: Epoch) -> Result<(), StateError> {
+        let forget = |record: &mut Self| _ = record.removals.remove(&backup);
+        Box::pin(context.state.update(&site.to_string(), By::NODE, forget)).await
+    }
+
+    /// A failure costs only the accuracy of a notice, so it must not stop the caller.
+    pub async fn note_object_lock(context: &BackupContext, site: SiteId, has_object_lock: bool) {
+        let set = |record: &mut Self| record.has_object_lock = has_object_lock;
+        if let Err(error) = Box::pin(context.state.update(&site.to_string(), By::NODE, set)).await {
+            tracing::warn!(%site, %error, "cannot record whether the site has Object Lock");
+        }
+    }
+
+    fn add(&mut self, Change { before, after, expiring }: Change<'_>, now: Timestamp) {
+        self.next_purge = after.soft_delete.next_purge_time();
+        let retained: BTreeMap<_, _> = after.retained().map(|backup| (backup.epoch, backup)).collect();
+        let policies: BTreeSet<_> = retained.values().map(|backup| &backup.policy).collect();
+        let mut unchanged = BTreeSet::new();
+        for PolicyTarget { spec, .. } in expiring {
+            let rules = serde_json::json!([spec.retention, spec.continuous, spec.keep_journal]).to_string();
+            if self.rules.insert(spec.name.clone(), rules.clone()) == Some(rules) {
+                unchanged.insert(&spec.name);
+            }
+        }
+        self.rules.retain(|policy, _| policies.contains(policy));
+        let Some(before) = before else { return };
+        let added = after.backups.last().filter(|_| after.last_backup != before.last_backup);
+        let is_manual_run = added.is_some_and(|backup| backup.circumstances.is_manual);
+        let mut has_removed = false;
+        let mut has_emptied_policy = false;
+        for backup in before.retained() {
+            if let Some(kept) = retained.get(&backup.epoch) {
+                // A hold may have delayed the effect of stricter rules.
+                if backup.held && !kept.held {
+                    self.rules.remove(&backup.policy);
+                }
+                continue;
+            }
+            let is_displaced = is_manual_run && !backup.circumstances.is_manual;
+            if is_displaced || !unchanged.contains(&backup.policy) {
+                let deletion = after.deletion(backup.epoch).unwrap_or(Deletion { time: now, period: Duration::ZERO });
+                self.removals.entry(backup.epoch).or_insert(Removal { deletion, is_mass: false });
+                has_removed = true;
+                has_emptied_policy |= !policies.contains(&backup.policy);
+            }
+        }
+        let count = self.removals.len();
+        if has_removed && (has_emptied_policy || count > retained.len() || count >= MASS_DELETION_MIN) {
+            self.removals.values_mut().for_each(|removal| removal.is_mass = true);
+        }
+        while self.removals.len() > REMOVALS_MAX {
+            self.removals.pop_first();
+        }
+    }
+
+    /// Returns the alerts about mass deletions, also at sites that have since been removed.
+    pub fn deletion_alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
+        Ok(view.records::<Self>()?.iter().filter_map(|stored| stored.value.deletion_alert(view)).collect())
+    }
+
+    fn deletion_alert(&self, view: &View) -> Option<v1::Alert> {
+        let recent = self.removals.values().filter(|removal| removal.is_mass && !is_over(removal.remembered(), view));
+        let deletions: Vec<_> = recent.map(|removal| removal.deletion).collect();
+        let first = deletions.iter().min_by_key(|deletion| deletion.purge_time())?;
+        let count = match deletions.len() {
+            1 => "1 backup was".to_owned(),
+            REMOVALS_MAX => format!("At least {REMOVALS_MAX} backups were"),
+            count => format!("{count} backups were"),
+        };
+        let outlook = if is_over(*first, view) {
+            "The soft-delete period is over, or was turned off".to_owned()
+        } else {
+            format!("Nothing is purged before {:.0}", utc(first.purge_time()))
+        };
+        let summary = format!("{count} deleted at site {}, other than by its usual retention. {outlook}.", self.site);
+        Some(AlertCode::BackupsDeleted.alert(&self.site, summary).since(Some(first.time.into())))
+    }
+
+    pub fn object_lock_alert(&self, site: &Site) -> Option<v1::Alert> {
+        let summary = format!("Site {} has no Object Lock that its credentials can see.", site.name);
+        (!self.has_object_lock && !site.is_read_only()).then(|| AlertCode::NoObjectLock.alert(&site.name, summary))
+    }
+
+    /// Says when deleted backups begin to release their space, if there are any.
+    pub fn held_space(&self) -> Option<String> {
+        self.next_purge.map(held_space)
+    }
+}
+
+/// Describes the space of deleted backups, the first of which is purged at `next_purge`.
+pub(crate) fn held_space(next_purge: Timestamp) -> String {
+    format!("deleted backups keep their space until a prune after {:.0} or later", utc(next_purge))
+}
+
+#[cfg(test)]
+mod tests {
+    use repo::BackupInfo;
+    use types::{Circumstances, PolicyId, PolicySpec, Target};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Site {
+        history: SiteHistory,
+        manifest: Manifest,
+    }
+
+    impl Site {
+        fn with_backups(count: u32) -> Self {
+            let mut site = Self::default();
+            (0..count).for_each(|_| site.back_up(count, false));
+            site
+        }
+
+        fn commit(&mut self, expiring: &[PolicyTarget], change: impl FnOnce(&mut Manifest)) {
+            let before = self.manifest.clone();
+            change(&mut self.manifest);
+            self.history.add(Change { before: Some(&before), after: &self.manifest, expiring }, Timestamp::default());
+        }
+
+        fn back_up(&mut self, keep_last: u32, is_manual: bool) {
+            let mut spec = PolicySpec::new("p", SiteId(1), &["/"]);
+            spec.retention.last = keep_last;
+            self.commit(&[PolicyTarget { id: PolicyId(1), spec, target: Target::default() }], |manifest| {
+                let epoch = Epoch(*manifest.last_backup.insert(manifest.last_backup.unwrap_or(0) + 1));
+                let circumstances = Circumstances { is_manual, ..Circumstances::default() };
+                manifest.backups.push(BackupInfo { epoch, policy: "p".into(), circumstances, ..BackupInfo::default() });
+                manifest.backups.retain(|backup| backup.held || backup.epoch.0 + u64::from(keep_last) > epoch.0);
+            });
+        }
+
+        fn delete(&mut self, backup: u64) {
+            self.commit(&[], |manifest| manifest.delete(Epoch(backup), Timestamp::default()));
+        }
+
+        fn alerts(&self) -> bool {
+            self.history.removals.values().any(|removal| removal.is_mass)
+        }
+    }
+
+    #[test]
+    fn ordinary_retention_and_a_few_deletions_are_no_mass_deletion() {
+        let mut site = Site::with_backups(5);
+        (0..50).for_each(|_| site.back_up(5, false));
+        [51, 52].into_iter().for_each(|backup| site.delete(backup));
+        assert!(!site.alerts());
+        site.delete(53);
+        (0..20).for_each(|_| site.back_up(100, true));
+        assert!(site.alerts(), "further backups do not hide it");
+    }
+
+    #[test]
+    fn every_way_to_remove_many_backups_is_a_mass_deletion() {
+        let attacks: [fn(&mut Site); 5] = [
+            |site| (1..=10).for_each(|backup| site.delete(backup)),
+            |site| site.back_up(1, false),
+            |site| (20..30).rev().for_each(|keep_last| site.back_up(keep_last, false)),
+            |site| (0..10).for_each(|_| site.back_up(30, true)),
+            |site| {
+                site.commit(&[], |manifest| manifest.backups.iter_mut().for_each(|backup| backup.held = true));
+                site.back_up(1, false);
+                site.commit(&[], |manifest| manifest.backups.iter_mut().for_each(|backup| backup.held = false));
+                site.back_up(1, false);
+            },
+        ];
+        for (number, attack) in attacks.into_iter().enumerate() {
+            let mut site = Site::with_backups(30);
+            attack(&mut site);
+            assert!(site.alerts(), "attack {number}");
+        }
+    }
+}
