@@ -31,7 +31,7 @@ async fn put_foreign_commit(cluster: &Cluster, site: &Site) -> String {
         kind: repo::CommitKind::Backup,
         time: types::Timestamp::default(),
         manifest: repo::ManifestReference { writer, hash: [0; 32] },
-        soft_delete: std::time::Duration::ZERO,
+        soft_delete: Duration::ZERO,
     };
     let bytes = commit.seal(&cluster.shared.keys.keys.writer, &runtime::Seed::fixed(9)).unwrap();
     site.put_new(&commit.name().to_string(), bytes).await.unwrap();
