@@ -8,6 +8,7 @@ use types::{FileKind, Health, Lin, Timestamp};
 use wire::{AlertCode, v1};
 
 use crate::exposures;
+use crate::ransomware::Findings;
 use crate::scheduler::ScheduleStatus;
 use crate::sites::{SiteHistory, SiteSpace, Verification};
 
@@ -47,6 +48,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
             alerts.push(AlertCode::BaseReleased.alert(name, summary));
         }
     }
+    alerts.extend(Findings::of(view)?.alert());
     alerts.extend(of_uncovered_files(view)?);
     Ok(alerts)
 }

@@ -39,6 +39,11 @@ pub trait Peers: Send + Sync + 'static {
 pub trait BlockSource: Send + Sync + 'static {
     /// Reads the stored frames of an extent's block, preferring a local replica.
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>>;
+
+    /// Returns the compressed length of an extent's block in bytes, if that can be had without reading all of it.
+    fn stored_length(&self, _extent: &Extent) -> BoxFuture<'_, Option<usize>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// No replica of a block could be read.

@@ -7,6 +7,7 @@
 //! | [`continuous`], [`exposure`] | the changes between backups: uploading them, and measuring those that no site has |
 //! | [`retention`], [`prune`] | which backups expire, and reclaiming their space |
 //! | [`scheduler`] | starting the backups and snapshots that are due |
+//! | [`ransomware`] | noticing that files are being encrypted, and protecting what precedes that |
 //! | [`verify`] | finding and healing damage |
 //! | [`rebuild`] | copying backups from other sites |
 //!
@@ -27,6 +28,7 @@ mod metrics;
 mod options;
 mod plan;
 mod prune;
+mod ransomware;
 mod rebuild;
 mod retention;
 mod rpc;
@@ -49,6 +51,7 @@ pub use plan::{
     Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
 };
 pub use prune::{Edit, Pruned};
+pub use ransomware::dismiss as dismiss_ransomware_alert;
 pub use retention::{Decision, Reason};
 pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
 pub use run::coordinator::{Dispatcher, Dispatchers};

@@ -55,6 +55,8 @@ pub struct Options {
     pub prune_interval: Duration,
     /// Grace period of automatic prunes, which bounds the duration of a restore that is safe from them.
     pub prune_grace: Duration,
+    /// Shortest time between two searches for encrypted files; `None` turns ransomware detection off.
+    pub ransomware_interval: Option<Duration>,
 }
 
 impl Options {
@@ -111,6 +113,7 @@ impl Default for Options {
             worker_timeout: Duration::from_mins(1),
             coordinator_grace: Duration::from_secs(5),
             prune_interval: Duration::from_hours(24),
+            ransomware_interval: None,
             prune_grace: Duration::from_hours(7 * 24),
         }
     }

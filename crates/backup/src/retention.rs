@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use policy::schedule;
 use repo::{BackupInfo, Manifest};
-use types::{Epoch, PolicyTarget, Retention, Timestamp};
+use types::{Epoch, PolicyTarget, Timestamp};
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -16,6 +16,9 @@ pub enum Reason {
     /// An administrator placed a hold on it.
     #[display("held")]
     Held,
+    /// It is younger than its policy's minimum retention, or than one that was lowered too recently.
+    #[display("minimum retention")]
+    Minimum,
     /// It is its policy's newest complete backup.
     #[display("last complete backup")]
     LastGood,
@@ -67,7 +70,7 @@ impl From<Decision> for wire::v1::RetentionDecision {
 impl Reason {
     /// Returns whether even an administrator may not delete the backup.
     pub(super) const fn forbids_deletion(&self) -> bool {
-        matches!(self, Self::Held | Self::LastGood | Self::Base)
+        matches!(self, Self::Held | Self::Minimum | Self::LastGood | Self::Base)
     }
 }
 
@@ -129,7 +132,7 @@ fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     let mut kept = Vec::new();
     let retention = policy.spec.retention;
     match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
-        Ok(zone) if retention != Retention::default() => {
+        Ok(zone) if policy.spec.has_retention_rules() => {
             let select = |backups: &[&BackupInfo]| -> Vec<(Epoch, Reason)> {
                 let items: Vec<_> = backups.iter().map(|backup| (backup.snapshot_time, backup.circumstances)).collect();
                 let selected = backups.iter().zip(schedule::keeping_rules(retention, &zone, &items));
@@ -145,6 +148,20 @@ fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
         }
         _ => kept.extend(all.iter().map(|backup| (backup.epoch, Reason::NoRules))),
     }
+    // Like the other rules, this one lets nothing expire while backups fail.
+    let newest = complete.iter().find(|backup| !backup.circumstances.is_by_operator).or(complete.last());
+    for backup in all {
+        let is_recent = |period| {
+            newest.is_none_or(|newest| {
+                newest.circumstances.is_time_uncertain || backup.snapshot_time.plus(period) > newest.snapshot_time
+            })
+        };
+        if policy.protected_after.is_some_and(|time| backup.snapshot_time > time) {
+            kept.push((backup.epoch, Reason::Minimum));
+        } else if policy.spec.keep_within.is_some_and(is_recent) {
+            kept.push((backup.epoch, Reason::Rule("keep-within")));
+        }
+    }
     if policy.spec.continuous.is_some() {
         kept.extend(anchors(policy, all).into_iter().map(|epoch| (epoch, Reason::Journal)));
     }
@@ -156,12 +173,17 @@ fn kept_by(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
 
 #[cfg(test)]
 mod tests {
-    use types::{Lin, PolicyId, PolicySpec, SiteId, Target};
+    use types::{Lin, PolicyId, PolicySpec, Retention, SiteId, Target};
 
     use super::*;
 
     /// Takes one letter per daily backup, oldest first: complete, partial, held, or of another policy.
     fn kept(retention: Retention, history: &str) -> String {
+        kept_within(retention, None, None, history)
+    }
+
+    /// Like [`kept`], with a minimum retention in days, and the last day that it no longer protects.
+    fn kept_within(retention: Retention, days: Option<u64>, protected_after: Option<i64>, history: &str) -> String {
         let backup = |(day, letter): (u32, char)| BackupInfo {
             epoch: Epoch(day.into()),
             policy: if letter == 'o' { "other" } else { "nightly" }.into(),
@@ -171,11 +193,22 @@ mod tests {
             ..BackupInfo::default()
         };
         let backups: Vec<_> = (1..).zip(history.chars()).map(backup).collect();
-        let spec = PolicySpec { retention, ..PolicySpec::new("nightly", SiteId(1), &["/"]) };
+        let keep_within = days.map(|days| Duration::from_hours(24 * days));
+        let protected_after = protected_after.map(|day| Timestamp { seconds: day * 86_400, nanoseconds: 0 });
+        let spec = PolicySpec { retention, keep_within, ..PolicySpec::new("nightly", SiteId(1), &["/"]) };
         let target = Target { base: backups.last().map(|last| last.epoch), ..Target::default() };
-        let policy = PolicyTarget { id: PolicyId(1), spec, target };
+        let policy = PolicyTarget { id: PolicyId(1), spec, target, protected_after };
         let decisions = decide(&backups, &[policy]);
         history.chars().zip(decisions).map(|(letter, decision)| if decision.is_kept() { letter } else { '.' }).collect()
+    }
+
+    #[test]
+    fn minimum_retention_keeps_young_backups_and_those_near_the_newest() {
+        let none = Retention::default();
+        let last = Retention { last: 1, ..none };
+        assert_eq!(kept_within(none, Some(3), Some(2), "ccccc"), "..ccc");
+        assert_eq!(kept_within(none, Some(3), Some(90), "ccccc"), "..ccc", "backups have been failing");
+        assert_eq!(kept_within(last, None, Some(1), "ccccc"), ".cccc", "the minimum was removed recently");
     }
 
     #[test]

@@ -92,6 +92,7 @@ impl Runner {
         let tasks = TaskRunner { tasks, clock: self.context.clock.clone() };
         let pause = self.options.restart_pause;
         self.maintainer().spawn(&tasks);
+        crate::ransomware::spawn(self.maintainer(), &tasks);
         let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone() });

@@ -72,7 +72,7 @@ pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, Lease, MisplacedBlock, NamedLock,
     OutstandingRecall, PathChange, PlacementWalk, Repair, RetainedSpace, Scan, SeekResult, SessionState, SpaceWalk,
-    StoredContent, TieredPage, UsageWalk, View,
+    StoredContent, TieredPage, UsageWalk, View, Writer,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

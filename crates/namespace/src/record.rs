@@ -1,6 +1,6 @@
 //! Conditional updates of replicated records.
 
-use types::{Condition, ConditionFault, OperationError, RecordWrite};
+use types::{Condition, ConditionFault, OperationError, Record, RecordUpdate, RecordWrite};
 
 use crate::error::Failure;
 use crate::schema::keys::RecordKey;
@@ -26,6 +26,17 @@ pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failur
         None => tx.delete::<Records>(&key),
     }
     Ok(())
+}
+
+/// Reads a record that the state machine maintains itself.
+pub fn get<R: Record>(tx: &Transaction<'_>, name: &str) -> Result<Option<R>, Failure> {
+    let row = tx.row::<Records>(&RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() })?;
+    Ok(row.and_then(|row| serde_json::from_slice(&row.value).ok()))
+}
+
+/// Writes such a record.
+pub fn put<R: Record>(tx: &mut Transaction<'_>, name: &str, value: &R) -> Result<(), Failure> {
+    RecordUpdate::default().put(name, value, Condition::Any).writes.iter().try_for_each(|put| write(tx, put))
 }
 
 fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<ConditionFault> {

@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use repo::ObjectOptions;
 use tiering::jobs::{Recall, Tier};
 use types::Registration;
-use types::{ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
+use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, Failure, JobName, peer, v1};
 
 use crate::daemon::Platform;
@@ -32,6 +32,7 @@ use crate::snapshot_restore::{Rollback, SnapshotRestore, SnapshotRestorer};
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.
 const SITE_TEST_TIMEOUT: Duration = Duration::from_mins(2);
+const RANSOMWARE_INTERVAL: Duration = Duration::from_secs(3);
 const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The parts of the node that backups use.
@@ -144,7 +145,8 @@ impl BackupLauncher {
             dir: self.scratch_dir.clone(),
         };
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
-        let runner = Runner::new(context, Options { objects, ..Options::default() });
+        let ransomware_interval = Some(RANSOMWARE_INTERVAL);
+        let runner = Runner::new(context, Options { objects, ransomware_interval, ..Options::default() });
         let rebuilder = runner.rebuilder();
         self.service.start(runner.work());
         let tasks = TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() };
@@ -238,6 +240,20 @@ impl BlockSource for BackupHost {
             let read = reader.read(pg, block.into()).await;
             let failed = |error: ClusterError| BlockReadError { block, kind: error.kind(), reason: error.to_string() };
             Ok(read.map_err(failed)?.stored)
+        }
+        .boxed()
+    }
+
+    fn stored_length(&self, extent: &Extent) -> BoxFuture<'_, Option<usize>> {
+        let pg = extent.pg;
+        let id = extent.block;
+        async move {
+            // Reading a tiered block would cost a download.
+            let location = self.state.read_local(move |view| view.block_location(id)).await.ok()?;
+            location.filter(|location| !matches!(location, BlockLocation::Cloud(_)))?;
+            let first_byte = BlockPart { id, range: Some(BlockRange { offset: 0, length: 1 }) };
+            let excerpt = self.reader.read(pg, first_byte).await.ok()?.stored;
+            Some(block::FrameTable::parse(&excerpt).ok()?.stored_length())
         }
         .boxed()
     }

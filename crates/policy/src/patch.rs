@@ -121,6 +121,9 @@ patch! {
         /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
         #[arg(long, value_name = "DURATION")]
         keep_journal: Option<Period> => keep_journal;
+        /// Keep every backup for at least this long, such as 3d; a lower value takes effect once the old one has passed
+        #[arg(long, value_name = "DURATION")]
+        keep_within: Option<Period> => keep_within;
         /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
         #[arg(long, value_name = "DURATION")]
         tier_after: Option<Period> => tier_after;
@@ -132,7 +135,11 @@ patch! {
 
 patch! {
     /// Changes to the settings of a snapshot schedule, other than its name.
-    SchedulePatch for SnapshotSchedule {}
+    SchedulePatch for SnapshotSchedule {
+        /// Lock each new snapshot for this long, such as 7d; nobody can delete it meanwhile
+        #[arg(long, value_name = "DURATION")]
+        lock_for: Option<Period> => lock_for;
+    }
 }
 
 /// A field of a patch, which changes a setting that is stored as an `F`. Its default changes nothing.

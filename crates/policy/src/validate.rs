@@ -1,12 +1,16 @@
 //! Validates the settings of a policy that the state machine treats as opaque.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use thiserror::Error;
 use types::{Copies, PolicySpec, RelativePath};
 
 use crate::exclude::{self, ExcludeError};
 use crate::schedule::{self, SpecError};
+
+/// Nothing ends a minimum retention early, so it must not be endless.
+const KEEP_WITHIN_MAX: Duration = Duration::from_hours(3660 * 24);
 
 /// An invalid setting of a policy.
 #[derive(Debug, Error)]
@@ -51,6 +55,11 @@ pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
     }
     if spec.continuous.is_some_and(|interval| interval.is_zero()) {
         return Err(PolicyError::Range("the interval of continuous protection must be positive"));
+    }
+    if spec.keep_within.is_some_and(|period| period.is_zero() || period > KEEP_WITHIN_MAX) {
+        return Err(PolicyError::Range(
+            "keep-within must be positive and at most 3660d; remove it with --clear keep-within",
+        ));
     }
     if spec.tier_watermark.is_some_and(|percent| !(1..100).contains(&percent)) {
         return Err(PolicyError::Range("the tiering watermark must be a percentage from 1 to 99"));

@@ -241,6 +241,10 @@ actions! {
     RestoreBlock = "block.restore",
     /// A deleted backup was brought back.
     UndeleteBackup = "backup.undelete",
+    /// A snapshot was locked, or its lock was extended.
+    LockSnapshot = "snapshot.lock",
+    /// An alert was dismissed.
+    DismissAlert = "alert.dismiss",
 }
 
 /// An action and the resource that it targets.

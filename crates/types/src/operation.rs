@@ -152,6 +152,14 @@ pub enum Operation {
         /// How often, and with what result.
         occurrences: Box<crate::Occurrences>,
     },
+    /// Keeps a snapshot from being deleted (docs/protocols.md#snapshot-locks). Rejected if its lock already lasts longer.
+    /// Returns [`Outcome::Done`].
+    LockSnapshot {
+        /// The snapshot.
+        snapshot: crate::SnapshotId,
+        /// How long from now; at most [`Snapshot::LOCK_MAX`] takes effect.
+        period: std::time::Duration,
+    },
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

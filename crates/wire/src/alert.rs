@@ -57,6 +57,9 @@ alert_codes! {
     BlocksLost = "blocks_lost", Critical,
         "Parts of some files exist only in backups.",
         "See `holdfast repo heal --help`.";
+    RansomwareSuspected = "ransomware_suspected", Critical,
+        "The files may be unusable, and newer snapshots and backups contain them in that state.",
+        "Stop the writer and roll back, then run `holdfast status --dismiss ransomware_suspected`: see docs/runbooks.md.";
     NodeDown = "node_down", Error,
         "Another failure may make data unavailable.",
         "Bring the node back, or run `holdfast node remove SUBJECT`.";

@@ -80,6 +80,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs clone --at monday /a/tree/file /a/b/clone", &["bytes", "lin"]),
     (1, "snapshot restore monday /a/tree/file --to /a/b/restored", &["bytes", "failed", "files"]),
     (1, "snapshot rollback monday /a/tree --dry-run", &["added", "changes", "removed", "undo_snapshot"]),
+    (1, "snapshot create locked", &["locked_until"]),
+    (1, "snapshot lock locked --for 30d", &["locked_until", "name"]),
     (1, "snapshot delete monday", &[]),
     (1, "site add cloud file://DIR/bucket --passphrase-file DIR/passphrase", &["name", "repository", "url"]),
     (1, "site update cloud --upload-concurrency 3", &["name", "settings"]),

@@ -62,9 +62,9 @@ def in_parallel(*functions):
 ";
 
 /// A cluster, and mounts of it inside the cluster's temporary directory.
-struct Fixture {
+pub struct Fixture {
     mounts: Vec<(&'static str, Child)>,
-    cluster: Cluster,
+    pub cluster: Cluster,
     /// That of the first node.
     metrics_port: u16,
 }
@@ -75,7 +75,7 @@ impl Fixture {
         Self::configured(nodes, "", mounts)
     }
 
-    fn configured(nodes: usize, configuration: &str, mounts: &[&'static str]) -> Option<Self> {
+    pub fn configured(nodes: usize, configuration: &str, mounts: &[&'static str]) -> Option<Self> {
         let mut fixture = Self::unformed(nodes, configuration)?;
         fixture.cluster.form().unwrap();
         mounts.iter().for_each(|name| fixture.mount(name, &[]));
@@ -94,7 +94,7 @@ impl Fixture {
         Some(Self { mounts: Vec::new(), cluster, metrics_port })
     }
 
-    fn mount(&mut self, name: &'static str, options: &[&str]) {
+    pub fn mount(&mut self, name: &'static str, options: &[&str]) {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
         let mut command = self.cluster.cli_without_cluster().command("mount");
         let mut child = command.args(options).arg(self.cluster.path(name)).stdout(Stdio::piped()).spawn().unwrap();
@@ -113,13 +113,13 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn shell(&self, script: &str) {
+    pub fn shell(&self, script: &str) {
         let prelude = "fails() { if \"$@\"; then exit 1; fi; }";
         succeeds(self.command("bash").args(["-euxo", "pipefail", "-c", &format!("{prelude}\n{script}")]));
     }
 
     #[track_caller]
-    fn python(&self, script: &str) {
+    pub fn python(&self, script: &str) {
         let seed = testkit::seed();
         let script = format!("{PYTHON_PRELUDE}random.seed({})\nif True:{script}", seed.u64());
         succeeds(self.command("python3").args(["-c", &script]));

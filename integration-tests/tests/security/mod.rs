@@ -7,3 +7,5 @@ mod limits;
 mod history;
 mod nfs;
 mod nodes;
+mod locks;
+mod ransomware;

@@ -152,7 +152,8 @@ impl Maintainer {
         let stored = policies.iter().find(|policy| policy.spec.name == spec.name);
         let target = stored.map(|policy| policy.target.clone()).unwrap_or_default();
         let backups: Vec<_> = head.manifest.retained().filter(|backup| backup.policy == spec.name).cloned().collect();
-        let policy = PolicyTarget { id: PolicyId::default(), spec, target };
+        let protected_after = stored.and_then(|policy| policy.protected_after);
+        let policy = PolicyTarget { id: PolicyId::default(), spec, target, protected_after };
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
 
@@ -174,6 +175,9 @@ impl Maintainer {
     /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
     pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        if edit == Edit::Delete {
+            Box::pin(self.check_minimum_retention(&session, backup)).await?;
+        }
         let lock = session.lock().await?;
         let name = &session.record.name;
         let change = |commit: &mut NewCommit<'_>, policies: &[PolicyTarget]| {
@@ -189,6 +193,19 @@ impl Maintainer {
         result?;
         if matches!(edit, Edit::Hold | Edit::Undelete) {
             SiteHistory::note_undeleted(&self.context, site, backup).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a backup is within the minimum retention of its policy, even of one that no longer uses the site.
+    async fn check_minimum_retention(&self, session: &ClaimedSite, epoch: Epoch) -> Result<(), MaintenanceError> {
+        let backups = session.head().await?.0.map(|head| head.manifest.backups).unwrap_or_default();
+        let Some(backup) = backups.into_iter().find(|backup| backup.epoch == epoch) else {
+            return Err(MaintenanceError::NoBackup { site: session.record.name.clone(), epoch });
+        };
+        let protected_after = self.read(move |view: &View| Ok(view.protected_after(&backup.policy)?)).await?;
+        if protected_after.is_some_and(|time| backup.snapshot_time > time) {
+            return Err(MaintenanceError::Protected { epoch, reason: Reason::Minimum });
         }
         Ok(())
     }

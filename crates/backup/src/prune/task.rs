@@ -8,7 +8,7 @@ use namespace::{StoreError, View};
 use runtime::{Clock, OnError, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, warn};
-use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
+use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId};
 
 use super::Prune;
 use crate::sites::SiteSpace;
@@ -112,8 +112,7 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), St
     if !due.is_empty() {
         let policies = view.policies()?;
         let jobs = view.open_jobs()?;
-        let expires =
-            |policy: &Policy| policy.spec.retention != Retention::default() || policy.spec.continuous.is_some();
+        let expires = |policy: &Policy| policy.spec.has_retention_rules() || policy.spec.continuous.is_some();
         due.retain(|site| {
             policies.iter().any(|policy| policy.spec.sites.contains(site) && expires(policy))
                 && jobs.iter().all(|job| job.site != *site)

@@ -176,7 +176,7 @@ fn snapshot_run(
         Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
     };
     let (date, is_time_uncertain) = view.date_at(now);
-    let mut items = vec![(date, Circumstances { is_manual: false, is_time_uncertain })];
+    let mut items = vec![(date, Circumstances { is_time_uncertain, ..Circumstances::default() })];
     let snapshots = view.scheduled_snapshots(schedule.id)?;
     for snapshot in &snapshots {
         items.push(view.snapshot_date(snapshot.id)?.unwrap_or_default());

@@ -70,6 +70,9 @@ pub enum Command {
     Status {
         /// File or directory in the cluster
         path: Option<std::ffi::OsString>,
+        /// End this alert instead, once you have dealt with it
+        #[arg(long, value_name = "ALERT", conflicts_with = "path", value_parser = ["ransomware_suspected"])]
+        dismiss: Option<String>,
     },
     /// Print a link that signs a browser in to the web console
     ///
@@ -201,8 +204,9 @@ impl Command {
 
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
-            Self::Status { path: None } => Box::pin(status::run(invocation)).await,
-            Self::Status { path: Some(path) } => {
+            Self::Status { dismiss: Some(code), .. } => Ok(invocation.connect().await?.dismiss_alert(code).await?),
+            Self::Status { path: None, .. } => Box::pin(status::run(invocation)).await,
+            Self::Status { path: Some(path), .. } => {
                 Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await
             }
             Self::Console(arguments) => Box::pin(console::run(arguments, invocation)).await,

@@ -10,6 +10,12 @@ impl Client {
         Ok(call!(self, "list the alerts", alerts.list(v1::ListAlertsRequest {})).await?.alerts)
     }
 
+    /// Ends an alert that does not end by itself.
+    pub async fn dismiss_alert(&self, code: String) -> Result<(), ClientError> {
+        let request = v1::DismissAlertRequest { code };
+        call!(self, "dismiss the alert", alerts.dismiss(request)).await.map(drop)
+    }
+
     /// Lists all notifications by name.
     pub async fn notifications(&self) -> Result<Vec<v1::Notification>, ClientError> {
         let request = v1::ListNotificationsRequest {};

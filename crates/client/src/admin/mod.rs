@@ -143,10 +143,24 @@ impl Client {
         }))
     }
 
+    /// Locks a snapshot for `period` from now.
+    ///
+    /// # Errors
+    /// `Conflict` if its lock already lasts longer.
+    pub async fn lock_snapshot(
+        &self,
+        snapshot: SnapshotId,
+        period: std::time::Duration,
+    ) -> Result<Snapshot, ClientError> {
+        let action = "lock the snapshot";
+        let request = v1::LockSnapshotRequest { snapshot: snapshot.0, period: Some(wire::duration_message(period)) };
+        checked(action, call!(self, action, snapshots.lock(request)).await?.try_into())
+    }
+
     /// Marks a snapshot for deletion.
     ///
     /// # Errors
-    /// `Conflict` if it is pinned.
+    /// `Conflict` if it is pinned or locked.
     pub async fn delete_snapshot(&self, snapshot: SnapshotId) -> Result<(), ClientError> {
         let request = v1::DeleteSnapshotRequest { snapshot: snapshot.0 };
         call!(self, "delete the snapshot", snapshots.delete(request)).await.map(drop)

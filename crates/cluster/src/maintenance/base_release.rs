@@ -141,7 +141,8 @@ fn unused_bases(view: &View) -> Result<BTreeSet<SnapshotId>, StoreError> {
     let targets = view.policies()?.into_iter().flat_map(|policy| policy.targets);
     let busy = targets.filter(|target| target.open_job.is_some()).filter_map(|target| target.base_snapshot);
     let copied = view.open_jobs()?.into_iter().map(|job| job.snapshot);
-    for used in busy.chain(copied).chain(view.pin_counts()?.into_keys()) {
+    let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
+    for used in busy.chain(copied).chain(locked.map(|snapshot| snapshot.id)).chain(view.pin_counts()?.into_keys()) {
         bases.remove(&used);
     }
     Ok(bases)

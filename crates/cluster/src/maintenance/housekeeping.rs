@@ -31,6 +31,7 @@ impl Task for Housekeeper {
             return Ok(INTERVAL);
         }
         let had_work = [
+            self.delete_unlocked_snapshot().await?,
             self.delete_snapshot_rows().await?,
             self.delete_job_objects().await?,
             self.count_quota_usage().await?,
@@ -50,6 +51,13 @@ impl Task for Housekeeper {
 
 /// The methods that return `bool` do one step and report whether there was work.
 impl Housekeeper {
+    async fn delete_unlocked_snapshot(&self) -> Result<bool, ClusterError> {
+        let due = self.state.read_local(|view| view.snapshot_due_for_deletion()).await?;
+        let Some(snapshot) = due else { return Ok(false) };
+        self.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await?;
+        Ok(true)
+    }
+
     async fn delete_snapshot_rows(&self) -> Result<bool, ClusterError> {
         let Some(snapshot) = self.state.read_local(oldest_deleted_snapshot).await? else { return Ok(false) };
         let step = Change::DropStep { snapshot, rows_max: ROWS_PER_STEP };

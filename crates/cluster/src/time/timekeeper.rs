@@ -25,8 +25,10 @@ use crate::{ClusterError, ReplicatedState};
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the voters are asked to confirm a jump.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// Bounds the time that each count misses.
+/// Bounds the time that a new leader misses.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay between a count and the start of the next.
+const RESTART_DELAY: Duration = Duration::from_millis(1);
 
 /// The task that records elapsed time while this node is the leader.
 pub struct Timekeeper {
@@ -58,7 +60,10 @@ impl Task for Timekeeper {
             self.stopwatch = Stopwatch::default();
             return Ok(POLL_INTERVAL);
         }
-        let view = self.state.read_local(Ok::<View, ClusterError>).await?;
+        let read = |view: View| Ok::<_, ClusterError>((view.next_lock_end()?, view));
+        let (next_lock_end, view) = self.state.read_local(read).await?;
+        // A snapshot lock ends only with a count.
+        let interval = next_lock_end.map_or(COUNT_INTERVAL, |end| end.min(COUNT_INTERVAL));
         let after = view.confirmed_time();
         let jump = view.time_jump();
         let may_be_outage = view.may_be_outage(jump.map_or_else(|| wall_time(clock), |jump| jump.leader_clock));
@@ -77,9 +82,11 @@ impl Task for Timekeeper {
                 "all voters confirmed the clock jump"
             );
             self.state.propose(Operation::AcceptTime { shown: jump.leader_clock }).await?;
-        } else if let Some(length) = self.stopwatch.elapsed(after, clock.now()) {
+        } else if let Some(length) = self.stopwatch.elapsed(after, interval, clock.now()) {
             let length_ms = u32::try_from(length.as_millis()).unwrap_or(u32::MAX);
             self.state.propose(Operation::CountTime { after, length_ms }).await?;
+            // The time until the new total is observed is never counted.
+            return Ok(RESTART_DELAY);
         }
         Ok(POLL_INTERVAL)
     }
@@ -107,11 +114,11 @@ impl Stopwatch {
         is_due
     }
 
-    /// Returns how long `counted` has been observed, once that is at least one interval.
-    fn elapsed(&mut self, counted: Timestamp, now: Instant) -> Option<Duration> {
+    /// Returns how long `counted` has been observed, once that is at least `interval`.
+    fn elapsed(&mut self, counted: Timestamp, interval: Duration, now: Instant) -> Option<Duration> {
         match self.seen {
             Some((seen, since)) if seen == counted => {
-                Some(now.duration_since(since)).filter(|elapsed| *elapsed >= COUNT_INTERVAL)
+                Some(now.duration_since(since)).filter(|elapsed| *elapsed >= interval)
             }
             _ => {
                 self.seen = Some((counted, now));
@@ -137,10 +144,20 @@ mod tests {
     fn elapsed_time_is_measured_from_first_observation() {
         let start = Clock::real().now();
         let mut stopwatch = Stopwatch::default();
-        assert_eq!(stopwatch.elapsed(at(5), start), None);
-        assert_eq!(stopwatch.elapsed(at(5), start + COUNT_INTERVAL - SECOND), None);
-        assert_eq!(stopwatch.elapsed(at(5), start + COUNT_INTERVAL + SECOND), Some(COUNT_INTERVAL + SECOND));
-        assert_eq!(stopwatch.elapsed(at(66), start + COUNT_INTERVAL + 3 * SECOND), None, "the total has advanced");
-        assert_eq!(stopwatch.elapsed(at(66), start + 2 * COUNT_INTERVAL + 3 * SECOND), Some(COUNT_INTERVAL));
+        assert_eq!(stopwatch.elapsed(at(5), COUNT_INTERVAL, start), None);
+        assert_eq!(stopwatch.elapsed(at(5), COUNT_INTERVAL, start + COUNT_INTERVAL - SECOND), None);
+        assert_eq!(
+            stopwatch.elapsed(at(5), COUNT_INTERVAL, start + COUNT_INTERVAL + SECOND),
+            Some(COUNT_INTERVAL + SECOND)
+        );
+        assert_eq!(
+            stopwatch.elapsed(at(66), COUNT_INTERVAL, start + COUNT_INTERVAL + 3 * SECOND),
+            None,
+            "the total has advanced"
+        );
+        assert_eq!(
+            stopwatch.elapsed(at(66), COUNT_INTERVAL, start + 2 * COUNT_INTERVAL + 3 * SECOND),
+            Some(COUNT_INTERVAL)
+        );
     }
 }

@@ -57,6 +57,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             tx.progress.time.rewind(*actual, tx.leader_clock, revision)?;
             Ok(Outcome::Done)
         }
+        Operation::LockSnapshot { snapshot, period } => snapshot::lock(tx, *snapshot, *period).map(|()| Outcome::Done),
         Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
         Operation::Records(update) => {
             update.writes.iter().try_for_each(|write| record::write(tx, write)).map(|()| Outcome::Done)
@@ -79,6 +80,7 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
     tx.check_leases(subject, change)?;
     let Some(subject) = subject else { return perform_change(tx, change) };
     tx.is_unprivileged = !subject.credentials.is_root();
+    tx.caller_uid = Some(subject.credentials.uid);
     let change = authorize_change(tx, subject, change)?;
     tx.is_untrusted = matches!(subject.principal, Some(Principal::Client(_)));
     let outcome = perform_change(tx, &change)?;

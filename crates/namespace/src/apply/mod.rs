@@ -19,7 +19,7 @@ mod store;
 pub use consistency::PendingCheck;
 pub use store::{Applied, Entry, MembershipChange, Results, Store};
 
-use types::{AuditEvent, Batch, Operation, OperationError, Outcome, Request, SessionId};
+use types::{AuditEvent, Batch, JobOperation, Operation, OperationError, Outcome, Principal, Request, SessionId};
 
 use crate::audit::audit_event;
 use crate::error::{Failure, StoreError};
@@ -172,7 +172,15 @@ fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: AuditEvent) -
     {
         return Ok(first);
     }
-    let result = atomically(tx, |tx| dispatch::perform(tx, &request.operation))?;
+    let result = atomically(tx, |tx| {
+        let outcome = dispatch::perform(tx, &request.operation)?;
+        if let (Operation::Job(JobOperation::Start { .. }), Outcome::Job(job)) = (&request.operation, &outcome)
+            && author.is_some_and(|author| matches!(author.principal, Principal::Operator(_)))
+        {
+            crate::snapshot::mark_by_operator(tx, job.snapshot)?;
+        }
+        Ok(outcome)
+    })?;
     let observed = match &request.operation {
         Operation::Observed { occurrences, .. } => Some(&**occurrences),
         _ => None,

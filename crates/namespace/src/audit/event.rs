@@ -28,6 +28,9 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Change(Change::DeleteSnapshot { snapshot }) => {
             return Ok(snapshot_event(Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?));
         }
+        Operation::LockSnapshot { snapshot, period } => {
+            (Action::LockSnapshot, format!("{}: {} s", snapshot_name(tx, *snapshot)?, period.as_secs()))
+        }
         Operation::Quota(QuotaOperation::Set { account, limits }) => {
             (Action::SetQuota, format!("{}: {limits}", account_name(tx, *account)?))
         }

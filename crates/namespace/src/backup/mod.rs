@@ -7,6 +7,7 @@ pub mod destinations;
 pub mod job;
 mod job_state;
 mod maintenance;
+pub mod minimum_retention;
 pub mod policy;
 pub mod schedule;
 pub mod site;

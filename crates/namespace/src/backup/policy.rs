@@ -5,7 +5,7 @@ use types::{
     ReleasedBase, Revision, SetId, SiteId, Snapshot, Target, TargetId, Timestamp, UseKind,
 };
 
-use super::{schedule, site};
+use super::{minimum_retention, schedule, site};
 use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists, record_modified};
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
 use crate::schema::tables::{JobObjects, Jobs, Names, Policies, PolicyJobs, ScheduleStates};
@@ -43,6 +43,9 @@ pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec, modified: Revision) -
         return Err(record_modified(RecordKind::Policy, &spec.name).into());
     }
     schedule::configure(tx, old.id.into(), Some(&old.spec.schedule), &spec.schedule)?;
+    if spec.keep_within < old.spec.keep_within {
+        minimum_retention::lower(tx, &old.spec)?;
+    }
     for dropped in old.targets.iter().filter(|target| !spec.sites.contains(&target.site)) {
         delete_target(tx, &old, dropped)?;
     }
@@ -147,6 +150,7 @@ fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
 pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure> {
     let policy = existing(&*tx, id)?;
     policy.targets.iter().try_for_each(|target| delete_target(tx, &policy, target))?;
+    minimum_retention::lower(tx, &policy.spec)?;
     tx.delete::<Policies>(&id);
     tx.delete::<ScheduleStates>(&id.into());
     tx.delete::<Names>(&name_key(&policy.spec.name));

@@ -153,12 +153,15 @@ fn rotate_snapshots(
     expired: &[SnapshotId],
 ) -> Result<(), Failure> {
     for old in expired {
-        if tx.row::<Snapshots>(old)?.is_some_and(|row| row.schedule == Some(id)) {
+        // A locked one expires in the first run after its lock has ended.
+        if tx.row::<Snapshots>(old)?.is_some_and(|row| row.schedule == Some(id) && !row.is_locked(&tx.progress.time)) {
             snapshot::release(tx, *old)?;
         }
     }
     let name = snapshot::unused_name(tx, name)?;
-    snapshot::take(tx, &name, Some(id)).map(drop)
+    let taken = snapshot::take(tx, &name, Some(id))?;
+    let lock_for = tx.row::<SnapshotSchedules>(&id)?.and_then(|schedule| schedule.lock_for);
+    lock_for.map_or(Ok(()), |period| snapshot::lock(tx, taken.id, period))
 }
 
 fn advance(state: &mut ScheduleState, cursor: Timestamp) {

@@ -12,7 +12,8 @@
 //! An accepted jump is remembered as skipped time, which counts towards no grace period. Only an administrator can
 //! set state time back.
 //!
-//! A clock that runs fast goes undetected unless it gains the entire slack between two `CountTime` operations.
+//! State time follows smaller steps, and a clock that runs fast, without an alert. What it gains that way is skipped time
+//! too. Snapshot locks ignore wall clocks altogether, and count only *measured time*: the sum of all `CountTime` operations.
 
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub const TIME_SLACK: Duration = Duration::from_secs(600);
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The longest jump that needs no administrator. Clocks that were all wrong at boot look just like an outage.
 const OUTAGE_MAX: Duration = Duration::from_hours(7 * 24);
+/// How far state time leads confirmed time if the clock is right and one `CountTime` operation is late.
+const REGULAR_LEAD_MAX: Duration = Duration::from_secs(120);
 /// The number of accepted jumps that are remembered separately.
 const SKIPS: usize = 32;
 
@@ -41,6 +44,12 @@ pub struct StateTime {
     pub rewound: Revision,
     /// The accepted jumps, oldest first. The first stands for all earlier ones too.
     skips: [Skip; SKIPS],
+    /// Measured time since the cluster was created.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub measured: Duration,
+    /// What state time has gained on measured time in small steps, and is not in `skips` yet.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    gained: Duration,
 }
 
 /// State time that passed without being measured.
@@ -85,8 +94,17 @@ impl StateTime {
             return;
         }
         self.confirmed = self.confirmed.plus(length);
+        self.measured = self.measured.saturating_add(length);
         match self.jump {
-            None => self.confirmed = self.confirmed.max(self.now),
+            None => {
+                self.gained = self.gained.saturating_add(self.lead());
+                self.confirmed = self.confirmed.max(self.now);
+                if self.gained > CLOCK_SKEW_MAX {
+                    let length_seconds = self.gained.as_secs();
+                    self.gained = self.gained.saturating_sub(Duration::from_secs(length_seconds));
+                    self.skip(Skip { end_seconds: self.now.seconds, length_seconds });
+                }
+            }
             Some(jump) => self.now = self.now.max(self.confirmed.plus(TIME_SLACK).min(jump.leader_clock)),
         }
     }
@@ -98,13 +116,32 @@ impl StateTime {
             return Err(OperationError::TimeNotAccepted { seconds: jump.leader_clock.seconds });
         }
         let end = self.now.max(jump.leader_clock);
+        self.skip(Skip { end_seconds: end.seconds, length_seconds: end.seconds_after(self.confirmed) });
+        self.reset(end);
+        Ok(())
+    }
+
+    fn skip(&mut self, skip: Skip) {
         // Moving the oldest skip to a later time can only lengthen a grace period.
         let [oldest, next, ..] = &mut self.skips;
         next.length_seconds = next.length_seconds.saturating_add(oldest.length_seconds);
-        *oldest = Skip { end_seconds: end.seconds, length_seconds: end.seconds_after(self.confirmed) };
+        *oldest = skip;
         self.skips.rotate_left(1);
-        self.reset(end);
-        Ok(())
+    }
+
+    /// Returns how far state time is ahead of confirmed time.
+    fn lead(&self) -> Duration {
+        let seconds = self.now.seconds_after(self.confirmed);
+        let whole = self.confirmed.plus(Duration::from_secs(seconds));
+        if self.now <= whole {
+            return Duration::from_secs(seconds);
+        }
+        Duration::new(seconds, (self.now.nanoseconds + 1_000_000_000 - whole.nanoseconds) % 1_000_000_000)
+    }
+
+    /// Returns the measured time at which `period` will have passed. The next count includes time that is already past.
+    pub fn measured_after(&self, period: Duration) -> Duration {
+        self.measured.saturating_add(self.lead()).saturating_add(period)
     }
 
     /// Sets state time back to the leader's clock, which must be within the slack of `actual`.
@@ -126,13 +163,14 @@ impl StateTime {
 
     /// Returns state time less the jumps within the last `period` of measured time.
     pub fn excluding_jumps(&self, period: Duration) -> Timestamp {
-        let mut seconds = self.now.seconds;
+        let now = self.now.min(self.confirmed.plus(REGULAR_LEAD_MAX));
+        let mut seconds = now.seconds;
         for skip in self.skips.iter().rev() {
             if skip.end_seconds >= seconds.saturating_sub_unsigned(period.as_secs()) {
                 seconds = seconds.saturating_sub_unsigned(skip.length_seconds);
             }
         }
-        Timestamp { seconds, ..self.now }
+        Timestamp { seconds, ..now }
     }
 
     /// Returns whether the reading `leader_clock` is a jump that the voters may confirm as an outage.
@@ -250,6 +288,22 @@ mod tests {
         }
         assert!(is_over(&time));
         assert_eq!(time.excluding_jumps(MINUTE / 2), time.now, "no jump is that recent");
+    }
+
+    #[test]
+    fn repeated_small_steps_count_towards_no_period() {
+        let hour = 60 * MINUTE;
+        for step in [1, 30, SLACK - 61] {
+            let mut time = starting_at(1000);
+            let mut minutes = 0;
+            while time.excluding_jumps(hour) < at(1000).plus(hour) {
+                time.observe(at(time.now.seconds + 60 + step));
+                time.count(time.confirmed, MINUTE);
+                minutes += 1;
+            }
+            assert!((59..=61).contains(&minutes), "{minutes} minutes with steps of {step} s");
+            assert_eq!(time.measured, minutes * MINUTE);
+        }
     }
 
     #[test]

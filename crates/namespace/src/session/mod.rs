@@ -8,6 +8,7 @@
 //! close a session that appears expired in a stale view.
 
 pub mod change_log;
+pub mod closed;
 pub mod handles;
 pub mod leases;
 pub mod locks;
@@ -87,6 +88,7 @@ impl Transaction<'_> {
             self.delete::<Sessions>(&id);
             self.opened_sessions -= 1;
             self.last_results.remove(&id);
+            closed::remember(self, id, row)?;
         }
         self.delete_some_locks(id)?;
         self.close_some_handles(id)

@@ -4,6 +4,8 @@
 //! that change. A change therefore moves the row only if a snapshot was taken since (docs/protocols.md#change-index),
 //! and otherwise merges its flags in place. The inode stores the row's revision. A removed LIN leaves a tombstone,
 //! which is deleted with the last snapshot that sees the LIN.
+//!
+//! The row also names the last writer of the file's data. Further writes by the same one leave it unchanged.
 
 use types::{Lin, Revision};
 
@@ -22,25 +24,34 @@ impl Transaction<'_> {
         // `CREATED` covers only rows whose revision is the LIN, and a reserved LIN is older.
         let is_reserved = lin.0 != self.revision().0;
         let flags = if is_reserved { ChangeFlags::ALL.without(ChangeFlags::REMOVED) } else { ChangeFlags::CREATED };
-        self.put_changed(self.revision(), lin, flags);
+        let row = ChangedRow { flags: flags.bits(), session: self.caller, uid: self.caller_uid };
+        self.put::<Changes>(&ChangedKey { revision: self.revision(), lin }, &row);
         self.revision()
     }
 
     /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.
     pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision, StoreError> {
-        let before = self.changed_flags(row, lin)?;
+        let key = ChangedKey { revision: row, lin };
+        let before = self.row::<Changes>(&key)?.unwrap_or_default();
+        let mut after = ChangedRow { flags: before.flags | flags.bits(), ..before };
+        if flags.contains(ChangeFlags::CONTENT) && self.caller.is_some() {
+            after.session = self.caller;
+            after.uid = self.caller_uid;
+        }
         let snapshots = self.live_snapshots()?;
         let moves = snapshots.last().is_some_and(|newest| newest.0 >= row.0);
         if !moves {
-            if !before.contains(flags) {
-                self.put_changed(row, lin, before | flags);
+            if after != before {
+                self.put::<Changes>(&key, &after);
             }
             return Ok(row);
         }
         // The old flags matter only to snapshots older than the row.
-        let needed = snapshots.first().is_some_and(|oldest| oldest.0 < row.0);
-        self.delete::<Changes>(&ChangedKey { revision: row, lin });
-        self.put_changed(self.revision(), lin, if needed { before | flags } else { flags });
+        if snapshots.first().is_none_or(|oldest| oldest.0 >= row.0) {
+            after.flags = flags.bits();
+        }
+        self.delete::<Changes>(&key);
+        self.put::<Changes>(&ChangedKey { revision: self.revision(), lin }, &after);
         Ok(self.revision())
     }
 
@@ -57,14 +68,5 @@ impl Transaction<'_> {
             _ => self.delete::<Changes>(&key),
         }
         Ok(())
-    }
-
-    fn changed_flags(&self, revision: Revision, lin: Lin) -> Result<ChangeFlags, StoreError> {
-        let row = self.row::<Changes>(&ChangedKey { revision, lin })?;
-        Ok(row.map_or(ChangeFlags::default(), |row| ChangeFlags::from_bits(row.flags)))
-    }
-
-    fn put_changed(&mut self, revision: Revision, lin: Lin, flags: ChangeFlags) {
-        self.put::<Changes>(&ChangedKey { revision, lin }, &ChangedRow { flags: flags.bits() });
     }
 }

@@ -7,6 +7,8 @@
 mod change_index;
 pub mod pins;
 
+use std::time::Duration;
+
 use types::{
     OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId, SnapshotState,
     Timestamp, UseKind,
@@ -17,6 +19,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key as _, KeyRange, NameKey, Named};
 use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::{Deadlist, Names, Snapshots};
+use crate::schema::time::StateTime;
 use crate::schema::validate::check_record_name;
 use crate::storage::database::Rows as _;
 use crate::storage::history::history_key;
@@ -35,9 +38,12 @@ pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> 
     Ok(Outcome::Snapshot(take(tx, name, None)?))
 }
 
-/// Marks a snapshot as deleting, unless a job or session still uses it. Policies give it up as their base.
+/// Marks a snapshot as deleting, unless it is locked or a job or session uses it. Policies give it up as their base.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
     let mut row = existing(tx, id)?;
+    if row.is_locked(&tx.progress.time) {
+        return Err(in_use(row, UseKind::Locked).into());
+    }
     if row.snapshot.pins > 0 {
         row.snapshot.pins = row.snapshot.pins.saturating_sub(crate::backup::policy::give_up_base(tx, &row.snapshot)?);
     }
@@ -49,6 +55,18 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
     }
     mark_deleting(tx, row);
     Ok(Outcome::Done)
+}
+
+/// Locks a snapshot for `period` from now, unless that would shorten its lock (docs/protocols.md#snapshot-locks).
+pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Result<(), Failure> {
+    live(tx, id)?;
+    let row = existing(tx, id)?;
+    let lock_end = tx.progress.time.measured_after(period.min(Snapshot::LOCK_MAX));
+    if lock_end < row.lock_end {
+        return Err(in_use(row, UseKind::Locked).into());
+    }
+    tx.put::<Snapshots>(&id, &SnapshotRow { lock_end, ..row });
+    Ok(())
 }
 
 /// Processes part of a dying snapshot's deadlist. Rows that an older snapshot sees move to its list; the rest are
@@ -99,7 +117,7 @@ fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -
 
 /// Returns the record of a new snapshot, whose id is its revision.
 pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Snapshot {
-    Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0 }
+    Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0, locked_until: None }
 }
 
 /// Returns `name`, with the revision appended if it is in use, so that a user's snapshot cannot block an automatic one.
@@ -125,8 +143,16 @@ pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) 
     let snapshot = new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
     tx.put::<Names>(&key, &snapshot.id.0);
     let (date, is_time_uncertain) = tx.progress.time.date(tx.leader_clock);
-    let circumstances = types::Circumstances { is_manual: schedule.is_none(), is_time_uncertain };
-    let row = SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule, date, circumstances };
+    let circumstances =
+        types::Circumstances { is_manual: schedule.is_none(), is_time_uncertain, is_by_operator: false };
+    let row = SnapshotRow {
+        snapshot: snapshot.clone(),
+        is_released: false,
+        schedule,
+        date,
+        circumstances,
+        lock_end: Duration::ZERO,
+    };
     tx.put::<Snapshots>(&snapshot.id, &row);
     Ok(snapshot)
 }
@@ -135,6 +161,14 @@ pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) 
 pub fn mark_scheduled(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     let mut row = existing(tx, id)?;
     row.circumstances.is_manual = false;
+    tx.put::<Snapshots>(&id, &row);
+    Ok(())
+}
+
+/// Records that the snapshot of a backup was taken at an operator's request.
+pub fn mark_by_operator(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    let mut row = existing(tx, id)?;
+    row.circumstances.is_by_operator = true;
     tx.put::<Snapshots>(&id, &row);
     Ok(())
 }
@@ -156,11 +190,11 @@ pub fn unpin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Drops a reference. If it was the last, deletes the snapshot now or when its last session pin is dropped.
+/// Drops a reference. If it was the last, deletes the snapshot now, or once it has neither a session pin nor a lock.
 pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     unpin(tx, id)?;
     match tx.row::<Snapshots>(&id)?.filter(is_unused) {
-        Some(row) if tx.live_pin(id)?.is_some() => {
+        Some(row) if row.is_locked(&tx.progress.time) || tx.live_pin(id)?.is_some() => {
             tx.put::<Snapshots>(&id, &SnapshotRow { is_released: true, ..row });
         }
         Some(row) => mark_deleting(tx, row),
@@ -171,10 +205,15 @@ pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> 
 
 /// Deletes a released snapshot after its last session pin was dropped.
 pub fn drop_released(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    if let Some(row) = tx.row::<Snapshots>(&id)?.filter(|row| row.is_released && is_unused(row)) {
+    if let Some(row) = tx.row::<Snapshots>(&id)?.filter(|row| is_due(row, &tx.progress.time)) {
         mark_deleting(tx, row);
     }
     Ok(())
+}
+
+/// Returns whether only session pins can still keep a released snapshot.
+pub fn is_due(row: &SnapshotRow, time: &StateTime) -> bool {
+    row.is_released && is_unused(row) && !row.is_locked(time)
 }
 
 fn in_use(row: SnapshotRow, by: UseKind) -> OperationError {
@@ -228,15 +267,15 @@ mod tests {
             // Above the ids that this test allocates.
             let id = SnapshotId(1000 + number);
             let name = id.to_string();
-            let revision = Revision(id.0);
             let created = Timestamp::default();
-            let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
+            let snapshot = new_record(id, name, created);
             let row = encode(&SnapshotRow {
                 snapshot,
                 is_released: false,
                 schedule: None,
                 date: created,
                 circumstances: types::Circumstances::default(),
+                lock_end: Duration::ZERO,
             });
             batch.put_cf(store.database().family(Family::Snapshot), id.encode(), row);
         }

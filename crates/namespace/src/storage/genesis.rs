@@ -17,7 +17,7 @@ pub const GENESIS: Revision = Revision(1);
 /// Writes and flushes the initial state: an empty root directory.
 pub fn write(database: &Database) -> Result<(), StoreError> {
     let root = Stamped { revision: GENESIS, row: root() };
-    let changed = ChangedRow { flags: ChangeFlags::CREATED.bits() };
+    let changed = ChangedRow { flags: ChangeFlags::CREATED.bits(), ..ChangedRow::default() };
     let progress = ProgressRow {
         revision: GENESIS,
         usage: Usage { inodes: 1, bytes: 0 },

@@ -80,6 +80,8 @@ pub struct Transaction<'a> {
     pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
     /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
+    /// The user on whose behalf it did so, if an export confines it.
+    pub caller_uid: Option<u32>,
     /// Whether an export confines the caller, and it is not the superuser.
     pub is_unprivileged: bool,
     /// Whether the caller has the client role.
@@ -119,6 +121,7 @@ impl<'a> Transaction<'a> {
             released: BTreeMap::new(),
             imported: BTreeMap::new(),
             caller: None,
+            caller_uid: None,
             is_unprivileged: false,
             is_untrusted: false,
             client_time: None,
@@ -149,6 +152,7 @@ impl<'a> Transaction<'a> {
     /// Starts an operation. It consumes a revision even if it is rejected (docs/protocols.md#revisions).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
+        self.caller_uid = None;
         self.is_unprivileged = false;
         self.is_untrusted = false;
         self.client_time = None;

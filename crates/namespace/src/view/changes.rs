@@ -4,13 +4,14 @@
 //! versions. The change index supplies the candidates: all LINs whose row is newer than the base. The cost is
 //! proportional to the changes, not to the size of the tree.
 
-use types::{Lin, OperationError, Quantity, Revision, SnapshotId};
+use types::{Lin, OperationError, Principal, Quantity, Revision, SessionId, SnapshotId};
 
 use super::View;
 use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ChangedKey, KeyRange};
-use crate::schema::tables::{Changes, Inodes};
+use crate::schema::tables::{Changes, Inodes, Sessions};
+use crate::session::closed::{self, ClosedSession};
 use crate::storage::history::{ReadPoint, version, versions};
 use crate::storage::read::Read as _;
 
@@ -39,7 +40,38 @@ pub struct ChangePage {
     pub rows_read: u64,
 }
 
+/// Who created a file or last changed its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The session.
+    pub session: SessionId,
+    /// The user ID that it asserted, if an export confined it.
+    pub uid: Option<u32>,
+    /// Who opened the session, if that is still known.
+    pub owner: Option<Principal>,
+    /// How the session described itself; empty if that is no longer known.
+    pub label: String,
+}
+
 impl View {
+    /// Returns the last writer of a file at the head, or `None` if the file is gone or no session wrote it.
+    pub fn writer(&self, lin: Lin) -> Result<Option<Writer>, StoreError> {
+        let Some(inode) = version::<Inodes>(&*self.rows, ReadPoint::Head, &lin)? else { return Ok(None) };
+        let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?.unwrap_or_default();
+        let Some(session) = row.session else { return Ok(None) };
+        let (owner, label) = match self.rows.row::<Sessions>(&session)? {
+            Some(open) => (open.owner, open.label),
+            None => {
+                let closed = self.record::<ClosedSession>(&closed::slot(session))?.map(|stored| stored.value);
+                closed
+                    .filter(|closed| closed.id == session)
+                    .map(|closed| (closed.owner, closed.label))
+                    .unwrap_or_default()
+            }
+        };
+        Ok(Some(Writer { session, uid: row.uid, owner, label }))
+    }
+
     /// Returns a page of the LINs that differ between `base` and `to`, reading at most `limit` index rows. Without a
     /// base, returns all LINs in `to` as created.
     ///

@@ -20,7 +20,7 @@ mod space;
 mod tree;
 mod usage;
 
-pub use changes::{Change, ChangeCursor, ChangePage};
+pub use changes::{Change, ChangeCursor, ChangePage, Writer};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::TieredPage;
 pub use locks::NamedLock;
@@ -104,7 +104,7 @@ impl View {
     }
 
     /// Returns the time at which to judge whether `period` has elapsed since some state time: the current state time,
-    /// less the accepted jumps within that period (docs/protocols.md#cluster-time).
+    /// less the jumps and steps of the clock within that period (docs/protocols.md#cluster-time).
     pub fn time_excluding_jumps(&self, period: std::time::Duration) -> Timestamp {
         self.progress.time.excluding_jumps(period)
     }

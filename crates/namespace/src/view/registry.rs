@@ -1,6 +1,7 @@
 //! Queries for cluster records: nodes, placement groups, sites, policies, jobs, snapshots and sessions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use types::{
     Job, JobId, JobPhase, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId,
@@ -8,6 +9,7 @@ use types::{
 };
 
 use super::View;
+use crate::backup::minimum_retention::FormerMinimum;
 use crate::backup::policy;
 use crate::error::{Failure, StoreError, no_record};
 use crate::schema::keys::{JobObjectKey, Key, KeyRange, NameKey, Named};
@@ -16,6 +18,7 @@ use crate::schema::tables::{
     JobObjects, Jobs, Locked, Names, Nodes, Pgs, Pins, Policies, Pools, SessionHandle, Sessions, Sites, Snapshots,
     Table,
 };
+use crate::snapshot;
 use crate::storage::read::Read as _;
 
 /// The state of a client session.
@@ -117,12 +120,32 @@ impl View {
 
     /// Returns the policies that use a site.
     pub fn policies_at(&self, site: SiteId) -> Result<Vec<PolicyTarget>, StoreError> {
-        policy::at_site(&*self.rows, site)
+        policy::at_site(&*self.rows, site)?.into_iter().map(|policy| self.with_minimum_retention(policy)).collect()
     }
 
     /// Returns a policy at one site. Fails if it does not exist, or no longer uses the site.
     pub fn policy_target(&self, id: TargetId) -> Result<PolicyTarget, Failure> {
-        policy::existing_target(&*self.rows, id)
+        Ok(self.with_minimum_retention(policy::existing_target(&*self.rows, id)?)?)
+    }
+
+    fn with_minimum_retention(&self, policy: PolicyTarget) -> Result<PolicyTarget, StoreError> {
+        Ok(PolicyTarget { protected_after: self.protected_after(&policy.spec.name)?, ..policy })
+    }
+
+    /// Returns the time after which the backups of a policy, which may have been deleted, are within its minimum retention
+    /// (docs/protocols.md#minimum-retention).
+    pub fn protected_after(&self, policy: &str) -> Result<Option<Timestamp>, StoreError> {
+        let current = match self.policy_by_name(policy) {
+            Ok(policy) => policy.spec.keep_within,
+            Err(Failure::Rejected(_)) => None,
+            Err(Failure::Store(error)) => return Err(error),
+        };
+        let former =
+            self.record::<FormerMinimum>(policy)?.and_then(|former| former.value.in_force(&self.progress.time));
+        Ok(current.max(former).map(|period| {
+            let now = self.time_excluding_jumps(period);
+            Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now }
+        }))
     }
 
     /// Returns a policy by id.
@@ -210,12 +233,26 @@ impl View {
 
     /// Returns all snapshots, including those being deleted, oldest first.
     pub fn snapshots(&self) -> Result<Vec<Snapshot>, StoreError> {
-        Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.snapshot).collect())
+        Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.at(&self.progress.time)).collect())
+    }
+
+    /// Returns the measured time until the next snapshot lock ends, from the last `CountTime` operation.
+    pub fn next_lock_end(&self) -> Result<Option<Duration>, StoreError> {
+        let time = &self.progress.time;
+        let locked = self.all::<Snapshots>()?.into_iter().filter(|row| row.is_locked(time));
+        Ok(locked.map(|row| row.lock_end.saturating_sub(time.measured)).min())
+    }
+
+    /// Returns a snapshot that was released while it was locked, and can be deleted now.
+    pub fn snapshot_due_for_deletion(&self) -> Result<Option<SnapshotId>, StoreError> {
+        let pinned = self.pin_counts()?;
+        let due = self.all::<Snapshots>()?.into_iter().filter(|row| snapshot::is_due(row, &self.progress.time));
+        Ok(due.map(|row| row.snapshot.id).find(|id| !pinned.contains_key(id)))
     }
 
     /// Returns a snapshot by id, even while it is being deleted.
     pub fn snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
-        Ok(self.required::<Snapshots>(RecordKind::Snapshot, &id)?.snapshot)
+        Ok(self.required::<Snapshots>(RecordKind::Snapshot, &id)?.at(&self.progress.time))
     }
 
     /// Returns a live snapshot by name.

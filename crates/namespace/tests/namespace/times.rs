@@ -109,3 +109,33 @@ fn state_time_is_deterministic() {
     assert_eq!((one.state_time(), one.time_jump()), (two.state_time(), two.time_jump()));
     assert_eq!(one.dump_digest().unwrap(), two.dump_digest().unwrap());
 }
+
+#[test]
+fn snapshot_lock_ends_only_with_measured_time() {
+    let mut fixture = Fixture::new();
+    let mut clock = YEAR;
+    let create = Operation::Change(types::Change::CreateSnapshot { name: "monday".into() });
+    let Ok(Outcome::Snapshot(types::Snapshot { id: snapshot, .. })) = run(&mut fixture, clock, create) else {
+        panic!()
+    };
+    let lock = |minutes| Operation::LockSnapshot { snapshot, period: std::time::Duration::from_mins(minutes) };
+    let delete = || Operation::Change(types::Change::DeleteSnapshot { snapshot });
+    run(&mut fixture, clock, lock(30)).unwrap();
+    assert!(run(&mut fixture, clock, lock(29)).is_err());
+    assert_eq!(fixture.view().snapshot(snapshot).unwrap().locked_until, Some(at(YEAR + 1800)));
+    for minute in 0..30 {
+        // Steps that raise no alert, an accepted jump, and a rewind.
+        let (step, operation) = match minute {
+            10 => (YEAR, Operation::AcceptTime { shown: at(clock + YEAR) }),
+            20 => (-2 * YEAR, Operation::RewindTime { actual: at(clock - 2 * YEAR) }),
+            _ => (SLACK - 1, Operation::Tick { after: 0 }),
+        };
+        clock += step;
+        run(&mut fixture, clock, operation).unwrap();
+        assert!(matches!(run(&mut fixture, clock, delete()), Err(OperationError::InUse { .. })), "minute {minute}");
+        let count = Operation::CountTime { after: fixture.view().confirmed_time(), length_ms: 60_000 };
+        run(&mut fixture, clock, count).unwrap();
+    }
+    assert_eq!(fixture.view().snapshot(snapshot).unwrap().locked_until, None);
+    run(&mut fixture, clock, delete()).unwrap();
+}

@@ -28,16 +28,48 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
     keep
 }
 
-/// Like [`retained`], but neither a manual run nor a wrong date displaces another item (docs/protocols.md#retention).
-/// Returns the names of the rules that keep each item.
+/// Like [`retained`], but neither an operator's run nor a wrong date displaces another item, nor any manual run under a
+/// calendar rule (docs/protocols.md#retention). Returns the names of the rules that keep each item.
 pub fn keeping_rules(
+    retention: Retention,
+    zone: &TimeZone,
+    newest_first: &[(Timestamp, Circumstances)],
+) -> Vec<Vec<&'static str>> {
+    let mut names = selecting_rules(retention, zone, newest_first);
+    let trusted: Vec<_> = newest_first.iter().copied().filter(|(_, item)| !item.is_by_operator).collect();
+    let Some(&(shortest, rule)) = rules(retention).first().filter(|_| trusted.len() < newest_first.len()) else {
+        return names;
+    };
+    // An operator's item stays until newer items of others have used up the shortest rule.
+    let mut unused = rule.last + rule.hourly + rule.daily + rule.weekly + rule.monthly + rule.yearly;
+    let mut among_trusted = selecting_rules(retention, zone, &trusted).into_iter();
+    for ((_, item), names) in newest_first.iter().zip(&mut names) {
+        let further = if item.is_by_operator {
+            Vec::from_iter((unused > 0).then_some(shortest))
+        } else {
+            let further = among_trusted.next().unwrap_or_default();
+            let counts = further.contains(&shortest) && !item.is_time_uncertain && (rule.last > 0 || !item.is_manual);
+            unused = unused.saturating_sub(counts.into());
+            further
+        };
+        for name in further {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    names
+}
+
+/// Like [`keeping_rules`], but regardless of who started a run.
+fn selecting_rules(
     retention: Retention,
     zone: &TimeZone,
     newest_first: &[(Timestamp, Circumstances)],
 ) -> Vec<Vec<&'static str>> {
     let mut earliest = None;
     let mut all = Vec::new();
-    for (index, &(time, Circumstances { is_manual, is_time_uncertain })) in newest_first.iter().enumerate() {
+    for (index, &(time, Circumstances { is_manual, is_time_uncertain, .. })) in newest_first.iter().enumerate() {
         // An item that is dated after a newer one was made while time was ahead.
         let is_dated = !is_time_uncertain && earliest.is_none_or(|earliest| time <= earliest);
         if is_dated {
@@ -105,12 +137,15 @@ mod tests {
     use super::*;
     use crate::schedule::calendar::tests::time;
 
-    /// Takes items oldest first, each a day and a letter: scheduled, manual or of uncertain date.
+    /// Takes items oldest first, each a day and a letter: scheduled, manual, by an operator or of uncertain date.
     fn kept(rules: Retention, history: &str) -> String {
         let item = |word: &str| {
             let day: i64 = word.trim_end_matches(char::is_alphabetic).parse().unwrap();
-            let circumstances =
-                Circumstances { is_manual: word.ends_with('m'), is_time_uncertain: word.ends_with('u') };
+            let circumstances = Circumstances {
+                is_manual: word.ends_with(['m', 'o']),
+                is_by_operator: word.ends_with('o'),
+                is_time_uncertain: word.ends_with('u'),
+            };
             (Timestamp { seconds: day * 86_400, nanoseconds: 0 }, circumstances)
         };
         let items: Vec<_> = history.split(' ').rev().map(item).collect();
@@ -126,6 +161,17 @@ mod tests {
         assert_eq!(kept(daily, "1s 2s 2m 2m 3m 3s 4s"), "3m 3s 4s");
         assert_eq!(kept(Retention { yearly: 1, ..daily }, "1m 1m 2m 2m 3m"), "2m 2m 3m");
         assert_eq!(kept(Retention { last: 2, ..Retention::default() }, "1s 1m 1m"), "1m 1m");
+    }
+
+    #[test]
+    fn runs_of_an_operator_displace_nothing_and_expire_in_turn() {
+        let last = Retention { last: 2, ..Retention::default() };
+        assert_eq!(kept(last, "1s 2s 3m 3o 3o 3o"), "2s 3m 3o 3o 3o");
+        assert_eq!(kept(last, "1o 1o 1o 1o"), "1o 1o 1o 1o");
+        assert_eq!(kept(last, "1s 1o 1o 2s 2o 3s"), "2s 2o 3s");
+        let daily = Retention { daily: 2, ..Retention::default() };
+        assert_eq!(kept(daily, "1m 2m 3o 4o 5o"), "1m 2m 3o 4o 5o");
+        assert_eq!(kept(daily, "1o 2s 3s"), "2s 3s");
     }
 
     #[test]

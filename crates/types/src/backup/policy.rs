@@ -41,7 +41,12 @@ impl Policy {
 
     /// Returns the policy as one of its sites sees it.
     pub fn at(&self, site: SiteId) -> Option<PolicyTarget> {
-        Some(PolicyTarget { id: self.id, target: self.target(site)?.clone(), spec: self.spec.clone() })
+        Some(PolicyTarget {
+            id: self.id,
+            target: self.target(site)?.clone(),
+            spec: self.spec.clone(),
+            protected_after: None,
+        })
     }
 
     /// Returns the target with the newest backup; among equals, the preferred one.
@@ -132,6 +137,8 @@ pub struct PolicyTarget {
     pub spec: PolicySpec,
     /// Its state at the site.
     pub target: Target,
+    /// Backups that are dated after this time are within the minimum retention. Views fill it in.
+    pub protected_after: Option<Timestamp>,
 }
 
 impl PolicyTarget {
@@ -166,6 +173,9 @@ pub struct PolicySpec {
     pub tier_after: Option<Duration>,
     /// The percentage of the cluster's capacity in use above which backed-up data gives up its local replicas.
     pub tier_watermark: Option<u8>,
+    /// The minimum retention: how long a backup can neither expire nor be deleted (docs/protocols.md#minimum-retention).
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub keep_within: Option<Duration>,
 }
 
 impl PolicySpec {
@@ -190,7 +200,12 @@ impl PolicySpec {
     /// Retention does not distinguish backups by their paths.
     pub fn expiring_paths<'a>(&self, former: &'a [String]) -> Vec<&'a String> {
         let is_covered = |path: &str| self.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
-        former.iter().filter(|path| !is_covered(path) && self.retention != Retention::default()).collect()
+        former.iter().filter(|path| !is_covered(path) && self.has_retention_rules()).collect()
+    }
+
+    /// Returns whether backups expire at all.
+    pub fn has_retention_rules(&self) -> bool {
+        self.retention != Retention::default() || self.keep_within.is_some()
     }
 }
 

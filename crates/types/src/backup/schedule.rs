@@ -2,6 +2,8 @@
 //!
 //! All times here are readings of the leader's wall clock rather than state time, which lags after a clock jump.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{JobId, NodeId, PolicyId, Revision, ScheduleId, SnapshotId, Timestamp};
@@ -64,6 +66,9 @@ pub struct SnapshotSchedule {
     /// The revision that last changed these settings. The state machine assigns it.
     #[serde(default)]
     pub modified: Revision,
+    /// How long each new snapshot is locked.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub lock_for: Option<Duration>,
 }
 
 /// Retention rules with the meaning of restic's `forget --keep-*`: what any rule selects is kept.
@@ -92,6 +97,9 @@ pub struct Circumstances {
     pub is_manual: bool,
     /// The leader's clock disagreed with state time, so its date may be wrong.
     pub is_time_uncertain: bool,
+    /// An operator started it, so it must displace nothing.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_by_operator: bool,
 }
 
 /// The replicated progress of a schedule.

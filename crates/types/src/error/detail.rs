@@ -246,6 +246,8 @@ numbered! {
     Tiered = 7, "tiered", "it holds the only copy of tiered data; run `holdfast fs recall /` first";
     /// The pool is the default, or holds blocks.
     Data = 8, "data", "it is the default pool or still holds data";
+    /// The snapshot is locked.
+    Locked = 9, "locked", "it is locked, and a lock can only be extended; `holdfast snapshot list` shows when it ends";
 }
 
 impl UseKind {
@@ -255,9 +257,13 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery | Self::Tiered | Self::Data => {
-                self.to_string()
-            }
+            Self::Pinned
+            | Self::Live
+            | Self::Truncations
+            | Self::Recovery
+            | Self::Tiered
+            | Self::Data
+            | Self::Locked => self.to_string(),
         }
     }
 }

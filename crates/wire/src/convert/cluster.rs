@@ -6,7 +6,7 @@ use crate::{InvalidMessage, v1};
 message!(Node: id, name, address, volumes, incarnation, key_fingerprint);
 message!(Replica: node, volume, state);
 message!(PlacementGroup: id, pool, version, replicas);
-message!(Snapshot: id, name, revision, created, state, pins);
+message!(Snapshot: id, name, revision, created, state, pins, locked_until);
 
 impl From<Pool> for v1::Pool {
     fn from(pool: Pool) -> Self {

@@ -23,6 +23,7 @@ impl From<PolicySpec> for v1::PolicySpec {
             retention: Some(spec.retention.into()),
             continuous: spec.continuous.map(duration_message),
             keep_journal: spec.keep_journal.map(duration_message),
+            keep_within: spec.keep_within.map(duration_message),
             tier_after: spec.tier_after.map(duration_message),
             tier_watermark: spec.tier_watermark.map(u32::from),
         }
@@ -43,6 +44,7 @@ impl TryFrom<v1::PolicySpec> for PolicySpec {
             retention: spec.retention.unwrap_or_default().into(),
             continuous: duration("continuous", spec.continuous)?,
             keep_journal: duration("keep_journal", spec.keep_journal)?,
+            keep_within: duration("keep_within", spec.keep_within)?,
             tier_after: duration("tier_after", spec.tier_after)?,
             tier_watermark: spec.tier_watermark.map(saturate),
         })
@@ -106,8 +108,14 @@ impl TryFrom<v1::Policy> for Policy {
 }
 
 impl From<SnapshotSchedule> for v1::SnapshotSchedule {
-    fn from(SnapshotSchedule { name, schedule, retention, modified }: SnapshotSchedule) -> Self {
-        Self { name, schedule: Some(schedule.into()), retention: Some(retention.into()), etag: modified.to_string() }
+    fn from(SnapshotSchedule { name, schedule, retention, modified, lock_for }: SnapshotSchedule) -> Self {
+        Self {
+            name,
+            schedule: Some(schedule.into()),
+            retention: Some(retention.into()),
+            etag: modified.to_string(),
+            lock_for: lock_for.map(duration_message),
+        }
     }
 }
 
@@ -120,6 +128,7 @@ impl TryFrom<v1::SnapshotSchedule> for SnapshotSchedule {
             schedule: message.schedule.unwrap_or_default().into(),
             retention: message.retention.unwrap_or_default().into(),
             modified: etag_revision(&message.etag, Revision::default())?,
+            lock_for: duration("lock_for", message.lock_for)?,
         })
     }
 }

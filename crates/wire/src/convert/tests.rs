@@ -222,6 +222,7 @@ fn cluster_records_round_trip() {
         created: time(1),
         state: SnapshotState::Deleting,
         pins: 2,
+        locked_until: Some(time(2)),
     };
     assert_eq!(Snapshot::try_from(v1::Snapshot::from(snapshot.clone())).unwrap(), snapshot);
 }

@@ -175,8 +175,10 @@ impl Coordinator {
         let mut commit =
             NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         let now = apply_soft_delete(&mut commit.manifest, &view, self.record.id)?;
-        drop(view);
         commit.add_backup(backup);
+        crate::ransomware::hold_in_manifest(&view, self.context.cluster, job.site, &mut commit.manifest)
+            .map_err(StateError::from)?;
+        drop(view);
         let expiring = &[policy];
         let decisions = retention::apply(&mut commit.manifest, expiring, now);
         let before = head.as_ref().map(|head| &head.manifest);

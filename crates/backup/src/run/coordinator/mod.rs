@@ -238,6 +238,9 @@ impl Coordinator {
         reported.extend(Box::pin(self.resumed(job, &reported)).await?);
         let coalesced = self.merge(job, &reported).await?;
         info!(job = %job.id, objects = reported.len(), runs = coalesced.runs.len(), "merged");
+        if self.options.ransomware_interval.is_some() {
+            crate::ransomware::examine_backup(&self.context, job).await;
+        }
         self.prepare_commit(job, coalesced).await
     }
 

@@ -87,6 +87,9 @@ pub enum MaintenanceError {
 
 const fn advice(reason: Reason) -> &'static str {
     match reason {
+        Reason::Minimum => {
+            "wait until it is older than keep-within; a lower value takes effect once the old one has passed"
+        }
         Reason::Held => "run `holdfast backup release` first",
         _ => "run another backup first, or delete its policy",
     }

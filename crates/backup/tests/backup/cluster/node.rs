@@ -78,7 +78,8 @@ impl Shared {
         let mut requests = vec![Request { key: None, author: None, operation }];
         // Like a leader, which confirms the time. Otherwise it would seem to jump, and dates would be uncertain.
         if index.is_multiple_of(100) {
-            let operation = Operation::CountTime { after: self.store.view().unwrap().confirmed_time(), length_ms: 0 };
+            let operation =
+                Operation::CountTime { after: self.store.view().unwrap().confirmed_time(), length_ms: 100_000 };
             requests.push(Request { key: None, author: None, operation });
         }
         let batch = Some(Batch { proposed_at, requests });

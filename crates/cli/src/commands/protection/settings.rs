@@ -11,8 +11,8 @@ use crate::ui::text;
 
 /// Stands for all rules in `--clear`.
 const RETENTION: &str = "retention";
-const RETENTION_RULES: [&str; 6] =
-    ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+const RETENTION_RULES: [&str; 7] =
+    ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly", "keep_within"];
 
 /// Settings in display order, named as in an `apply` file. Sizes are in bytes; unset values are null.
 pub type Fields = Vec<(&'static str, Value)>;
@@ -31,7 +31,7 @@ pub fn snapshot_schedule_fields(schedule: &SnapshotSchedule) -> Fields {
 /// Returns the settings common to all schedules.
 pub fn schedule_fields(schedule: types::ScheduleSpec) -> Fields {
     let mut fields = snapshot_schedule_fields(&SnapshotSchedule { schedule, ..SnapshotSchedule::default() });
-    fields.retain(|(key, _)| !RETENTION_RULES.contains(key));
+    fields.retain(|(key, _)| !RETENTION_RULES.contains(key) && *key != "lock_for");
     fields
 }
 

@@ -61,6 +61,8 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
             td {
                 @if !is_live {
                     (ui::badge(Tone::Warn, "deleting"))
+                } @else if let Some(end) = snapshot.locked_until {
+                    (ui::badge(Tone::Info, "locked")) " until " (ui::time(end.seconds))
                 } @else if !snapshot.is_visible() {
                     (ui::badge(Tone::Neutral, "used by backups"))
                 } @else if snapshot.pins > 0 {
@@ -72,7 +74,7 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
             td.num { (web::format::bytes(exclusive_bytes)) }
             td { div.actions {
                 @if is_live && page.may("Namespace/Lookup") { a.button href=(root.url("/files")) { "Browse" } }
-                @if snapshot.is_visible() && snapshot.pins == 0 && page.may("Snapshots/Delete") {
+                @if snapshot.is_visible() && snapshot.pins == 0 && snapshot.locked_until.is_none() && page.may("Snapshots/Delete") {
                     (page.button(&format!("/snapshots/{}/delete", snapshot.id.0), "Delete", Some(question.as_str())))
                 }
             } }

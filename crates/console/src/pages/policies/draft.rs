@@ -117,6 +117,7 @@ mod tests {
             retention: Retention { last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6 },
             continuous: Some(Duration::from_millis(1500)),
             keep_journal: Some(Duration::from_hours(36)),
+            keep_within: Some(Duration::from_hours(72)),
             tier_after: Some(Duration::from_hours(48)),
             tier_watermark: Some(80),
         }

@@ -109,6 +109,13 @@ pub static FIELDS: &[Field] = &[
     retention_rule("keep_monthly", "Keep monthly"),
     retention_rule("keep_yearly", "Keep yearly"),
     Field {
+        key: "keep_within",
+        section: Section::Retention,
+        label: "Keep within",
+        hint: "Nobody can delete a younger backup, such as 3d. A lower value takes effect once the old one has passed.",
+        control: Control::Text("no minimum"),
+    },
+    Field {
         key: "exclude",
         section: Section::Exclusions,
         label: "Exclude",

@@ -9,7 +9,6 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use maud::{Markup, html};
-use policy::schedule;
 use serde::Deserialize;
 use types::{Policy, PolicyId, PolicySpec};
 use wire::v1;
@@ -168,7 +167,7 @@ fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
         (field.label, value)
     });
     let mut facts: Vec<_> = facts.collect();
-    facts.extend(schedule::rules(spec.retention).is_empty().then(|| ("Retention", html! { "all backups are kept" })));
+    facts.extend((!spec.has_retention_rules()).then(|| ("Retention", html! { "all backups are kept" })));
     ui::facts(&facts)
 }
 

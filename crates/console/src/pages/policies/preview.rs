@@ -102,7 +102,15 @@ fn next_runs(calendar: Option<&Calendar>, spec: &PolicySpec, zone: &TimeZone, no
 /// Shows what the rules would keep if the policy had always run on this schedule.
 fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Timestamp) -> Markup {
     let Simulation { kept, is_truncated } = Simulation::of(calendar, spec.retention, zone, now);
+    let minimum = html! {
+        @if let Some(period) = spec.keep_within {
+            p { "Every backup is kept for at least " (policy::exact_duration(period)) ", whatever the other rules select." }
+        }
+    };
     let Some(oldest) = kept.keys().next() else {
+        if spec.keep_within.is_some() {
+            return minimum;
+        }
         return html! { p { "Without retention rules, every backup is kept and the site keeps growing." } };
     };
     let rows = html! {
@@ -117,6 +125,7 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
             strong { (more) (format::plural(kept.len() as u64, "backup", "backups")) }
             ", the oldest from " span.nowrap { (local(oldest.seconds, zone)) } (earlier) "."
         }
+        (minimum)
         div.scroll { (ui::table(&["Backup of", "Kept by"], rows)) }
     }
 }

@@ -21,6 +21,7 @@ fn site() -> Site {
 
 fn policy() -> PolicyTarget {
     PolicyTarget {
+        protected_after: None,
         id: PolicyId(5),
         spec: PolicySpec::new("daily", SiteId(4), &["/"]),
         target: types::Target {
@@ -54,6 +55,7 @@ fn started() -> Records {
         created: NOW,
         state: SnapshotState::Live,
         pins: 0,
+        locked_until: None,
     };
     start(JobId(20), NodeId(1), Shrinkage::Reject, false, &snapshot, site(), policy()).records
 }

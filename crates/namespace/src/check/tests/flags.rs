@@ -16,7 +16,7 @@ use crate::storage::read::Read as _;
 fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
     let row = rows.0.row::<Changes>(key).unwrap().unwrap();
     let flags = ChangeFlags::from_bits(row.flags).without(flags).bits();
-    rows.put::<Changes>(key, &ChangedRow { flags });
+    rows.put::<Changes>(key, &ChangedRow { flags, ..ChangedRow::default() });
 }
 
 #[test]

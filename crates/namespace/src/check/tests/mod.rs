@@ -252,7 +252,7 @@ fn detects_change_index_mismatch() {
         "inode is missing from the change index",
     );
     let early = ChangedKey { revision: Revision(fixture.first.0 - 1), lin };
-    let row = ChangedRow { flags: 1 };
+    let row = ChangedRow { flags: 1, ..ChangedRow::default() };
     fixture.assert_detects(
         |rows| rows.put::<Changes>(&early, &row),
         Family::Changed,

@@ -8,6 +8,8 @@ mod quota;
 pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
 pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -259,23 +261,44 @@ impl BlockExtentRow {
 }
 
 /// A change index row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedRow {
     /// The bits of [`crate::ChangeFlags`].
     pub flags: u8,
+    /// The session that created the file or last changed its data.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub session: Option<types::SessionId>,
+    /// The user on whose behalf it did so, if an export confines the session.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub uid: Option<u32>,
 }
 
 /// A snapshot and its internal state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRow {
     pub snapshot: Snapshot,
-    /// Whether its creator has released it; it is then deleted with its last session pin.
+    /// Whether its creator has released it; it is then deleted with its last session pin, or when its lock ends.
     pub is_released: bool,
     /// The snapshot schedule that took it, and whose retention applies to it.
     pub schedule: Option<ScheduleId>,
     /// Its date for retention and in backups: its creation time, unless state time was ahead of a corrected clock.
     pub date: Timestamp,
     pub circumstances: types::Circumstances,
+    /// The measured time at which its lock ends (docs/protocols.md#snapshot-locks).
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub lock_end: Duration,
+}
+
+impl SnapshotRow {
+    pub fn is_locked(&self, time: &StateTime) -> bool {
+        self.lock_end > time.measured
+    }
+
+    /// Returns the snapshot, with the end of its lock.
+    pub fn at(self, time: &StateTime) -> Snapshot {
+        let end = time.confirmed.plus(self.lock_end.saturating_sub(time.measured));
+        Snapshot { locked_until: self.is_locked(time).then_some(end), ..self.snapshot }
+    }
 }
 
 /// The cursor of a truncation whose extents await deletion.

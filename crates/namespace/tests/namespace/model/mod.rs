@@ -212,6 +212,7 @@ impl Model {
             | Operation::Relocate(_)
             | Operation::ChangeAs { .. }
             | Operation::RewindTime { .. }
+            | Operation::LockSnapshot { .. }
             | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")
             }

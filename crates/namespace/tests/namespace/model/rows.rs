@@ -27,6 +27,9 @@ impl Model {
             let (expected, why) = match (family, left) {
                 (Family::Audit, _) => (BOOTSTRAP_EVENTS + self.audit.count(), "audit records are retained"),
                 (Family::AuditClass, _) => (rows.clamp(1, 2), "the counters of admins and nodes"),
+                (Family::Record, _) => {
+                    (view.raw_records("closed session", "").count() as u64, "the last closed sessions")
+                }
                 (Family::Cooldown, _) => (self.leases.cooldowns.len() as u64, "the cooldowns that were not ended"),
                 (Family::Name, Some((_, rows, why))) => (rows + self.audit.repeatable(), *why),
                 (_, Some((_, rows, why))) => (*rows, *why),

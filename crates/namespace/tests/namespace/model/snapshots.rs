@@ -30,6 +30,7 @@ impl Model {
             created: self.time.now(),
             state: SnapshotState::Live,
             pins: 0,
+            locked_until: None,
         };
         let taken = ModelSnapshot { snapshot: snapshot.clone(), tree: self.head.clone(), rows: 0..=u64::MAX };
         self.snapshots.insert(snapshot.id, taken);

@@ -309,6 +309,8 @@ impl Replay {
         self.reject_change(Change::DeleteSnapshot { snapshot: SnapshotId(MISSING) });
         self.reject_change(Change::DropStep { snapshot: snapshots[0], rows_max: 1 });
         self.reject_change(Change::CreateSnapshot { name: "snapshot 0".into() });
+        self.done(Operation::LockSnapshot { snapshot: snapshots[64], period: std::time::Duration::from_hours(1) });
+        self.reject_change(Change::DeleteSnapshot { snapshot: snapshots[64] });
     }
 
     fn job(&mut self, operation: JobOperation) -> Job {

@@ -3,15 +3,27 @@
 use tonic::{Request, Response};
 use wire::v1::alerts_server::Alerts;
 use wire::v1::notifications_server::Notifications;
-use wire::{Failure, RpcResult, v1};
+use wire::{AlertCode, Failure, RpcResult, v1};
 
-use crate::rpc::{AdminService, check_name, principal};
+use crate::rpc::{AdminService, check_name, invalid_setting, principal};
 
 #[tonic::async_trait]
 impl Alerts for AdminService {
     async fn list(&self, _: Request<v1::ListAlertsRequest>) -> RpcResult<v1::ListAlertsResponse> {
         let alerts = self.daemon.member()?.alerts().evaluate().await?.alerts;
         Ok(Response::new(v1::ListAlertsResponse { alerts }))
+    }
+
+    async fn dismiss(&self, request: Request<v1::DismissAlertRequest>) -> RpcResult<v1::DismissAlertResponse> {
+        let code = AlertCode::RansomwareSuspected.name();
+        if request.get_ref().code != code {
+            let reason =
+                format!("only {code} can be dismissed: the other alerts end with their cause, or with `job dismiss`");
+            return Err(invalid_setting(reason).into());
+        }
+        let state = self.daemon.member()?.shared_state();
+        backup::dismiss_ransomware_alert(&*state, principal(&request)?).await.map_err(Failure::from)?;
+        Ok(Response::new(v1::DismissAlertResponse {}))
     }
 }
 

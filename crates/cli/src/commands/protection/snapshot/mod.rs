@@ -65,6 +65,17 @@ pub enum Command {
         "holdfast snapshot rollback monday /projects/film",
     ]))]
     Rollback(rollback::Arguments),
+    /// Keep a snapshot from being deleted, even by an admin
+    ///
+    /// A lock cannot be shortened or removed, only extended. The snapshot keeps its space even if the cluster fills up.
+    #[command(after_help = examples(&["holdfast snapshot lock monday --for 30d"]))]
+    Lock {
+        /// Snapshot name
+        name: String,
+        /// How long from now: at most 366d, and 31d for an operator
+        #[arg(long = "for", value_name = "DURATION", value_parser = policy::parse_duration)]
+        period: std::time::Duration,
+    },
     /// Delete a snapshot; its space is reclaimed in the background
     ///
     /// If it is the base snapshot of a policy, the next backup examines every file, but uploads only what has changed.
@@ -93,7 +104,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let snapshots = client.snapshots().await?;
             let space = retained_space(&client, &invocation.output).await?;
             let rows: Vec<_> = snapshots.iter().map(|snapshot| row(snapshot, &space)).collect();
-            invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS", "EXCLUSIVE"], &rows)
+            invocation
+                .output
+                .table(&["NAME", "CREATED", "REVISION", "STATE", "PINS", "LOCKED UNTIL", "EXCLUSIVE"], &rows)
         }
         Command::Show { name } => {
             let snapshot = client.get_snapshot(&name).await?;
@@ -107,6 +120,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
         Command::Rollback(arguments) => Box::pin(rollback::run(arguments, invocation)).await,
+        Command::Lock { name, period } => {
+            let locked = client.lock_snapshot(client.get_snapshot(&name).await?.id, period).await?;
+            let line = format!("locked snapshot {} until {}", locked.name, lock_end(&locked));
+            invocation.output.result(line, &value(&locked))
+        }
         Command::Delete { name } => Ok(client.delete_snapshot(client.get_snapshot(&name).await?.id).await?),
     }
 }
@@ -142,9 +160,14 @@ fn row(snapshot: &Snapshot, space: &RetainedSpace) -> (Vec<String>, Value) {
         snapshot.revision.to_string(),
         state(snapshot.state).to_owned(),
         snapshot.pins.to_string(),
+        lock_end(snapshot),
         text::bytes(exclusive_bytes),
     ];
     (cells, text::merged(value(snapshot), json!({ "exclusive_bytes": exclusive_bytes })))
+}
+
+fn lock_end(snapshot: &Snapshot) -> String {
+    snapshot.locked_until.map_or_else(|| "-".to_owned(), text::time)
 }
 
 fn value(snapshot: &Snapshot) -> Value {
@@ -155,5 +178,6 @@ fn value(snapshot: &Snapshot) -> Value {
         "created": text::exact_time(snapshot.created),
         "state": state(snapshot.state),
         "pins": snapshot.pins,
+        "locked_until": snapshot.locked_until.map(text::exact_time),
     })
 }

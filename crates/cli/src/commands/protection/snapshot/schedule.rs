@@ -19,6 +19,7 @@ pub enum Command {
     #[command(mut_arg("schedule", |arg| arg.required(true)))]
     #[command(after_help = examples(&[
         "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24 --keep-daily 7",
+        "holdfast snapshot schedule create daily --schedule @daily --keep-last 30 --lock-for 7d",
     ]))]
     Create(Flags),
     /// Change settings of a schedule

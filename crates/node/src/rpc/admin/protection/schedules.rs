@@ -3,10 +3,11 @@
 use backup::scheduler::ScheduleStatus;
 use policy::schedule;
 use tonic::{Request, Response, Status};
-use types::{Operation, RecordKind, ScheduleOperation, SnapshotSchedule};
+use types::{Operation, Principal, RecordKind, Retention, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;
 use wire::{Failure, Page, RpcResult, v1};
 
+use super::snapshots::{admin_only, check_lock_period};
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, no_record, principal};
 
 impl AdminService {
@@ -23,6 +24,7 @@ impl Schedules for AdminService {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let new = validated(request.into_inner().schedule.unwrap_or_default())?;
+        new.lock_for.map_or(Ok(()), |period| check_lock_period(&principal, period))?;
         let name = new.name.clone();
         let create = Operation::Schedule(ScheduleOperation::Create(new));
         key.scope(self.daemon.member()?.state.propose_for(principal, create)).await?;
@@ -40,7 +42,14 @@ impl Schedules for AdminService {
         let name = update.name.clone();
         let current = self.find_schedule(&name).await?;
         let modified = wire::etag_revision(&update.etag, current.modified)?;
-        let new = validated(wire::apply_mask(&current.into(), update, update_mask)?)?;
+        let new = validated(wire::apply_mask(&current.clone().into(), update, update_mask)?)?;
+        if let Some(period) = new.lock_for.filter(|_| new.lock_for != current.lock_for) {
+            check_lock_period(&principal, period)?;
+        }
+        // An etag for a later version would let the update replace settings that it was not compared with.
+        if matches!(principal, Principal::Operator(_)) && (modified > current.modified || keeps_less(&new, &current)) {
+            return Err(admin_only("change when a schedule runs, or lower its retention or its lock period").into());
+        }
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
         Ok(Response::new(self.find_schedule(&name).await?.into()))
@@ -73,6 +82,18 @@ impl Schedules for AdminService {
             self.daemon.member()?.state.read(move |view| backup::exposures(&view, now).map_err(failed)).await?;
         Ok(Response::new(response))
     }
+}
+
+/// Returns whether snapshots might go sooner under `new`. More frequent ones displace older ones.
+fn keeps_less(new: &SnapshotSchedule, old: &SnapshotSchedule) -> bool {
+    let counts =
+        |Retention { last, hourly, daily, weekly, monthly, yearly }| [last, hourly, daily, weekly, monthly, yearly];
+    let keeps_all = |schedule: &SnapshotSchedule| schedule.retention == Retention::default();
+    let lowers_a_count = counts(new.retention).into_iter().zip(counts(old.retention)).any(|(new, old)| new < old);
+    new.schedule.expression != old.schedule.expression
+        || new.schedule.timezone != old.schedule.timezone
+        || new.lock_for < old.lock_for
+        || !keeps_all(new) && (keeps_all(old) || lowers_a_count)
 }
 
 fn validated(message: v1::SnapshotSchedule) -> Result<SnapshotSchedule, Failure> {

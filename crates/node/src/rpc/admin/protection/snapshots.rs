@@ -1,20 +1,23 @@
-//! The `Snapshots` service: creates, lists, compares and deletes file system snapshots.
+//! The `Snapshots` service: creates, lists, compares, locks and deletes file system snapshots.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cluster::ClusterError;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use namespace::{PathChange, StoreError, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Change, Lin, Operation, Outcome, Snapshot, SnapshotId};
+use types::{Change, ErrorKind, Lin, Operation, Outcome, Principal, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
-use wire::{Numbered as _, Page, RpcResult, v1};
+use wire::{Failure, Numbered as _, Page, RpcResult, v1};
 
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
 
 /// Inodes per read, and paths per response, of a diff.
 const DIFF_BATCH: usize = 256;
+/// An operator's snapshots, which may be locked, must leave room for those of schedules and backups.
+const OPERATOR_SNAPSHOTS_MAX: usize = 8000;
 
 #[tonic::async_trait]
 impl Snapshots for AdminService {
@@ -28,6 +31,12 @@ impl Snapshots for AdminService {
             return Err(
                 invalid_setting(format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX)).into()
             );
+        }
+        if matches!(principal, Principal::Operator(_))
+            && self.daemon.member()?.state.read(|view| view.snapshots()).await?.len() >= OPERATOR_SNAPSHOTS_MAX
+        {
+            let reason = format!("there are {OPERATOR_SNAPSHOTS_MAX} snapshots or more: ask an admin to delete some");
+            return Err(Failure::new(ErrorKind::Conflict, "too_many_snapshots", reason).into());
         }
         self.daemon.member()?.state.flush_holders().await?;
         let change = Change::CreateSnapshot { name };
@@ -64,6 +73,26 @@ impl Snapshots for AdminService {
         Ok(Response::new(v1::DeleteSnapshotResponse {}))
     }
 
+    async fn lock(&self, request: Request<v1::LockSnapshotRequest>) -> RpcResult<v1::Snapshot> {
+        let state = &self.daemon.member()?.state;
+        let principal = principal(&request)?;
+        let v1::LockSnapshotRequest { snapshot, period } = request.into_inner();
+        let snapshot = SnapshotId(snapshot);
+        let period = wire::duration("period", period)?.unwrap_or_default();
+        check_lock_period(&principal, period)?;
+        let found = state.read(move |view| view.snapshot(snapshot)).await?;
+        if found.name.starts_with(Snapshot::JOURNAL_PREFIX) {
+            return Err(invalid_setting("the snapshots of journals cannot be locked: create one and lock that").into());
+        }
+        // An operator can start any number of backups, each of which would then leave a snapshot behind.
+        if !found.is_visible() && matches!(principal, Principal::Operator(_)) {
+            return Err(admin_only("lock the snapshot of a backup").into());
+        }
+        state.propose_for(principal, Operation::LockSnapshot { snapshot, period }).await?;
+        let read = move |view: View| Ok::<_, ClusterError>(with_readers(view.snapshot(snapshot)?, &view.pin_counts()?));
+        Ok(Response::new(state.read(read).await?))
+    }
+
     /// All pages come from one view, so no path is repeated even if the file system changes meanwhile.
     async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> RpcResult<Self::DiffStream> {
         let from = SnapshotId(request.get_ref().from);
@@ -86,6 +115,26 @@ impl Snapshots for AdminService {
             .map(|chunk| chunk.map(|changes| v1::DiffSnapshotsResponse { changes }).map_err(|error| error.1.into()));
         Ok(Response::new(Box::pin(responses)))
     }
+}
+
+/// Fails unless `principal` may lock snapshots for `period`.
+pub(super) fn check_lock_period(principal: &Principal, period: Duration) -> Result<(), Failure> {
+    if period.is_zero() || period > Snapshot::LOCK_MAX {
+        let limit = policy::exact_duration(Snapshot::LOCK_MAX);
+        return Err(invalid_setting(format!(
+            "a lock must last more than 0s and at most {limit}; it can be extended later"
+        )));
+    }
+    if period > Snapshot::OPERATOR_LOCK_MAX && matches!(principal, Principal::Operator(_)) {
+        let limit = policy::exact_duration(Snapshot::OPERATOR_LOCK_MAX);
+        return Err(admin_only(&format!("lock snapshots for more than {limit}")));
+    }
+    Ok(())
+}
+
+/// Returns the error for something that an operator asked for.
+pub(super) fn admin_only(action: &str) -> Failure {
+    Failure::new(ErrorKind::Denied, "admin_only", format!("only an admin may {action}"))
 }
 
 /// Counts the sessions that read a snapshot among its pins.

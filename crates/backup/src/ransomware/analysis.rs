@@ -1,0 +1,153 @@
+//! Decides which replaced files were encrypted, and which snapshot precedes that.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use control::StateError;
+use namespace::{Failure, View};
+use types::{BlockId, Snapshot, SnapshotId};
+
+use super::changes::{self, Compressibility, Dismissal, Replacement, Sample};
+use crate::BlockSource;
+
+/// Block headers read per comparison. The next pass finds these in the cache, and reads further ones.
+const READS_MAX: usize = 512;
+const CACHED_BLOCKS_MAX: usize = 200_000;
+/// A snapshot counts as clean after comparisons with this many before it, and with fewer and fewer of the older ones.
+const NEIGHBOURS: usize = 8;
+
+/// Compares snapshots, and remembers the compressibility of blocks.
+pub struct Analyst {
+    blocks: Arc<dyn BlockSource>,
+    cache: BTreeMap<BlockId, Compressibility>,
+    pub dismissed: Dismissal,
+}
+
+impl Analyst {
+    pub fn new(blocks: Arc<dyn BlockSource>, dismissed: Dismissal) -> Self {
+        Self { blocks, cache: BTreeMap::new(), dismissed }
+    }
+
+    /// Returns the files whose compressible data in `base` is incompressible in `to`, or else at the head. Returns none,
+    /// and reads no block, if fewer than `wanted` were replaced.
+    pub async fn encrypted(
+        &mut self,
+        view: &View,
+        base: SnapshotId,
+        to: Option<SnapshotId>,
+        wanted: usize,
+    ) -> Result<Vec<Replacement>, StateError> {
+        let view = view.clone();
+        let dismissed = self.dismissed;
+        let mut replaced = runtime::blocking(move || changes::replacements(&view, base, to, dismissed)).await?;
+        if replaced.len() < wanted {
+            return Ok(Vec::new());
+        }
+        if self.cache.len() > CACHED_BLOCKS_MAX {
+            self.cache.clear();
+        }
+        // Spreads the reads over all directories and writers.
+        replaced
+            .sort_by_cached_key(|replacement| BuildHasherDefault::<DefaultHasher>::new().hash_one(replacement.file));
+        let mut reads_left = READS_MAX;
+        let mut encrypted = Vec::new();
+        for replacement in replaced {
+            if self.judge(&replacement.after, &mut reads_left).await == Compressibility::Incompressible
+                && self.judge(&replacement.before, &mut reads_left).await == Compressibility::Compressible
+            {
+                encrypted.push(replacement);
+            }
+        }
+        Ok(encrypted)
+    }
+
+    async fn judge(&mut self, sample: &Sample, reads_left: &mut usize) -> Compressibility {
+        let extent = match sample {
+            Sample::Known(known) => return *known,
+            Sample::Block(extent) => extent,
+        };
+        if let Some(known) = self.cache.get(&extent.block) {
+            return *known;
+        }
+        let Some(left) = reads_left.checked_sub(1) else { return Compressibility::Unclear };
+        *reads_left = left;
+        let Some(length) = self.blocks.stored_length(extent).await else { return Compressibility::Unclear };
+        *self.cache.entry(extent.block).or_insert_with(|| Compressibility::of(length, extent.block_length))
+    }
+
+    /// Returns the newest of `snapshots`, which are oldest first, that contains no encrypted file. A single one disqualifies
+    /// it, because an attack may start slowly. `victims` are the files that were encrypted since the one at index `base`.
+    pub async fn last_clean<'a>(
+        &mut self,
+        view: &View,
+        snapshots: &'a [Snapshot],
+        base: usize,
+        victims: &[Replacement],
+    ) -> Result<Option<&'a Snapshot>, StateError> {
+        let mut clean = self.bisect(view, snapshots, base, snapshots.len()).await?;
+        'search: while let Some(candidate) = snapshots.get(clean) {
+            // The attack may be older than `base`, or have begun with newer files.
+            for (index, older) in baselines(snapshots.get(..clean).unwrap_or_default(), NEIGHBOURS) {
+                if !self.encrypted(view, older.id, Some(candidate.id), 1).await?.is_empty() {
+                    clean = self.bisect(view, snapshots, index, clean).await?;
+                    continue 'search;
+                }
+            }
+            match clean.checked_sub(1).and_then(|index| snapshots.get(index)) {
+                Some(previous) if has_emptied(view, previous.id, candidate.id, victims).await? => clean -= 1,
+                _ => break,
+            }
+        }
+        Ok(snapshots.get(clean))
+    }
+
+    /// Returns the last index below `end` up to which nothing of the snapshot at `base` has been encrypted.
+    async fn bisect(
+        &mut self,
+        view: &View,
+        snapshots: &[Snapshot],
+        base: usize,
+        mut end: usize,
+    ) -> Result<usize, StateError> {
+        let mut clean = base;
+        while clean + 1 < end
+            && let middle = clean.midpoint(end)
+            && let (Some(from), Some(to)) = (snapshots.get(base), snapshots.get(middle))
+        {
+            if self.encrypted(view, from.id, Some(to.id), 1).await?.is_empty() {
+                clean = middle;
+            } else {
+                end = middle;
+            }
+        }
+        Ok(clean)
+    }
+}
+
+/// Returns the snapshots to compare with, newest first and with their indexes: the `dense` newest, then at doubling
+/// distances, and the oldest.
+pub fn baselines(snapshots: &[Snapshot], dense: usize) -> Vec<(usize, &Snapshot)> {
+    let is_chosen = |&(index, _): &(usize, &Snapshot)| {
+        let distance = snapshots.len() - index;
+        distance <= dense || distance.is_power_of_two() || index == 0
+    };
+    snapshots.iter().enumerate().rev().filter(is_chosen).collect()
+}
+
+/// Returns whether `to` caught a victim after its data was removed, but before the ciphertext was written.
+async fn has_emptied(view: &View, from: SnapshotId, to: SnapshotId, victims: &[Replacement]) -> Result<bool, Failure> {
+    let view = view.clone();
+    let originals: Vec<_> = victims.iter().map(|victim| victim.original).collect();
+    runtime::blocking(move || {
+        let older = view.at(from)?;
+        let newer = view.at(to)?;
+        for lin in originals {
+            if changes::sample(&newer, lin)?.is_none() && changes::sample(&older, lin)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    })
+    .await
+}

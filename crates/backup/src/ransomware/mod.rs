@@ -1,0 +1,283 @@
+//! Notices that files are being encrypted, and protects what precedes that (docs/protocols.md#ransomware-detection).
+//!
+//! The leader compares the head with recent snapshots. A backup compares its snapshot with its base before it commits,
+//! because that deletes the base. Either locks the last clean snapshot and then records an incident; after a crash in between,
+//! the next pass finds the same. The leader then holds the last clean backups, and records each site that is done.
+
+mod analysis;
+mod changes;
+mod incident;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use control::{By, StateError, Task, TaskRunner};
+use namespace::{StoreError, View};
+use repo::{BackupInfo, Manifest};
+use runtime::Clock;
+use tracing::warn;
+use types::{
+    Action, AuditEvent, ClusterId, Epoch, Job, Operation, OperationError, Site, SiteId, Snapshot, SnapshotId,
+    SnapshotState,
+};
+
+use self::analysis::{Analyst, baselines};
+use self::changes::{Dismissal, Replacement};
+use self::incident::{Evidence, Incident, Onset};
+pub use self::incident::{Findings, dismiss};
+use crate::BackupContext;
+use crate::prune::Edit;
+use crate::sites::maintenance::session::ClaimedSite;
+use crate::sites::maintenance::{Maintainer, MaintenanceError};
+
+/// The encrypted files that raise the alert. People encrypt a few by hand.
+const FILES_MIN: usize = 16;
+/// How far back snapshots are compared. The newest one before that is included.
+const WINDOW: Duration = Duration::from_hours(24);
+/// Long enough to outlast a holiday. Any client can cause this lock, so it must end.
+const LOCK_PERIOD: Duration = Duration::from_hours(14 * 24);
+/// The pause after a pass is this many times its duration, which limits the detector to 3 % of a core.
+const PAUSE_FACTOR: u32 = 30;
+const PAUSE_MAX: Duration = Duration::from_mins(15);
+/// The longest time by which the detector delays a backup.
+const BACKUP_DELAY_MAX: Duration = Duration::from_mins(1);
+
+/// Starts the leader's tasks. They are separate, so that an unreachable site delays no detection.
+pub fn spawn(maintainer: Maintainer, runner: &TaskRunner) {
+    let Some(interval) = maintainer.options.ransomware_interval else { return };
+    let context = maintainer.context.clone();
+    let analyst = Analyst::new(Arc::clone(&context.blocks), Dismissal::default());
+    runner.spawn("ransomware detection", DetectionTask { context, analyst, interval });
+    runner.spawn("ransomware holds", HoldTask { maintainer, interval });
+}
+
+struct DetectionTask {
+    context: BackupContext,
+    analyst: Analyst,
+    interval: Duration,
+}
+
+impl Task for DetectionTask {
+    type Error = StateError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
+        if !self.context.state.is_leader() {
+            return Ok(self.interval);
+        }
+        let started = clock.now();
+        let scene = self.context.state.read_local(Scene::of).await?;
+        self.analyst.dismissed = scene.findings.dismissed;
+        let mut worst: Option<(usize, Vec<Replacement>)> = None;
+        for (index, base) in baselines(&scene.snapshots, 1) {
+            let victims = self.analyst.encrypted(&scene.view, base.id, None, FILES_MIN).await?;
+            if victims.len() >= worst.as_ref().map_or(FILES_MIN, |(_, most)| most.len()) {
+                worst = Some((index, victims));
+            }
+        }
+        if let Some((base, victims)) = worst {
+            Box::pin(scene.report(&self.context, &mut self.analyst, base, &victims, 0)).await?;
+        }
+        Ok(((clock.now() - started) * PAUSE_FACTOR).min(PAUSE_MAX).max(self.interval))
+    }
+
+    fn on_error(&self, error: &StateError) -> Duration {
+        tracing::info!(%error, "failed to look for encrypted files");
+        self.interval
+    }
+}
+
+/// The state that one pass works on.
+struct Scene {
+    view: View,
+    findings: Findings,
+    /// Those within the window, and the bases of policies; oldest first.
+    snapshots: Vec<Snapshot>,
+}
+
+impl Scene {
+    fn of(view: View) -> Result<Self, StoreError> {
+        let mut snapshots = view.snapshots()?;
+        snapshots.retain(|snapshot| {
+            snapshot.state == SnapshotState::Live && !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX)
+        });
+        let now = view.time_excluding_jumps(WINDOW);
+        let first = snapshots.iter().rfind(|snapshot| snapshot.created.plus(WINDOW) < now).map(|snapshot| snapshot.id);
+        let bases = view.base_snapshots()?;
+        snapshots.retain(|snapshot| Some(snapshot.id) >= first || bases.contains(&snapshot.id));
+        Ok(Self { findings: Findings::of(&view)?, snapshots, view })
+    }
+
+    /// Opens an incident, or adds to its evidence. `victims` were encrypted since the snapshot at index `base`, and
+    /// `earlier` more files before it.
+    async fn report(
+        &self,
+        context: &BackupContext,
+        analyst: &mut Analyst,
+        base: usize,
+        victims: &[Replacement],
+        earlier: usize,
+    ) -> Result<(), StateError> {
+        let view = self.view.clone();
+        let files: Vec<_> = victims.iter().map(|victim| victim.file).collect();
+        let mut evidence = runtime::blocking(move || Evidence::of(&view, &files)).await?;
+        evidence.files += earlier;
+        let incident = match &self.findings.incident {
+            Some(open) => open.clone(),
+            None => {
+                let Some(snapshot) = analyst.last_clean(&self.view, &self.snapshots, base, victims).await? else {
+                    return Ok(());
+                };
+                match context
+                    .state
+                    .propose(Operation::LockSnapshot { snapshot: snapshot.id, period: LOCK_PERIOD })
+                    .await
+                {
+                    // It is locked for longer.
+                    Ok(_) | Err(StateError::Rejected(OperationError::InUse { .. })) => {}
+                    Err(error) => return Err(error),
+                }
+                warn!(files = evidence.files, snapshot = snapshot.name, "files are being encrypted");
+                let onsets = self.findings.onsets.values().filter(|onset| onset.latest >= snapshot.id);
+                let clean = onsets.map(|onset| onset.clean).fold(snapshot.id, Ord::min);
+                // An older snapshot that is still here has been compared directly.
+                let is_snapshot_clean = clean == snapshot.id || self.snapshots.iter().any(|older| older.id <= clean);
+                Incident {
+                    detected: context.now(),
+                    evidence: evidence.clone(),
+                    snapshot: incident::printable(&snapshot.name),
+                    is_snapshot_clean,
+                    clean: if is_snapshot_clean { snapshot.id } else { clean },
+                    sites: BTreeSet::new(),
+                    held: Vec::new(),
+                }
+            }
+        };
+        let record = |findings: &mut Findings| {
+            if findings.dismissed == self.findings.dismissed {
+                let open = findings.incident.get_or_insert_with(|| incident.clone());
+                if evidence.files > open.evidence.files {
+                    open.evidence = evidence.clone();
+                }
+            }
+        };
+        context.state.update(Findings::NAME, By::NODE, record).await
+    }
+}
+
+/// Compares the snapshot of a job with its base. A failure is only logged, since a backup matters more.
+pub async fn examine_backup(context: &BackupContext, job: &Job) {
+    let Some(base) = job.base_snapshot else { return };
+    match context.clock.timeout(BACKUP_DELAY_MAX, Box::pin(examine(context, job, base))).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => warn!(job = %job.id, %error, "failed to look for encrypted files"),
+        Err(_) => warn!(job = %job.id, "ran out of time to look for encrypted files"),
+    }
+}
+
+async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result<(), StateError> {
+    let read = |view: View| Ok::<_, StoreError>((view.policies()?, Scene::of(view)?));
+    let (policies, scene) = context.state.read(read).await?;
+    let Some(index) = scene.snapshots.iter().position(|snapshot| snapshot.id == base) else { return Ok(()) };
+    let previous = scene.findings.onsets.get(&job.policy).copied();
+    // The job of another site, or an earlier coordinator, has done this.
+    if previous.is_some_and(|onset| onset.latest >= job.snapshot) {
+        return Ok(());
+    }
+    let mut analyst = Analyst::new(Arc::clone(&context.blocks), scene.findings.dismissed);
+    let victims = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
+    // The job that recorded it may have failed, so that its files are among these.
+    let continued = previous.filter(|onset| onset.clean < base);
+    let earlier = continued.filter(|onset| onset.latest == base).map_or(0, |onset| onset.files);
+    let onset = (!victims.is_empty()).then(|| Onset {
+        clean: continued.map_or(base, |onset| onset.clean),
+        latest: job.snapshot,
+        files: earlier + victims.len(),
+    });
+    if onset.is_some_and(|onset| onset.files >= FILES_MIN) {
+        Box::pin(scene.report(context, &mut analyst, index, &victims, earlier)).await?;
+    }
+    if onset == previous {
+        return Ok(());
+    }
+    let record = |findings: &mut Findings| {
+        findings.onsets.retain(|id, _| *id != job.policy && policies.iter().any(|policy| policy.id == *id));
+        findings.onsets.extend(onset.map(|onset| (job.policy, onset)));
+    };
+    context.state.update(Findings::NAME, By::NODE, record).await
+}
+
+/// Holds the last clean backups in the manifest of a new backup, whose retention might otherwise remove them first.
+pub fn hold_in_manifest(
+    view: &View,
+    cluster: ClusterId,
+    site: SiteId,
+    manifest: &mut Manifest,
+) -> Result<(), StoreError> {
+    if let Some(incident) = Findings::of(view)?.incident.filter(|incident| !incident.sites.contains(&site)) {
+        let clean = last_clean_backups(&manifest.backups, cluster, incident.clean);
+        manifest.backups.iter_mut().for_each(|backup| backup.held |= clean.contains(&backup.epoch));
+        clean.into_iter().for_each(|backup| manifest.undelete(backup));
+    }
+    Ok(())
+}
+
+/// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers complete ones.
+fn last_clean_backups(oldest_first: &[BackupInfo], cluster: ClusterId, clean: SnapshotId) -> Vec<Epoch> {
+    let is_clean =
+        |backup: &&BackupInfo| backup.origin.is_none_or(|origin| origin.cluster != cluster || origin.snapshot <= clean);
+    let mut backups: Vec<_> = oldest_first.iter().filter(is_clean).collect();
+    backups.sort_by_key(|backup| backup.unreadable.is_empty());
+    let newest: BTreeMap<_, _> = backups.into_iter().map(|backup| (&backup.policy, backup.epoch)).collect();
+    newest.into_values().collect()
+}
+
+struct HoldTask {
+    maintainer: Maintainer,
+    interval: Duration,
+}
+
+impl Task for HoldTask {
+    type Error = StateError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let state = &self.maintainer.context.state;
+        if !state.is_leader() {
+            return Ok(self.interval);
+        }
+        let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?.incident, view.sites()?));
+        if let (Some(incident), sites) = state.read_local(read).await? {
+            let pending = sites.iter().filter(|site| !site.is_read_only() && !incident.sites.contains(&site.id));
+            let holds: Vec<_> = pending.map(|site| Box::pin(self.hold(site, incident.clean))).collect();
+            for error in futures::future::join_all(holds).await.into_iter().filter_map(Result::err) {
+                warn!(%error, "failed to hold the last clean backup");
+            }
+        }
+        Ok(self.interval)
+    }
+}
+
+impl HoldTask {
+    async fn hold(&self, site: &Site, clean: SnapshotId) -> Result<(), MaintenanceError> {
+        let context = &self.maintainer.context;
+        let head = Box::pin(ClaimedSite::open(&self.maintainer, site.id)).await?.head().await?.0;
+        let backups = head.map(|head| head.manifest.backups).unwrap_or_default();
+        let mut held = Vec::new();
+        for epoch in last_clean_backups(&backups, context.cluster, clean) {
+            if backups.iter().any(|backup| backup.epoch == epoch && !backup.held) {
+                Box::pin(self.maintainer.edit(site.id, epoch, Edit::Hold)).await?;
+            }
+            let event = AuditEvent { action: Action::HoldBackup, resource: format!("{}: backup {epoch}", site.name) };
+            context.state.propose(Operation::Audit(event)).await?;
+            held.push(format!("backup {epoch} at site {}", site.name));
+        }
+        let record = |findings: &mut Findings| {
+            if let Some(incident) = findings.incident.as_mut().filter(|incident| incident.clean == clean)
+                && incident.sites.insert(site.id)
+            {
+                incident.held.extend_from_slice(&held);
+            }
+        };
+        Ok(context.state.update(Findings::NAME, By::NODE, record).await?)
+    }
+}
