@@ -6,15 +6,23 @@
 //! wrong key. `FORMAT.md` describes the files.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use runtime::{FileError, Files};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use types::{ClusterId, ErrorKind, RepositoryId};
+use types::{ClusterId, ErrorKind, NodeId, RepositoryId};
 
-use crate::{Authority, AuthorityCertificate, Credentials, PkiError, Secret, SecretText};
+use crate::{
+    Authority, AuthorityCertificate, Credentials, KeyFingerprint, NodeKey, PkiError, Roots, Secret, SecretText,
+};
 
 const AUTHORITY_CERTIFICATE: &str = "authority.crt";
 const AUTHORITY_KEY: &str = "authority.key";
+const NEXT_AUTHORITY_KEY: &str = "next-authority.key";
+const ROOTS: &str = "roots.toml";
+const ACQUAINTANCES: &str = "acquaintances.toml";
 const NODE_CHAIN: &str = "node.crt";
 const NODE_KEY: &str = "node.key";
 const GEAR_SEED: &str = "gear.seed";
@@ -71,11 +79,24 @@ impl KeystoreError {
 /// docs/protocols.md#position-binding).
 pub type RepositoryKeys = Secret<96>;
 
+/// How a node that has joined and the members recognize each other while either lacks part of the Raft log
+/// (docs/protocols.md#registered-keys). The first node of a cluster needs none.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Acquaintances {
+    /// See [`crate::introduce`].
+    pub introductions_pem: String,
+    /// The members at the time of the join, with the fingerprints of their keys.
+    pub members: Vec<(NodeId, String)>,
+}
+
 /// A node's keystore. All methods block on file I/O.
 #[derive(Clone, Debug)]
 pub struct Keystore {
     files: Files,
     dir: PathBuf,
+    /// Held while the files of the CA are read or changed together.
+    authority_lock: Arc<Mutex<()>>,
 }
 
 impl Keystore {
@@ -83,36 +104,95 @@ impl Keystore {
     pub fn open(files: Files, dir: PathBuf) -> Result<Self, KeystoreError> {
         files.create_dirs(&dir)?;
         files.set_mode(&dir, 0o700)?;
-        Ok(Self { files, dir })
+        Ok(Self { files, dir, authority_lock: Arc::default() })
     }
 
-    /// Stores the CA certificate.
-    pub fn put_authority_certificate(&self, certificate: &AuthorityCertificate) -> Result<(), KeystoreError> {
-        self.put(AUTHORITY_CERTIFICATE, certificate.pem().as_bytes())
+    /// Stores the roots of the CA. If the current one has changed, deletes the key of its predecessor, and puts the next
+    /// key in its place if it matches. Repeating the call completes one that a crash has interrupted.
+    pub fn put_roots(&self, roots: &Roots) -> Result<(), KeystoreError> {
+        let _lock = self.authority_lock.lock();
+        let current = roots.current()?;
+        if roots.rotations() == 0 {
+            // An interrupted join of another cluster may have left it.
+            self.files.remove_if_exists(&self.dir.join(ROOTS))?;
+        } else if self.text(ROOTS)?.is_none_or(|stored| stored.expose() != roots.to_toml()) {
+            self.put(ROOTS, roots.to_toml().as_bytes())?;
+        }
+        if self.text(AUTHORITY_CERTIFICATE)?.is_none_or(|stored| stored.expose() != current.pem()) {
+            self.files.remove_if_exists(&self.dir.join(AUTHORITY_KEY))?;
+            self.put(AUTHORITY_CERTIFICATE, current.pem().as_bytes())?;
+        }
+        if let Some(next) = self.text(NEXT_AUTHORITY_KEY)?
+            && is_key_of(&next, &current)?
+        {
+            self.put(AUTHORITY_KEY, next.expose().as_bytes())?;
+            self.files.remove(&self.dir.join(NEXT_AUTHORITY_KEY))?;
+        }
+        Ok(())
     }
 
-    /// Reads the CA certificate.
-    pub fn authority_certificate(&self) -> Result<Option<AuthorityCertificate>, KeystoreError> {
-        let text = self.text(AUTHORITY_CERTIFICATE)?;
-        Ok(text.map(|text| AuthorityCertificate::from_pem(text.expose())).transpose()?)
+    /// Reads the roots of the CA.
+    pub fn roots(&self) -> Result<Option<Roots>, KeystoreError> {
+        if let Some(text) = self.text(ROOTS)? {
+            return Ok(Some(Roots::from_toml(text.expose())?));
+        }
+        let Some(pem) = self.text(AUTHORITY_CERTIFICATE)? else { return Ok(None) };
+        Ok(Some(Roots::new(&AuthorityCertificate::from_pem(pem.expose())?)))
     }
 
-    /// Stores the CA private key. Only voters hold it.
+    /// Stores the CA private key, which must be that of the current root. Only voters hold it.
     pub fn put_authority_key(&self, key: &SecretText) -> Result<(), KeystoreError> {
-        self.put(AUTHORITY_KEY, key.expose().as_bytes())
+        let _lock = self.authority_lock.lock();
+        match self.roots()? {
+            Some(roots) if is_key_of(key, &roots.current()?)? => self.put(AUTHORITY_KEY, key.expose().as_bytes()),
+            _ => Err(PkiError::KeyMismatch { what: "the CA certificate" }.into()),
+        }
     }
 
-    /// Deletes the CA private key.
+    /// Stores the private key of the root that a rotation will switch to. Does nothing unless the root in `roots` is still
+    /// this node's current one, so that it cannot replace a key that is about to take effect.
+    pub fn put_next_authority_key(&self, roots: &Roots, key: &SecretText) -> Result<(), KeystoreError> {
+        let _lock = self.authority_lock.lock();
+        if self.roots()?.is_some_and(|stored| stored.rotations() == roots.rotations()) {
+            self.put(NEXT_AUTHORITY_KEY, key.expose().as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Reads the private key of the root that a rotation will switch to.
+    pub fn next_authority_key(&self) -> Result<Option<NodeKey>, KeystoreError> {
+        let _lock = self.authority_lock.lock();
+        Ok(self.text(NEXT_AUTHORITY_KEY)?.map(|pem| NodeKey::from_pem(&pem)).transpose()?)
+    }
+
+    /// Deletes the private keys of the CA.
     pub fn remove_authority_key(&self) -> Result<(), KeystoreError> {
+        let _lock = self.authority_lock.lock();
+        self.files.remove_if_exists(&self.dir.join(NEXT_AUTHORITY_KEY))?;
         Ok(self.files.remove_if_exists(&self.dir.join(AUTHORITY_KEY))?)
     }
 
-    /// Loads the CA, or returns `None` if this node lacks its key.
-    pub fn authority(&self, cluster: ClusterId) -> Result<Option<Authority>, KeystoreError> {
-        let (Some(certificate), Some(key)) = (self.authority_certificate()?, self.text(AUTHORITY_KEY)?) else {
-            return Ok(None);
-        };
-        Ok(Some(Authority::load(cluster, certificate, &key)?))
+    /// Loads the CA with its roots, or returns `None` if this node lacks its key.
+    pub fn authority(&self, cluster: ClusterId) -> Result<Option<(Authority, Roots)>, KeystoreError> {
+        let _lock = self.authority_lock.lock();
+        let (Some(roots), Some(key)) = (self.roots()?, self.text(AUTHORITY_KEY)?) else { return Ok(None) };
+        Ok(Some((Authority::load(cluster, roots.current()?, &key)?, roots)))
+    }
+
+    /// Stores what the node has learnt when it joined.
+    pub fn put_acquaintances(&self, acquaintances: &Acquaintances) -> Result<(), KeystoreError> {
+        let text = toml::to_string(acquaintances).map_err(|error| self.malformed(ACQUAINTANCES, &error))?;
+        self.put(ACQUAINTANCES, text.as_bytes())
+    }
+
+    /// Reads what the node has learnt when it joined.
+    pub fn acquaintances(&self) -> Result<Acquaintances, KeystoreError> {
+        let Some(text) = self.text(ACQUAINTANCES)? else { return Ok(Acquaintances::default()) };
+        toml::from_str(text.expose()).map_err(|error| self.malformed(ACQUAINTANCES, &error))
+    }
+
+    fn malformed(&self, name: &str, reason: &impl ToString) -> KeystoreError {
+        KeystoreError::Malformed { path: self.dir.join(name), reason: reason.to_string() }
     }
 
     /// Stores the node's private key before it is certified, so that a retried join uses the same key.
@@ -152,7 +232,7 @@ impl Keystore {
     /// Reads the credentials with which this node serves the clients of a former cluster.
     pub fn server(&self, cluster: ClusterId) -> Result<Option<Credentials>, KeystoreError> {
         let Some(pem) = self.text(&format!("{SERVER_PREFIX}{cluster}"))? else { return Ok(None) };
-        Ok(Some(Credentials::from_pem(pem.expose())?.0))
+        Ok(Some(Credentials::from_pem(pem.expose())?))
     }
 
     /// Stores the seed of the FastCDC gear table.
@@ -292,6 +372,10 @@ impl Keystore {
     }
 }
 
+fn is_key_of(key: &SecretText, root: &AuthorityCertificate) -> Result<bool, PkiError> {
+    Ok(NodeKey::from_pem(key)?.fingerprint() == KeyFingerprint::of_certificate(root.der())?)
+}
+
 fn repository_file(repository: RepositoryId) -> String {
     format!("{REPOSITORY_PREFIX}{repository}{REPOSITORY_SUFFIX}")
 }
@@ -303,8 +387,7 @@ fn repository_of_file(name: &str) -> Option<RepositoryId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::NodeKey;
-    use types::{NodeId, Timestamp};
+    use types::Timestamp;
 
     const NOW: Timestamp = Timestamp { seconds: 1_800_000_000, nanoseconds: 0 };
 
@@ -324,14 +407,14 @@ mod tests {
         let node = Credentials::new(&certificate, authority.certificate(), &key).unwrap();
         let keys = RepositoryKeys::new([3; 96]);
 
-        keystore.put_authority_certificate(authority.certificate()).unwrap();
+        keystore.put_roots(&Roots::new(authority.certificate())).unwrap();
         assert!(keystore.authority(cluster).unwrap().is_none(), "the CA key is not stored yet");
         keystore.put_authority_key(&authority.key_pem()).unwrap();
         keystore.put_node(&node).unwrap();
         keystore.put_gear_seed(&Secret::new([7; 8])).unwrap();
         keystore.put_repository(repository, &keys).unwrap();
 
-        assert_eq!(keystore.authority(cluster).unwrap().unwrap().certificate(), authority.certificate());
+        assert_eq!(keystore.authority(cluster).unwrap().unwrap().0.certificate(), authority.certificate());
         assert_eq!(keystore.node().unwrap().unwrap().fingerprint().unwrap(), key.fingerprint());
         assert_eq!(keystore.gear_seed().unwrap(), Some(Secret::new([7; 8])));
         assert_eq!(keystore.repository(repository).unwrap(), Some(keys));
@@ -342,6 +425,30 @@ mod tests {
             assert_eq!(Files::real().mode(&entry.path).unwrap(), 0o600, "{entry:?}");
         }
         assert_eq!(Files::real().mode(&keystore.dir).unwrap(), 0o700);
+    }
+
+    #[test]
+    fn rotation_leaves_no_retired_key() {
+        let cluster = ClusterId(uuid::Uuid::from_u128(1));
+        let old = Authority::create(cluster, NOW).unwrap();
+        let (new, next) = old.successor(1, NOW).unwrap();
+        let before = Roots::new(old.certificate());
+        let after = before.clone().switched_to(next);
+        for has_next_key in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let keystore = keystore(&dir);
+            keystore.put_roots(&before).unwrap();
+            keystore.put_authority_key(&old.key_pem()).unwrap();
+            if has_next_key {
+                keystore.put_next_authority_key(&before, &new.key_pem()).unwrap();
+            }
+            keystore.put_roots(&after).unwrap();
+            keystore.put_authority_key(&old.key_pem()).unwrap_err();
+            keystore.put_next_authority_key(&before, &old.key_pem()).unwrap();
+            let key = keystore.authority(cluster).unwrap().map(|(authority, _)| authority.key_pem());
+            assert_eq!(key, has_next_key.then(|| new.key_pem()));
+            assert!(keystore.next_authority_key().unwrap().is_none());
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! and per-method access control.
 //!
 //! - `pki`: the [`Authority`] issues [`Credentials`] to nodes and users. A [`Principal`] is the subject of a verified
-//!   certificate.
+//!   certificate. The [`Roots`] record the rotations of the CA.
 //! - `join`: a one-time [`Token`], tracked in the [`TokenStore`], admits one node. [`fetch_authority`] authenticates
 //!   the cluster from the token alone.
 //! - `tls`: the [`Acceptor`] performs handshakes and limits unauthenticated peers.
@@ -26,17 +26,18 @@ pub use authz::{
 };
 pub use identity::{AddedVolume, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
-    Expiry, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, token_fingerprint,
+    Expiry, Inviter, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, token_fingerprint,
 };
-pub use keystore::{Keystore, KeystoreError, RepositoryKeys};
+pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};
 pub use pki::{
-    Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NodeKey, PkiError,
-    Principal, Role, USER_CERTIFICATE_LIFETIME, cluster_name, is_expiring, node_name,
+    Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NextRoot, NodeKey,
+    PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, cluster_name, introduce, is_expiring,
+    is_under_current_root, node_name, node_of_name,
 };
 pub use secret::{Secret, SecretText};
 pub use tls::{
-    Acceptor, AcceptorLimits, Allowance, ConnectionQueues, FormerClusters, PeerCertificate, TlsConnection, UserLimits,
-    UserShares,
+    Acceptor, AcceptorLimits, Allowance, ConnectionQueues, FormerClusters, FormerCredentials, PeerCertificate,
+    TlsConnection, UserLimits, UserShares,
 };
 
 /// Names and versions of the persistent formats, for `--version`.

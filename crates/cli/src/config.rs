@@ -193,6 +193,32 @@ impl ClusterOptions {
         read_text(&key).map(Some)
     }
 
+    /// Returns the certificate chain and the private key of a context.
+    pub fn credentials(&self, name: &str) -> Result<(String, Zeroizing<String>), CliError> {
+        let [certificate, key] = self.credential_files(name)?;
+        Ok((read_text(&certificate)?.to_string(), read_text(&key)?))
+    }
+
+    /// Replaces the certificate chain of a context with another for the same key.
+    pub fn save_certificate(&self, name: &str, pem: &str) -> Result<(), CliError> {
+        let [certificate, _] = self.credential_files(name)?;
+        Ok(Files::real().write_atomic(&certificate, pem.as_bytes(), PUBLIC_MODE)?)
+    }
+
+    /// Replaces the roots that a context trusts, if they differ.
+    pub fn save_authority(&self, name: &str, pem: &str) -> Result<(), CliError> {
+        let path = dir(&self.file()?, name).join(AUTHORITY_FILE);
+        if *read_text(&path)? != pem {
+            Files::real().write_atomic(&path, pem.as_bytes(), PUBLIC_MODE)?;
+        }
+        Ok(())
+    }
+
+    fn credential_files(&self, name: &str) -> Result<[PathBuf; 2], CliError> {
+        let file = self.file()?;
+        Ok(Configuration::read(&file)?.get(name)?.credential_files(&dir(&file, name)))
+    }
+
     /// Like [`Self::prepare`], but an earlier context of the same user may be replaced.
     pub fn prepare_for_user(&self, user: &str) -> Result<(), CliError> {
         match Configuration::read(&self.file()?)?.contexts.get(user) {

@@ -10,6 +10,7 @@ use wire::{ConnectError, Endpoint, Requester};
 
 use crate::config::ClusterOptions;
 use crate::error::CliError;
+use crate::rotation;
 use crate::ui::output::Output;
 
 /// Time allowed for closing the session of a failed or interrupted command.
@@ -18,6 +19,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The command's own requests report a node that does not respond.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// A renewal needs a quorum, which the command may not. The old certificate keeps working.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster selection, output and tasks of a command.
 pub struct Invocation {
@@ -62,14 +65,19 @@ impl Invocation {
         Ok(client)
     }
 
-    /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now. Best
-    /// effort, since the configuration may be read-only.
+    /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now, and
+    /// follows a rotation of the CA. Best effort, since the configuration may be read-only.
     pub async fn update_context(&self, client: &Client) {
         if self.cluster.socket.is_none()
-            && let Ok(Some(_)) = self.cluster.selected()
+            && let Ok(Some(context)) = self.cluster.selected()
             && let Ok(Ok(nodes)) = tokio::time::timeout(DISCOVERY_TIMEOUT, client.node_addresses()).await
         {
             let _ = self.cluster.follow_nodes(&nodes.addresses);
+            let _ = tokio::time::timeout(
+                RENEWAL_TIMEOUT,
+                Box::pin(rotation::follow(client, &self.cluster, &context, &nodes)),
+            )
+            .await;
         }
     }
 

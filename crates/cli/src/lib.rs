@@ -17,6 +17,7 @@ mod exit;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod invocation;
+mod rotation;
 mod signals;
 mod transfer;
 mod ui;

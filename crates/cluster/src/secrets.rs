@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Authority, Keystore, KeystoreError, SecretText};
+use auth::{Authority, AuthorityCertificate, Keystore, KeystoreError, NextRoot, Roots, SecretText};
 use consensus::{Status, Vote};
 use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
@@ -98,7 +98,7 @@ impl Keyring {
         self.state.read_local(move |view| secrets.iter().try_for_each(|secret| this.install_one(&view, secret))).await
     }
 
-    /// Returns those of the named secrets that this node has. The CA key is returned only if `to` is a voter.
+    /// Returns those of the named secrets that this node has. The keys of the CA are returned only if `to` is a voter.
     ///
     /// # Errors
     /// A name is unknown, or the keystore cannot be read.
@@ -111,10 +111,13 @@ impl Keyring {
             let mut secrets = Vec::new();
             for name in names {
                 let bytes = match name.parse()? {
-                    SharedSecret::Authority if to_voter => {
-                        keystore.authority(cluster)?.map(|authority| authority.key_pem().expose().as_bytes().to_vec())
+                    SharedSecret::Authority if to_voter => keystore
+                        .authority(cluster)?
+                        .map(|(authority, _)| authority.key_pem().expose().as_bytes().to_vec()),
+                    SharedSecret::NextAuthority if to_voter => {
+                        keystore.next_authority_key()?.map(|key| key.to_pem().expose().as_bytes().to_vec())
                     }
-                    SharedSecret::Authority => None,
+                    SharedSecret::Authority | SharedSecret::NextAuthority => None,
                     SharedSecret::Server(id) if id == cluster => issue_server(&keystore, cluster)?,
                     other => sites.export(other)?,
                 };
@@ -125,7 +128,8 @@ impl Keyring {
         .await
     }
 
-    fn is_voter(&self, node: NodeId) -> bool {
+    /// Returns whether a node votes, as far as this one knows.
+    pub fn is_voter(&self, node: NodeId) -> bool {
         is_voter(&self.state.consensus.status(), node)
     }
 
@@ -194,13 +198,21 @@ impl Keyring {
     fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
         let keystore = &self.keystore;
         let name: SharedSecret = secret.name.parse()?;
-        if name == SharedSecret::Authority {
+        let key_of = |root: &str| {
             let key = SecretText::new(String::from_utf8(secret.bytes.to_vec()).map_err(|_| name.mismatch())?);
-            let certificate = keystore.authority_certificate()?.ok_or_else(|| name.mismatch())?;
-            Authority::load(self.cluster, certificate, &key).map_err(|_| name.mismatch())?;
-            keystore.put_authority_key(&key)?;
-        } else {
-            self.sites.install(view, name, &secret.bytes)?;
+            let loaded =
+                AuthorityCertificate::from_pem(root).and_then(|root| Authority::load(self.cluster, root, &key));
+            loaded.map(|_| key).map_err(|_| name.mismatch())
+        };
+        let own_roots = || Ok::<_, ClusterError>(keystore.roots()?.ok_or_else(|| name.mismatch())?);
+        match name {
+            SharedSecret::Authority => keystore.put_authority_key(&key_of(&own_roots()?.trusted_pem())?)?,
+            SharedSecret::NextAuthority => {
+                let next = view.record::<NextRoot>(Roots::NAME)?.ok_or_else(|| name.mismatch())?;
+                let roots = view.record::<Roots>(Roots::NAME)?.map_or_else(own_roots, |stored| Ok(stored.value))?;
+                keystore.put_next_authority_key(&roots, &key_of(&next.value.certificate)?)?;
+            }
+            _ => self.sites.install(view, name, &secret.bytes)?,
         }
         tracing::info!(%name, "stored shared secret");
         Ok(())
@@ -261,8 +273,8 @@ impl Task for KeySync {
 
 /// Returns a new [`SharedSecret::Server`] for this cluster, if this node has the CA key. Blocks.
 fn issue_server(keystore: &Keystore, cluster: ClusterId) -> Result<Option<Vec<u8>>, KeystoreError> {
-    let Some(authority) = keystore.authority(cluster)? else { return Ok(None) };
-    Ok(Some(authority.issue_server()?.to_pem().expose().as_bytes().to_vec()))
+    let Some((authority, roots)) = keystore.authority(cluster)? else { return Ok(None) };
+    Ok(Some(authority.issue_server(&roots)?.to_pem().expose().as_bytes().to_vec()))
 }
 
 fn is_voter(status: &Status, node: NodeId) -> bool {

@@ -15,6 +15,9 @@ pub enum SharedSecret {
     /// The CA's private key, held only by voters.
     #[display("authority")]
     Authority,
+    /// The private key that a rotation of the CA is about to switch to, held only by voters.
+    #[display("next-authority")]
+    NextAuthority,
     /// The keys of a repository, in the encoding of the `repo` crate.
     #[display("repository/{_0}")]
     Repository(RepositoryId),
@@ -42,10 +45,7 @@ pub enum SharedSecret {
 /// A cluster that this one was recovered from, and whose users it accepts (docs/protocols.md#former-clusters). The record
 /// has the cluster's ID as its name, and makes every node keep a [`SharedSecret::Server`].
 #[derive(Serialize, Deserialize)]
-pub struct FormerCluster {
-    /// Its CA certificate.
-    pub authority_pem: String,
-}
+pub struct FormerCluster;
 
 impl Record for FormerCluster {
     const KIND: &'static str = "former cluster";
@@ -76,6 +76,7 @@ impl FromStr for SharedSecret {
             Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
             Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
             None if name == "authority" => Ok(Self::Authority),
+            None if name == "next-authority" => Ok(Self::NextAuthority),
             _ => Err(unknown()),
         }
     }
@@ -101,7 +102,7 @@ pub trait Distributor: Send + Sync + 'static {
     fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), Failure>>;
 }
 
-/// This node's store of all secrets but [`SharedSecret::Authority`].
+/// This node's store of all secrets but the keys of the CA.
 pub trait SiteSecrets: Send + Sync + 'static {
     /// Returns the secrets that this node should have but lacks. Blocks.
     fn missing(&self, view: &View) -> Result<Vec<SharedSecret>, Failure>;

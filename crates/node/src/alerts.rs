@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::{Identity, Roots};
 use cluster::net::Survey;
 use cluster::status::{Scope, cluster_status};
 use cluster::{ClusterError, ReplicatedState};
@@ -25,7 +25,7 @@ pub struct Alerts {
     pub survey: Survey,
     pub identity: Identity,
     pub clock: Clock,
-    pub authority_expires: Timestamp,
+    pub roots: tokio::sync::watch::Receiver<Roots>,
     pub history: History,
 }
 
@@ -36,7 +36,8 @@ impl Alerts {
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
         alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
-        alerts.extend(of_authority(self.authority_expires, now));
+        let root = self.roots.borrow().current();
+        alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let complete = move |view: View| {
             alerts.extend(backup::alerts(&view, now).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);

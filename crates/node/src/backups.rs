@@ -99,6 +99,7 @@ pub struct BackupLauncher {
     pub service: WorkService,
     /// Set once the runner exists.
     pub services: Arc<OnceLock<BackupServices>>,
+    pub member: Arc<crate::daemon::Member>,
     pub tiering: tiering::Tiering,
     pub snapshot_restorer: SnapshotRestorer,
 }
@@ -155,6 +156,7 @@ impl BackupLauncher {
             .register::<Rebuild>(rebuilder.clone())
             .register::<Tier>(self.tiering.clone())
             .register::<Recall>(self.tiering.clone())
+            .register::<crate::rotation::Rotation>(Arc::clone(&self.member))
             .register::<Rollback>(self.snapshot_restorer.clone())
             .register::<SnapshotRestore>(self.snapshot_restorer.clone());
         self.services.get_or_init(|| BackupServices {

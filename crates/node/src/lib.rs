@@ -27,6 +27,7 @@ mod error;
 mod imports;
 mod lifecycle;
 mod metrics;
+mod rotation;
 mod rpc;
 mod snapshot_restore;
 

@@ -64,15 +64,17 @@ impl Link {
         let Some(root) = unless_rejected(view.attributes(self.root))?.filter(|root| root.nlink > 0) else {
             return Ok(Err(ShareState::Removed));
         };
-        let Some(subject) = self.subject(view)? else { return Ok(Err(ShareState::Denied)) };
+        let Some(subject) = self.subject(view, now)? else { return Ok(Err(ShareState::Denied)) };
         let reader = Reader::new(view, subject);
         Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(ShareState::Denied))
     }
 
     /// Returns the creator's present authority, or `None` if the user or the export is gone.
-    fn subject(&self, view: &View) -> Result<Option<Subject>, StoreError> {
+    fn subject(&self, view: &View, now: Timestamp) -> Result<Option<Subject>, StoreError> {
         if let Some(Account { name, generation }) = &self.account
-            && view.record::<User>(name)?.is_some_and(|user| user.value.first_valid_generation() > *generation)
+            && view
+                .record::<User>(name)?
+                .is_some_and(|user| user.value.first_valid_generation() > *generation || user.value.has_ended(now))
         {
             return Ok(None);
         }

@@ -209,7 +209,7 @@ actions! {
     RollBack = "snapshot.rollback",
     /// A restore over existing files was started.
     OverwriteFiles = "restore.overwrite",
-    /// A user's exports, IDs or certificate lifetime were changed.
+    /// A user's exports, IDs, certificate lifetime or end date were changed.
     UpdateUser = "user.update",
     /// Cluster time was set back.
     RewindTime = "time.rewind",
@@ -245,6 +245,8 @@ actions! {
     LockSnapshot = "snapshot.lock",
     /// An alert was dismissed.
     DismissAlert = "alert.dismiss",
+    /// A rotation of the certificate authority was started.
+    RotateAuthority = "cluster.rotate_ca",
 }
 
 /// An action and the resource that it targets.

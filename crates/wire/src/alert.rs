@@ -157,13 +157,13 @@ alert_codes! {
         "Add nodes that meet the rule, or change it with `holdfast placement set`.";
     CertificateExpiring = "certificate_expiring", Warning,
         "The user cannot connect once it has expired.",
-        "Renew it with `holdfast user renew`, or run `holdfast user revoke SUBJECT`.";
+        "Renew it with `holdfast user renew`, after `holdfast user update` if the account ends then too, or run `holdfast user revoke SUBJECT`.";
     NodeCertificateExpiring = "node_certificate_expiring", Warning,
         "Other nodes and clients cannot connect to the node once it has expired.",
         "Renewal is automatic, but needs a voter that has the CA key. Start one; the node's log says why it fails.";
     AuthorityExpiring = "authority_expiring", Warning,
         "No node or client can connect once it has expired.",
-        "Back up all files, and recover them into a cluster with a new certificate authority.";
+        "Replace it with `holdfast cluster rotate-ca`.";
     NotificationFailing = "notification_failing", Warning,
         "Alerts do not reach this destination.",
         "Check it with `holdfast notify test SUBJECT`.";

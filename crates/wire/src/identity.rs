@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
@@ -11,37 +12,78 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 use tonic::transport::{ClientTlsConfig, Identity as TonicIdentity};
 use zeroize::Zeroizing;
 
-/// The CA certificate that ends the chain of a node, and so tells a recovered cluster from the one that it replaces.
-type Pin = Arc<OnceLock<CertificateDer<'static>>>;
-
-/// The cluster's CA certificate in PEM. It is the only trust anchor; system roots are ignored.
+/// The root certificates of the cluster's CA in PEM. They are the only trust anchors; system roots are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority(pub String);
 
-/// A certificate and its private key, both in PEM. It and its clones connect only to the cluster that they reached first
-/// (docs/protocols.md#former-clusters).
+impl Authority {
+    fn verifier(&self) -> Option<Arc<WebPkiServerVerifier>> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(&self.0)?);
+        WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into()).build().ok()
+    }
+}
+
+/// Tells whether a DER certificate has the key that is registered for a server name, or `None` if none is known.
+pub type KnownServers = Arc<dyn Fn(&str, &[u8]) -> Option<bool> + Send + Sync>;
+
+/// A certificate and its private key, both in PEM. Clones share them, and connect only to the cluster that they reached
+/// first (docs/protocols.md#former-clusters).
 #[derive(Clone, derive_more::Debug)]
+#[debug("Identity {{ .. }}")]
 pub struct Identity {
+    shared: Arc<Shared>,
+    known_servers: Option<KnownServers>,
+}
+
+struct Shared {
+    credentials: Mutex<Credentials>,
+    /// The CA certificate that ends the chain of a node, and so tells a recovered cluster from the one that it replaces.
+    pin: OnceLock<CertificateDer<'static>>,
+    /// Takes the place of [`ClientTls::authority`] once the cluster has announced its roots.
+    announced: Mutex<Option<Arc<WebPkiServerVerifier>>>,
+}
+
+#[derive(Clone)]
+struct Credentials {
     certificate_pem: String,
-    #[debug(skip)]
     key_pem: Zeroizing<String>,
-    #[debug(skip)]
-    pin: Pin,
 }
 
 impl Identity {
     /// Creates an identity that has not connected yet.
     pub fn new(certificate_pem: String, key_pem: Zeroizing<String>) -> Self {
-        Self { certificate_pem, key_pem, pin: Pin::default() }
+        let credentials = Mutex::new(Credentials { certificate_pem, key_pem });
+        let shared = Shared { credentials, pin: OnceLock::new(), announced: Mutex::default() };
+        Self { shared: Arc::new(shared), known_servers: None }
     }
 
-    /// Returns the certificate in PEM.
-    pub fn certificate_pem(&self) -> &str {
-        &self.certificate_pem
+    /// Recognizes the servers that `known` knows by their keys, whichever root has signed their certificates.
+    #[must_use]
+    pub fn with_known_servers(self, known: KnownServers) -> Self {
+        Self { known_servers: Some(known), ..self }
+    }
+
+    /// Returns the certificate and its chain in PEM.
+    pub fn certificate_pem(&self) -> String {
+        self.shared.credentials.lock().certificate_pem.clone()
+    }
+
+    /// Presents another certificate on the channels that are created from now on.
+    pub fn replace(&self, certificate_pem: String, key_pem: Zeroizing<String>) {
+        *self.shared.credentials.lock() = Credentials { certificate_pem, key_pem };
+    }
+
+    /// Trusts only these roots in all later handshakes, also those of existing channels. Ignores unusable ones.
+    pub fn trust(&self, authority: &Authority) {
+        if let Some(verifier) = authority.verifier() {
+            *self.shared.announced.lock() = Some(verifier);
+        }
     }
 
     fn to_tonic(&self) -> TonicIdentity {
-        TonicIdentity::from_pem(&self.certificate_pem, self.key_pem.as_bytes())
+        let credentials = self.shared.credentials.lock();
+        TonicIdentity::from_pem(&credentials.certificate_pem, credentials.key_pem.as_bytes())
     }
 }
 
@@ -59,7 +101,7 @@ pub struct ClientTls {
 impl ClientTls {
     /// Returns the configuration for connections that speak `protocol`, or `None` without a usable client certificate.
     pub(crate) fn to_rustls(&self, protocol: &[u8]) -> Option<ClientConfig> {
-        let identity = self.identity.as_ref()?;
+        let identity = self.identity.as_ref()?.shared.credentials.lock().clone();
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).ok()?;
         let mut config = ClientConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()
@@ -74,11 +116,7 @@ impl ClientTls {
 
     /// Returns the verifier of servers, or `None` without a usable CA certificate.
     pub(crate) fn verifier(&self) -> Option<Arc<dyn ServerCertVerifier>> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&self.authority.0)?);
-        let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into());
-        let pin = self.identity.as_ref().map(|identity| Arc::clone(&identity.pin)).unwrap_or_default();
-        Some(Arc::new(PinningVerifier { standard: standard.build().ok()?, pin }))
+        Some(Arc::new(PinningVerifier { standard: self.authority.verifier()?, identity: self.identity.clone() }))
     }
 
     /// Returns the settings other than [`Self::verifier`].
@@ -106,12 +144,12 @@ pub(crate) fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
 pub const CLUSTER_RECOVERED: &str =
     "the cluster has been recovered from a backup since this client connected: mount it again, or repeat the command";
 
-/// The standard verification, followed by a check of the [`Pin`]. A recovered cluster reuses the IDs of sessions, blocks
+/// The standard verification, with what an [`Identity`] has learnt, and a check of its pin. A recovered cluster reuses the IDs of sessions, blocks
 /// and the newest inodes, so a client that has any of them in memory would act on the wrong ones.
 #[derive(Debug)]
 struct PinningVerifier {
     standard: Arc<WebPkiServerVerifier>,
-    pin: Pin,
+    identity: Option<Identity>,
 }
 
 impl ServerCertVerifier for PinningVerifier {
@@ -123,8 +161,22 @@ impl ServerCertVerifier for PinningVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.standard.verify_server_cert(leaf, chain, name, ocsp_response, now)?;
-        if chain.last().is_some_and(|last| self.pin.get_or_init(|| last.clone().into_owned()) != last) {
+        let Some(Identity { shared, known_servers }) = &self.identity else {
+            return self.standard.verify_server_cert(leaf, chain, name, ocsp_response, now);
+        };
+        let roots = shared.announced.lock().clone().unwrap_or_else(|| Arc::clone(&self.standard));
+        let is_known = known_servers.as_ref().and_then(|known| known(&name.to_str(), leaf));
+        let verified = match (roots.verify_server_cert(leaf, chain, name, ocsp_response, now), is_known) {
+            (Ok(_), Some(false)) => {
+                return Err(rustls::Error::General("the node's key is not its registered one".into()));
+            }
+            // A node that has missed a rotation of the CA learns of it from those that connect to it.
+            (Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)), Some(true)) => {
+                ServerCertVerified::assertion()
+            }
+            (result, _) => result?,
+        };
+        if chain.last().is_some_and(|last| shared.pin.get_or_init(|| last.clone().into_owned()) != last) {
             return Err(rustls::Error::General(CLUSTER_RECOVERED.to_owned()));
         }
         Ok(verified)

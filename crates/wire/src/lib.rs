@@ -34,7 +34,7 @@ pub use convert::Numbered;
 pub use convert::time::{duration_message, seconds_message, whole_seconds};
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use failure::{Failure, code};
-pub use identity::{Authority, CLUSTER_RECOVERED, ClientTls, Identity, install_crypto_provider};
+pub use identity::{Authority, CLUSTER_RECOVERED, ClientTls, Identity, KnownServers, install_crypto_provider};
 pub use invalid::{InvalidMessage, duration, each, time, uuid};
 pub use job::{JobDetails, JobName, JobNameError};
 pub use page::{PAGE_SIZE_MAX, Page};

@@ -54,7 +54,7 @@ pub(crate) fn state_file(bytes: &[u8]) {
         1 => drop(TokenStore::open(files, with_file("tokens", bytes))),
         2 => drop(keystore(auth_file::GEAR_SEED, bytes).gear_seed()),
         3 => drop(keystore(&auth_file::repository_keys(), bytes).repository(samples::repository())),
-        _ => drop(keystore(auth_file::AUTHORITY, bytes).authority_certificate()),
+        _ => drop(keystore(auth_file::AUTHORITY, bytes).roots()),
     }
 }
 
@@ -72,12 +72,12 @@ pub(crate) fn state_file_examples() -> Vec<Vec<u8>> {
     let expiry = auth::Expiry { now, lifetime: std::time::Duration::from_secs(600) };
     let address = "node-1:7400".to_owned();
     let seed = runtime::Seed::fixed(5);
-    tokens.issue(samples::cluster(), address, authority.certificate(), expiry, &seed).expect("a first token");
+    tokens.issue(samples::cluster(), address, authority.certificate(), expiry, None, &seed).expect("a first token");
     let keystore = Keystore::open(files.clone(), path.to_owned()).expect("the scratch directory is writable");
     keystore.put_gear_seed(&auth::Secret::new([7; 8])).expect("the scratch directory is writable");
     let keys = auth::RepositoryKeys::new([3; 96]);
     keystore.put_repository(samples::repository(), &keys).expect("the scratch directory is writable");
-    keystore.put_authority_certificate(authority.certificate()).expect("the scratch directory is writable");
+    keystore.put_roots(&auth::Roots::new(authority.certificate())).expect("the scratch directory is writable");
 
     let repository = auth_file::repository_keys();
     let names = [auth_file::IDENTITY, "tokens", auth_file::GEAR_SEED, &repository, auth_file::AUTHORITY];

@@ -71,7 +71,7 @@ pub struct Fixture {
 
 impl Fixture {
     /// Starts a cluster with one mount for each name. Skips the test and returns `None` if this user cannot mount.
-    fn new(nodes: usize, mounts: &[&'static str]) -> Option<Self> {
+    pub fn new(nodes: usize, mounts: &[&'static str]) -> Option<Self> {
         Self::configured(nodes, "", mounts)
     }
 

@@ -3,9 +3,10 @@
 mod audit;
 mod clients;
 mod confinement;
-mod limits;
+mod credentials;
 mod history;
+mod limits;
+mod locks;
 mod nfs;
 mod nodes;
-mod locks;
 mod ransomware;

@@ -3,12 +3,13 @@
 //! TLS verifies a client's certificate chain before any request is read. A client without a certificate, such as a
 //! joining node, is [`Caller::Anonymous`] and may call only public methods.
 //!
-//! A node's certificate must also match the key in its node record. Removing a node deletes the record, which
-//! revokes its access. A node that may simply be newer than the local state is admitted,
-//! because it could be the leader that delivers that state. So removal does not lock out anyone who has kept the CA key,
-//! which can certify such a node.
+//! A certificate alone grants nothing: its key must be in the record of its node or user
+//! (docs/protocols.md#registered-keys). Removing a node deletes the record, which revokes its access. A node that is
+//! newer than the local state could be the leader that delivers that state, so it is admitted if a registered node has
+//! introduced it.
 //!
-//! A user's certificate is checked for expiry and revocation with every request, because connections outlive both.
+//! A certificate is checked with every request, because connections outlive expiry and revocation. A connection is also
+//! closed when its certificate stops being valid, which ends its streams.
 
 mod delegation;
 mod rejection_log;
@@ -19,24 +20,30 @@ use std::future::{Ready, ready};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::Either;
 use runtime::Clock;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::transport::server::UdsConnectInfo;
+use tonic::transport::server::{Connected as _, UdsConnectInfo};
 use tower::{Layer, Service};
-use types::{ClusterId, Issuance, NodeId, UserRole};
+use types::{ClusterId, Issuance, NodeId, Timestamp, UserRole};
 
 use self::delegation::DELEGATING_METHOD;
 pub use self::delegation::Delegation;
 use self::rejection_log::RejectionLog;
 pub use self::revocations::Revocations;
+use self::revocations::{Claim, Refusal};
 pub use self::role_policy::{Access, RolePolicy, Rule};
-use crate::{KeyFingerprint, PeerCertificate, Role};
+use crate::{KeyFingerprint, PeerCertificate, Role, TlsConnection};
 
 /// Marks the rejection of a node that has been removed.
 const REMOVED_HEADER: &str = "holdfast-node-removed";
+/// Marks the rejection of a user's key that this node does not know.
+const UNREGISTERED_HEADER: &str = "holdfast-key-unregistered";
+/// A connection is closed between one and two such intervals after this node has learnt that its certificate is invalid.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether a peer rejected a request because the calling node has been removed from the cluster.
 pub fn is_removal(status: &Status) -> bool {
@@ -102,6 +109,8 @@ pub enum KnownKey {
     Pending,
     /// The node has been removed from the cluster.
     Removed,
+    /// The members are not known, because this node has not joined. Only for a listener that guards nothing.
+    Any,
 }
 
 /// The listener that requests arrive on.
@@ -115,7 +124,7 @@ pub enum Listener {
         cluster: ClusterId,
         /// The cluster's nodes.
         membership: Arc<dyn Membership>,
-        /// The cluster's revoked users.
+        /// The cluster's users.
         revocations: Revocations,
     },
     /// Calls within the process, each with a [`Delegation`].
@@ -172,25 +181,69 @@ fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &C
     let issuer = peer.former_cluster.unwrap_or(*cluster);
     let Some(principal) = peer.principal(issuer) else { return Ok(Caller::Anonymous) };
     let principal = principal.map_err(Status::permission_denied)?;
+    let key = &principal.fingerprint;
     match &principal.role {
         Role::Node(node) if issuer != *cluster => Err(Status::permission_denied(format!(
             "node {node} is a member of cluster {issuer}, which this one replaces: erase it and join it again"
         ))),
-        Role::Node(node) => node_caller(*node, &principal.fingerprint, membership.as_ref()),
+        Role::Node(node) => node_caller(*node, key, || peer.introducers(issuer, principal), membership.as_ref()),
         Role::User { name, role, generation } => {
-            let denied = |reason| Status::permission_denied(format!("the certificate of user {name:?} {reason}"));
-            match revocations.generation(name, Issuance { cluster: issuer, generation: *generation }, *cluster) {
-                None if issuer == *cluster => Err(denied("has been revoked")),
-                None => Err(denied(
-                    "has been revoked, or is newer than the backup that this cluster was recovered from: ask an \
-                     administrator for a new one",
-                )),
-                Some(_) if clock.wall().seconds > principal.not_after => Err(denied("has expired")),
-                Some(generation) => {
+            let issued = Issuance { cluster: issuer, generation: *generation };
+            let claim = Claim { name, role: *role, issued, key, not_after: principal.not_after };
+            let wall = clock.wall();
+            match revocations.check(
+                &claim,
+                *cluster,
+                Timestamp { seconds: wall.seconds, nanoseconds: wall.nanoseconds },
+            ) {
+                Ok(generation) => {
                     Ok(Caller::User { name: name.clone(), role: *role, generation, address: peer.address })
+                }
+                Err(refusal) => {
+                    let mut status = Status::permission_denied(format!("the certificate of user {name:?} {refusal}"));
+                    if refusal == Refusal::Unregistered {
+                        status.metadata_mut().insert(UNREGISTERED_HEADER, MetadataValue::from_static("true"));
+                    }
+                    Err(status)
                 }
             }
         }
+    }
+}
+
+impl Listener {
+    /// Prepares a new connection, or returns `None` if it should be closed so that the client tries another node.
+    ///
+    /// A certificate may be newer than this node's copy of the records. If it is refused, `catch_up` brings that copy up
+    /// to date, and returns whether it could. Requests can then be checked against the copy alone.
+    pub async fn admit(
+        &self,
+        mut connection: TlsConnection,
+        clock: Clock,
+        catch_up: impl Future<Output = bool>,
+    ) -> Option<TlsConnection> {
+        let peer = connection.connect_info();
+        let listener = self.clone();
+        let timer = clock.clone();
+        let check = move || network_caller(&listener, Some(&peer), &clock).map(drop);
+        let is_unregistered = |refusal: Status| refusal.metadata().contains_key(UNREGISTERED_HEADER);
+        if check().is_err() && !catch_up.await && check().is_err_and(is_unregistered) {
+            return None;
+        }
+        let was_refused = check().is_err();
+        connection.is_refused = was_refused;
+        connection.close_after(Box::pin(async move {
+            // A connection that has never had access stays open, so that its requests are told the reason.
+            while was_refused && check().is_err() {
+                timer.sleep(RECHECK_INTERVAL).await;
+            }
+            while check().is_ok() {
+                timer.sleep(RECHECK_INTERVAL).await;
+            }
+            // Lets the response reach an admin who has revoked their own account.
+            timer.sleep(RECHECK_INTERVAL).await;
+        }));
+        Some(connection)
     }
 }
 
@@ -201,8 +254,19 @@ fn local_caller(extensions: &http::Extensions) -> Result<Caller, Status> {
     Ok(Caller::Local { uid })
 }
 
-/// Rejects a node whose key is not the registered one.
-fn node_caller(node: NodeId, fingerprint: &KeyFingerprint, membership: &dyn Membership) -> Result<Caller, Status> {
+/// Rejects a node whose key is neither the registered one nor vouched for by a registered node.
+fn node_caller<'a>(
+    node: NodeId,
+    fingerprint: &KeyFingerprint,
+    introducers: impl FnOnce() -> &'a [(NodeId, KeyFingerprint)],
+    membership: &dyn Membership,
+) -> Result<Caller, Status> {
+    // A removed node vouches for nobody, even though a registered one has introduced it.
+    let verdict = |(introducer, key): &(NodeId, KeyFingerprint)| match membership.key_of(*introducer) {
+        KnownKey::Pending => None,
+        KnownKey::Registered(registered) => Some(registered == key.as_str()),
+        KnownKey::Removed | KnownKey::Any => Some(false),
+    };
     match membership.key_of(node) {
         KnownKey::Registered(key) if key != fingerprint.as_str() => {
             Err(Status::permission_denied(format!("node {node} is registered with a different key")))
@@ -212,7 +276,11 @@ fn node_caller(node: NodeId, fingerprint: &KeyFingerprint, membership: &dyn Memb
             status.metadata_mut().insert(REMOVED_HEADER, MetadataValue::from_static("true"));
             Err(status)
         }
-        KnownKey::Registered(_) | KnownKey::Pending => Ok(Caller::Node { node }),
+        KnownKey::Pending => match introducers().iter().find_map(verdict) {
+            Some(true) => Ok(Caller::Node { node }),
+            _ => Err(Status::permission_denied(format!("node {node} is not registered, and no member vouches for it"))),
+        },
+        KnownKey::Registered(_) | KnownKey::Any => Ok(Caller::Node { node }),
     }
 }
 
@@ -269,18 +337,19 @@ mod tests {
     use std::convert::Infallible;
 
     use tokio::net::UnixStream;
-    use tonic::transport::server::Connected as _;
 
     use super::*;
 
-    /// A membership with one registered node, and node 9 pending.
+    const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
+
+    /// A membership with one registered node, and the nodes from 9 on pending.
     struct Registered(NodeId, KeyFingerprint);
 
     impl Membership for Registered {
         fn key_of(&self, node: NodeId) -> KnownKey {
             match node {
                 node if node == self.0 => KnownKey::Registered(self.1.as_str().to_owned()),
-                NodeId(9) => KnownKey::Pending,
+                NodeId(9..) => KnownKey::Pending,
                 _ => KnownKey::Removed,
             }
         }
@@ -290,24 +359,51 @@ mod tests {
         KeyFingerprint::of_public_key(&[number])
     }
 
-    #[test]
-    fn rejects_node_with_wrong_key() {
-        let membership = Registered(NodeId(1), fingerprint(1));
-        assert_eq!(node_caller(NodeId(1), &fingerprint(1), &membership).unwrap(), Caller::Node { node: NodeId(1) });
-        assert_eq!(
-            node_caller(NodeId(1), &fingerprint(2), &membership).unwrap_err().code(),
-            tonic::Code::PermissionDenied
-        );
+    struct Node {
+        credentials: crate::Credentials,
+        introductions: String,
     }
 
     #[test]
-    fn rejects_unregistered_node_unless_pending() {
-        let membership = Registered(NodeId(1), fingerprint(1));
-        assert_eq!(
-            node_caller(NodeId(2), &fingerprint(2), &membership).unwrap_err().code(),
-            tonic::Code::PermissionDenied
-        );
-        assert_eq!(node_caller(NodeId(9), &fingerprint(2), &membership).unwrap(), Caller::Node { node: NodeId(9) });
+    fn node_needs_a_registered_key_or_the_introduction_of_a_registered_node() {
+        use rustls::pki_types::CertificateDer;
+        use rustls::pki_types::pem::PemObject as _;
+
+        let authority = crate::Authority::create(CLUSTER, Timestamp::default()).unwrap();
+        let node = |id, introducer: Option<&Node>| {
+            let key = crate::NodeKey::generate().unwrap();
+            let request = key.signing_request().unwrap();
+            let leaf = authority.sign_node(&request, NodeId(id), [1; 16], Timestamp::default()).unwrap();
+            let introduce =
+                |by: &Node| crate::introduce(CLUSTER, NodeId(id), &request, &by.credentials, &by.introductions);
+            Node {
+                credentials: crate::Credentials::new(&leaf, authority.certificate(), &key).unwrap(),
+                introductions: introducer.map(|by| introduce(by).unwrap()).unwrap_or_default(),
+            }
+        };
+        let first = node(1, None);
+        let membership = Arc::new(Registered(NodeId(1), first.credentials.fingerprint().unwrap()));
+        let listener = Listener::Network { cluster: CLUSTER, membership, revocations: Revocations::default() };
+        let is_admitted = |node: &Node| {
+            let pem = [&*node.credentials.chain_pem, &node.introductions].concat();
+            let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
+            network_caller(&listener, Some(&PeerCertificate::new(Some(&chain))), &Clock::real()).is_ok()
+        };
+        let pending = node(9, Some(&first));
+        let removed = node(2, Some(&first));
+        assert!(is_admitted(&first));
+        assert!(is_admitted(&pending));
+        assert!(is_admitted(&node(10, Some(&pending))));
+
+        let impostor = node(1, None);
+        assert!(!is_admitted(&impostor));
+        assert!(!is_admitted(&removed));
+        assert!(!is_admitted(&node(9, None)));
+        assert!(!is_admitted(&node(9, Some(&impostor))));
+        assert!(!is_admitted(&node(9, Some(&removed))));
+        let copied = Node { introductions: pending.introductions.clone(), ..node(9, None) };
+        assert!(!is_admitted(&copied), "the introduction is for another key");
+        assert!(!is_admitted(&node(10, Some(&copied))), "the introduced key has not signed this one");
     }
 
     async fn status_of(listener: Listener, path: &str) -> Option<tonic::Code> {
@@ -328,7 +424,7 @@ mod tests {
     #[tokio::test]
     async fn unauthenticated_peer_may_only_join() {
         let network = || Listener::Network {
-            cluster: ClusterId(uuid::Uuid::from_u128(1)),
+            cluster: CLUSTER,
             membership: Arc::new(Registered(NodeId(1), fingerprint(1))),
             revocations: Revocations::default(),
         };

@@ -1,38 +1,87 @@
-//! The local copy of the list of revoked user certificates.
+//! The local copy of the user records, which decide whether a certificate is valid (docs/protocols.md#registered-keys).
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use types::{ClusterId, Issuance, User};
+use types::{ClusterId, Issuance, Stored, Timestamp, User, UserRole};
+
+use crate::KeyFingerprint;
 
 /// The users, as far as they decide which certificates are valid. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub struct Revocations(Arc<RwLock<HashMap<String, User>>>);
+pub struct Revocations(Arc<RwLock<HashMap<String, Stored<User>>>>);
+
+/// What a user's certificate asserts. Whoever has the CA key can assert anything but a key that is not theirs.
+pub(super) struct Claim<'a> {
+    pub name: &'a str,
+    pub role: UserRole,
+    pub issued: Issuance,
+    pub key: &'a KeyFingerprint,
+    /// The last second of its validity, since the Unix epoch.
+    pub not_after: i64,
+}
+
+/// Why a user's certificate is not valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub(super) enum Refusal {
+    #[display("has been revoked")]
+    Revoked,
+    #[display(
+        "has been revoked, or is newer than the backup that this cluster was recovered from: ask an administrator for a \
+         new one"
+    )]
+    NotInherited,
+    #[display("is not registered with the cluster: ask an administrator for a new one")]
+    Unregistered,
+    #[display("has expired, because the account has ended")]
+    Ended,
+    #[display("has expired")]
+    Expired,
+}
 
 impl Revocations {
-    /// Adds what the user records revoke. Revocation is final, so stale records do no harm.
-    pub fn extend(&self, users: impl IntoIterator<Item = User>) {
+    /// Stores those records that are newer than the known ones.
+    pub fn extend(&self, users: impl IntoIterator<Item = Stored<User>>) {
         let mut known = self.0.write();
         for user in users {
-            if known.get(&user.name).is_none_or(|old| old.first_valid_generation() <= user.first_valid_generation()) {
+            if known.get(&user.name).is_none_or(|old| old.modified < user.modified) {
                 known.insert(user.name.clone(), user);
             }
         }
     }
 
-    /// Returns the generation that a user's certificate counts as in the cluster `own`, or `None` if it is not valid.
-    ///
-    /// A user that is not listed is newer than the local state, so a certificate of this cluster's CA is accepted. One of a
-    /// former cluster is accepted only if the user has inherited it, since no record could revoke any other.
-    pub(super) fn generation(&self, name: &str, issued: Issuance, own: ClusterId) -> Option<u64> {
+    /// Returns whether a generation of a user is known to be revoked or past its end date.
+    pub fn has_lost_access(&self, name: &str, generation: u64, now: Timestamp) -> bool {
         let known = self.0.read();
-        let user = known.get(name);
-        let generation = match user.filter(|user| user.inherited.contains(&issued)) {
-            Some(user) => user.generation,
-            None if issued.cluster == own => issued.generation,
-            None => return None,
+        known
+            .get(name)
+            .is_some_and(|user| generation < user.value.first_valid_generation() || user.value.has_ended(now))
+    }
+
+    /// Returns the generation that a certificate counts as in the cluster `own`.
+    pub(super) fn check(&self, claim: &Claim<'_>, own: ClusterId, now: Timestamp) -> Result<u64, Refusal> {
+        let known = self.0.read();
+        let is_own = claim.issued.cluster == own;
+        let unknown = if is_own { Refusal::Unregistered } else { Refusal::NotInherited };
+        let user = &known.get(claim.name).ok_or(unknown)?.value;
+        let generation = match user.inherited.contains(&claim.issued) {
+            true => user.generation,
+            false if is_own => claim.issued.generation,
+            false => return Err(unknown),
         };
-        user.is_none_or(|user| generation >= user.first_valid_generation()).then_some(generation)
+        if generation < user.first_valid_generation() {
+            return Err(Refusal::Revoked);
+        }
+        let key = user.keys.iter().find(|key| key.fingerprint == claim.key.as_str());
+        let key = key.filter(|_| generation == user.generation && claim.role == user.role).ok_or(unknown)?;
+        if user.has_ended(now) {
+            return Err(Refusal::Ended);
+        }
+        // A former cluster may have renewed the certificate after its last backup.
+        if now.seconds > claim.not_after || (is_own && now.seconds > key.expires.seconds) {
+            return Err(Refusal::Expired);
+        }
+        Ok(generation)
     }
 }

@@ -54,6 +54,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/Join", Access::Local),
     rule("/holdfast.v1.Cluster/Status", Access::Monitor),
     rule("/holdfast.v1.Cluster/ListAddresses", Access::Authenticated),
+    rule("/holdfast.v1.Cluster/RotateAuthority", Access::Admin),
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/RewindTime", Access::Admin),
     rule("/holdfast.v1.Cluster/Fsck", Access::Operator),

@@ -9,4 +9,4 @@ pub(crate) mod token_store;
 
 pub use pinned::{PinnedError, fetch_authority};
 pub use token::{Token, TokenError, token_fingerprint};
-pub use token_store::{Expiry, TokenStore, TokenStoreError};
+pub use token_store::{Expiry, Inviter, TokenStore, TokenStoreError};

@@ -28,7 +28,7 @@ pub(crate) const FORMAT: u32 = 1;
 #[derive(Debug, Error)]
 pub enum TokenStoreError {
     /// The token was not issued here, or has been pruned.
-    #[error("unknown join token: it has expired or was issued by another node; create a new one")]
+    #[error("unknown join token: it has expired, has been withdrawn or was issued by another node; create a new one")]
     Unknown,
     /// The token has expired.
     #[error("join token has expired: create a new one with `holdfast cluster token`")]
@@ -88,6 +88,18 @@ struct Entry {
     /// Fingerprint of the key that redeemed the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     redeemed_by: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inviter: Option<Inviter>,
+}
+
+/// The admin who created a token with a certificate. The token is valid only as long as that admin is.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Inviter {
+    /// The user's name.
+    pub name: String,
+    /// See [`types::User::generation`].
+    pub generation: u64,
 }
 
 impl TokenStore {
@@ -104,6 +116,7 @@ impl TokenStore {
         address: String,
         authority: &AuthorityCertificate,
         expiry: Expiry,
+        inviter: Option<Inviter>,
         seed: &Seed,
     ) -> Result<Token, TokenStoreError> {
         let mut secret = [0; 32];
@@ -114,7 +127,7 @@ impl TokenStore {
             return Err(TokenStoreError::TooMany);
         }
         let expires_at_seconds = expiry.now.seconds.saturating_add_unsigned(expiry.lifetime.as_secs());
-        contents.token.insert(hex::encode(sha256(&secret)), Entry { expires_at_seconds, redeemed_by: None });
+        contents.token.insert(hex::encode(sha256(&secret)), Entry { expires_at_seconds, redeemed_by: None, inviter });
         self.write(contents)?;
         Ok(Token { cluster, address, authority_pin: authority.pin(), secret: Secret::new(secret) })
     }
@@ -137,6 +150,18 @@ impl TokenStore {
         self.check(secret, now)?;
         let entry = self.contents.token.get(&hex::encode(sha256(secret)));
         if entry.is_some_and(|entry| entry.redeemed_by.is_none()) { Ok(()) } else { Err(TokenStoreError::Used) }
+    }
+
+    /// Returns the admin who created a token, unless that was done on the admin socket.
+    pub fn inviter(&self, secret: &[u8]) -> Option<Inviter> {
+        self.contents.token.get(&hex::encode(sha256(secret)))?.inviter.clone()
+    }
+
+    /// Deletes the tokens whose inviter `is_withdrawn` selects.
+    pub fn withdraw(&mut self, is_withdrawn: impl Fn(Option<&Inviter>) -> bool) -> Result<(), TokenStoreError> {
+        let mut contents = self.contents.clone();
+        contents.token.retain(|_, entry| !is_withdrawn(entry.inviter.as_ref()));
+        if contents.token.len() == self.contents.token.len() { Ok(()) } else { self.write(contents) }
     }
 
     /// Redeems a token for `key`. Repeating this with the same key succeeds.
@@ -225,7 +250,9 @@ mod tests {
         fn issue(&self, store: &mut TokenStore) -> Token {
             let cluster = ClusterId(uuid::Uuid::from_u128(1));
             let expiry = Expiry { now: NOW, lifetime: HOUR };
-            store.issue(cluster, "n1:7400".to_owned(), self.authority.certificate(), expiry, &Seed::from_os()).unwrap()
+            store
+                .issue(cluster, "n1:7400".to_owned(), self.authority.certificate(), expiry, None, &Seed::from_os())
+                .unwrap()
         }
     }
 

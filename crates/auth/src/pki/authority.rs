@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use time::{Duration, OffsetDateTime};
 use types::{ClusterId, NodeId, Timestamp, User, UserRole};
 
-use super::{Credentials, NodeKey, PkiError, Principal, Role, cluster_name, node_name, sha256};
+use super::{Credentials, NextRoot, NodeKey, PkiError, Principal, Role, Roots, cluster_name, node_name, sha256};
 use crate::SecretText;
 
 /// Certificates are backdated to tolerate clock skew between nodes.
@@ -76,12 +76,24 @@ pub struct Authority {
 impl Authority {
     /// Creates the CA of a new cluster.
     pub fn create(cluster: ClusterId, now: Timestamp) -> Result<Self, PkiError> {
+        Self::self_signed(cluster, root_params(cluster, "authority", now)?)
+    }
+
+    /// Creates the CA that replaces this one in the rotation with this number.
+    pub fn successor(&self, rotation: u64, now: Timestamp) -> Result<(Self, NextRoot), PkiError> {
+        let mut params = root_params(self.cluster, &format!("authority-{rotation}"), now)?;
+        let successor = Self::self_signed(self.cluster, params.clone())?;
+        params.use_authority_key_identifier_extension = true;
+        let link = params
+            .signed_by(successor.issuer.key(), &self.issuer)
+            .map_err(|source| PkiError::Generate { what: "the CA certificate", source })?;
+        let next =
+            NextRoot { certificate: successor.certificate.pem.clone(), link: super::certificate_pem(link.der()) };
+        Ok((successor, next))
+    }
+
+    fn self_signed(cluster: ClusterId, params: CertificateParams) -> Result<Self, PkiError> {
         let key = NodeKey::generate()?.into_pair();
-        let mut params = CertificateParams::default();
-        params.distinguished_name = subject(cluster, "authority", "authority");
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (params.not_before, params.not_after) = validity(now, AUTHORITY_LIFETIME)?;
         let certificate =
             params.self_signed(&key).map_err(|source| PkiError::Generate { what: "the CA certificate", source })?;
         let certificate = AuthorityCertificate::from_der(certificate.der())?;
@@ -149,7 +161,7 @@ impl Authority {
 
     /// Generates a key and certificate that serve clients under the cluster's name for as long as the CA is valid. They
     /// grant no role, and name no node.
-    pub fn issue_server(&self) -> Result<Credentials, PkiError> {
+    pub fn issue_server(&self, roots: &Roots) -> Result<Credentials, PkiError> {
         let key = NodeKey::generate()?;
         let validity = super::principal::parse(&self.certificate.der)?.validity().clone();
         let mut params = CertificateParams::default();
@@ -163,7 +175,7 @@ impl Authority {
         let certificate = params
             .signed_by(key.pair(), &self.issuer)
             .map_err(|source| PkiError::Generate { what: "a certificate", source })?;
-        Credentials::new(&certificate.pem(), &self.certificate, &key)
+        Credentials::of_chain(certificate.pem() + &roots.chain_pem(), &key)
     }
 
     fn sign(
@@ -192,6 +204,32 @@ impl Authority {
             .map(|certificate| certificate.pem())
             .map_err(|source| PkiError::Generate { what: "a certificate", source })
     }
+}
+
+/// The length of a path is unconstrained, because each rotation adds a link to it.
+fn root_params(cluster: ClusterId, name: &str, now: Timestamp) -> Result<CertificateParams, PkiError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = subject(cluster, "authority", name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    (params.not_before, params.not_after) = validity(now, AUTHORITY_LIFETIME)?;
+    Ok(params)
+}
+
+/// Certifies the key of a node's request with the key of another node, and returns the certificate in PEM.
+pub(super) fn sign_introduction(
+    cluster: ClusterId,
+    node: NodeId,
+    request: &str,
+    introducer: &NodeKey,
+) -> Result<String, PkiError> {
+    let mut params = CertificateParams::default();
+    let (unit, name) = Principal::subject_of(&Role::Node(node));
+    params.distinguished_name = subject(cluster, &unit, &name);
+    params
+        .signed_by(&parse_request(request)?.public_key, &Issuer::new(CertificateParams::default(), introducer.pair()))
+        .map(|certificate| certificate.pem())
+        .map_err(|source| PkiError::Generate { what: "an introduction", source })
 }
 
 fn parse_request(request: &str) -> Result<CertificateSigningRequestParams, PkiError> {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use types::Timestamp;
 
 use super::authority::BACKDATED;
@@ -20,8 +19,8 @@ pub fn is_expiring(expires: Timestamp, lifetime_seconds: u64, now: Timestamp) ->
 /// The TLS identity of a node or admin.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// The leaf certificate followed by the CA certificate, in PEM. A joining node needs the latter, because it knows
-    /// only its hash.
+    /// The leaf certificate followed by those of the CA, in PEM. A joining node needs the latter, because it knows
+    /// only the hash of one.
     pub chain_pem: String,
     /// The leaf's private key, in PKCS#8 PEM.
     pub key_pem: SecretText,
@@ -31,10 +30,14 @@ impl Credentials {
     /// Combines a PEM certificate with its CA and private key. Fails if the key does not match.
     pub fn new(certificate: &str, authority: &AuthorityCertificate, key: &NodeKey) -> Result<Self, PkiError> {
         let leaf = super::certificate_of_pem(certificate)?;
-        if principal::key_fingerprint(&leaf)? != key.fingerprint() {
+        Self::of_chain(super::certificate_pem(&leaf) + authority.pem(), key)
+    }
+
+    /// Combines a chain in PEM with its private key. Fails if the key does not match.
+    pub fn of_chain(chain_pem: String, key: &NodeKey) -> Result<Self, PkiError> {
+        if principal::key_fingerprint(&super::certificate_of_pem(&chain_pem)?)? != key.fingerprint() {
             return Err(PkiError::KeyMismatch { what: "the node certificate" });
         }
-        let chain_pem = format!("{}{}", super::certificate_pem(&leaf), authority.pem());
         Ok(Self { chain_pem, key_pem: key.to_pem() })
     }
 
@@ -43,15 +46,17 @@ impl Credentials {
         SecretText::new([&self.chain_pem, self.key_pem.expose()].concat())
     }
 
-    /// Parses the output of [`Self::to_pem`], and also returns the CA certificate in it.
-    pub fn from_pem(pem: &str) -> Result<(Self, AuthorityCertificate), PkiError> {
-        let missing = |part: &str| PkiError::Malformed { what: "credentials", reason: format!("no {part}") };
-        let key_start = pem.find("-----BEGIN PRIVATE KEY-----").ok_or_else(|| missing("private key"))?;
-        let (chain, key) = pem.split_at(key_start);
-        let authority = CertificateDer::pem_slice_iter(chain.as_bytes()).nth(1).and_then(Result::ok);
-        let authority = AuthorityCertificate::from_der(&authority.ok_or_else(|| missing("CA certificate"))?)?;
-        let key = NodeKey::from_pem(&SecretText::new(key.to_owned()))?;
-        Ok((Self::new(chain, &authority, &key)?, authority))
+    /// Parses the output of [`Self::to_pem`].
+    pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
+        let missing = || PkiError::Malformed { what: "credentials", reason: "no private key".to_owned() };
+        let (chain, key) = pem.split_at(pem.find("-----BEGIN PRIVATE KEY-----").ok_or_else(missing)?);
+        Self::of_chain(chain.to_owned(), &NodeKey::from_pem(&SecretText::new(key.to_owned()))?)
+    }
+
+    /// Returns the CA certificates in the chain.
+    pub fn authorities(&self) -> Result<Vec<AuthorityCertificate>, PkiError> {
+        let chain = super::certificates_of_pem(&self.chain_pem)?;
+        chain.iter().skip(1).map(|der| AuthorityCertificate::from_der(der)).collect()
     }
 
     /// Returns the leaf certificate in DER.

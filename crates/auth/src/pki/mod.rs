@@ -5,19 +5,23 @@
 //! else here is deterministic.
 //!
 //! A node's certificate is renewed halfway through its life and must match its node record (see [`crate::Membership`]). A user's carries its role
-//! and generation, and is revoked by the user record (see [`crate::Revocations`]).
+//! and generation, and must match the user record (see [`crate::Revocations`]).
 
 mod authority;
 mod credentials;
 mod error;
+pub(crate) mod introduction;
 mod node_key;
 mod principal;
+mod roots;
 
 pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, USER_CERTIFICATE_LIFETIME};
 pub use credentials::{Credentials, is_expiring};
 pub use error::PkiError;
+pub use introduction::introduce;
 pub use node_key::{KeyFingerprint, NodeKey};
 pub use principal::{Principal, Role};
+pub use roots::{NextRoot, Roots, is_under_current_root};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -38,6 +42,11 @@ pub fn node_name(cluster: ClusterId, node: NodeId) -> String {
     format!("node-{node}.{cluster}.holdfast")
 }
 
+/// Inverts [`node_name`].
+pub fn node_of_name(name: &str) -> Option<NodeId> {
+    name.strip_prefix("node-")?.split_once('.')?.0.parse().ok()
+}
+
 /// Encodes a DER certificate as PEM, with 64-character lines (RFC 7468).
 fn certificate_pem(der: &[u8]) -> String {
     use base64::Engine as _;
@@ -50,6 +59,13 @@ fn certificate_pem(der: &[u8]) -> String {
 /// Parses the first certificate in `pem`.
 fn certificate_of_pem(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
     CertificateDer::from_pem_slice(pem.as_bytes())
+        .map_err(|error| PkiError::Malformed { what: "certificate", reason: error.to_string() })
+}
+
+/// Parses all certificates in `pem`.
+fn certificates_of_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
         .map_err(|error| PkiError::Malformed { what: "certificate", reason: error.to_string() })
 }
 

@@ -16,6 +16,16 @@ impl KeyFingerprint {
         Self(hex::encode(sha256(subject_public_key_info)))
     }
 
+    /// Computes the fingerprint of the key in a DER certificate.
+    pub fn of_certificate(der: &[u8]) -> Result<Self, PkiError> {
+        super::principal::key_fingerprint(der)
+    }
+
+    /// Computes the fingerprint of the key in the first certificate of a PEM chain.
+    pub fn of_chain(pem: &str) -> Result<Self, PkiError> {
+        Self::of_certificate(&super::certificate_of_pem(pem)?)
+    }
+
     /// Returns the hex string, as stored in the node record.
     pub fn as_str(&self) -> &str {
         &self.0

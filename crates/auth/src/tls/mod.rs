@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, MaybeDone};
 use parking_lot::RwLock;
 use runtime::limits::{Connections, Slot};
 use runtime::net::{self, BufferedStream};
@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
-use types::{Auditor, ClusterId, Observation};
+use types::{Auditor, ClusterId, Observation, UserRole};
 
 pub use self::peer_certificate::PeerCertificate;
 use self::users::UserSlots;
@@ -70,14 +70,21 @@ pub struct ConnectionQueues {
     pub unauthenticated: mpsc::Sender<TlsConnection>,
 }
 
+/// How a node serves the clients of a former cluster.
+pub struct FormerCredentials {
+    /// What it presents.
+    pub credentials: Credentials,
+    /// The roots of the clients' certificates.
+    pub roots: Vec<AuthorityCertificate>,
+}
+
 /// The clusters that this one was recovered from.
 pub trait FormerClusters: Send + Sync {
-    /// Returns the credentials to present to the clients of a cluster and the authority of their certificates, or `None`
-    /// if it is no former cluster.
+    /// Returns how to serve the clients of a cluster, or `None` if it is no former cluster.
     ///
     /// # Errors
     /// That cannot be told yet. The connection is closed, so that the client tries again.
-    fn find(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<Option<(Credentials, AuthorityCertificate)>>>;
+    fn find(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<Option<FormerCredentials>>>;
 }
 
 /// Accepts TLS connections on one port.
@@ -101,7 +108,7 @@ impl Acceptor {
         limits: AcceptorLimits,
         clock: Clock,
     ) -> Result<Self, PkiError> {
-        let tls = RwLock::new(Arc::new(server_config(credentials, authority, other_protocol)?));
+        let tls = RwLock::new(Arc::new(server_config(credentials, std::slice::from_ref(authority), other_protocol)?));
         let former_tls = RwLock::default();
         Ok(Self { tls, former_clusters: None, former_tls, other_protocol, limits, clock, auditor: None })
     }
@@ -118,9 +125,9 @@ impl Acceptor {
         Self { former_clusters: Some(Box::new(clusters)), ..self }
     }
 
-    /// Presents `credentials` in all later handshakes.
-    pub fn set_credentials(&self, credentials: &Credentials, authority: &AuthorityCertificate) -> Result<(), PkiError> {
-        *self.tls.write() = Arc::new(server_config(credentials, authority, self.other_protocol)?);
+    /// Presents `credentials` in all later handshakes, and verifies clients against `roots`.
+    pub fn set_credentials(&self, credentials: &Credentials, roots: &[AuthorityCertificate]) -> Result<(), PkiError> {
+        *self.tls.write() = Arc::new(server_config(credentials, roots, self.other_protocol)?);
         Ok(())
     }
 
@@ -186,7 +193,8 @@ impl Acceptor {
             let former_tls = self.former_tls(requested).await?;
             let former_cluster = requested.filter(|_| former_tls.is_some());
             let tls = former_tls.unwrap_or_else(|| Arc::clone(&self.tls.read()));
-            Ok(TlsConnection { stream: start.into_stream(tls).await?, former_cluster, lease: None, user: None })
+            let stream = start.into_stream(tls).await?;
+            Ok(TlsConnection { stream, former_cluster, lease: None, user: None, end: None, is_refused: false })
         });
         self.clock.timeout(self.limits.handshake_timeout, accepting).await.map_err(timed_out)?
     }
@@ -197,8 +205,8 @@ impl Acceptor {
         if let Some(tls) = self.former_tls.read().get(&cluster) {
             return Ok(Some(Arc::clone(tls)));
         }
-        let Some((credentials, authority)) = clusters.find(cluster).await? else { return Ok(None) };
-        let tls = Arc::new(server_config(&credentials, &authority, self.other_protocol).map_err(io::Error::other)?);
+        let Some(FormerCredentials { credentials, roots }) = clusters.find(cluster).await? else { return Ok(None) };
+        let tls = Arc::new(server_config(&credentials, &roots, self.other_protocol).map_err(io::Error::other)?);
         self.former_tls.write().insert(cluster, Arc::clone(&tls));
         Ok(Some(tls))
     }
@@ -218,13 +226,15 @@ fn has_certificate(stream: &TlsStream<BufferedStream>) -> bool {
 
 fn server_config(
     credentials: &Credentials,
-    authority: &AuthorityCertificate,
+    authorities: &[AuthorityCertificate],
     other_protocol: Option<&[u8]>,
 ) -> Result<ServerConfig, PkiError> {
     let unusable = |reason: String| PkiError::Malformed { what: "the node's TLS identity", reason };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
-    roots.add(authority.der().clone()).map_err(|error| unusable(error.to_string()))?;
+    for authority in authorities {
+        roots.add(authority.der().clone()).map_err(|error| unusable(error.to_string()))?;
+    }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .allow_unauthenticated()
         .build()
@@ -252,6 +262,10 @@ pub struct TlsConnection {
     lease: Option<Lease>,
     /// Set for a user's connection once it has been admitted.
     user: Option<(UserSlots, PeerCertificate)>,
+    /// Completes when the peer has lost its access.
+    end: Option<MaybeDone<BoxFuture<'static, ()>>>,
+    /// Whether the certificate was not valid when the connection was made.
+    pub(crate) is_refused: bool,
 }
 
 /// A time-limited slot for an unauthenticated connection.
@@ -280,14 +294,28 @@ impl TlsConnection {
         else {
             return Some(self);
         };
-        // A revoked certificate must not use up the share of its successor.
-        let (slots, allowance) = limits.admit(&format!("{name} {generation}"), *role, peer.address?.into())?;
+        let address = peer.address?.into();
+        // A revoked or forged certificate must not use up the share of the valid one.
+        let (slots, allowance) = if self.is_refused {
+            limits.admit(&format!("{name} refused"), UserRole::Viewer, address)?
+        } else {
+            limits.admit(&format!("{name} {generation}"), *role, address)?
+        };
         peer.allowance = Some(Arc::new(allowance));
         Some(Self { user: Some((slots, peer)), ..self })
     }
 
-    /// Fails if the connection has been evicted or its lease has expired; otherwise registers the task to be woken then.
+    /// Makes all reads and writes fail once `end` has completed.
+    pub(crate) fn close_after(&mut self, end: BoxFuture<'static, ()>) {
+        self.end = Some(MaybeDone::Future(end));
+    }
+
+    /// Fails if the connection has been evicted, its lease has expired or the peer has lost its access. Otherwise registers the
+    /// task to be woken then.
     fn check_lease(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.end.as_mut().is_some_and(|end| end.poll_unpin(context).is_ready()) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer's certificate is no longer valid"));
+        }
         let is_evicted = self.user.as_ref().is_some_and(|(slots, _)| slots.user.poll_evicted(context).is_ready())
             || self.lease.as_ref().is_some_and(|lease| lease.slot.poll_evicted(context).is_ready());
         if is_evicted {

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::CertificateDer;
-use types::ClusterId;
+use types::{ClusterId, NodeId};
 
-use crate::{Allowance, Principal, Role};
+use crate::pki::introduction;
+use crate::{Allowance, KeyFingerprint, Principal};
 
 /// A connection's client certificate, if any. Clones share a cache, so it is parsed once per connection.
 #[derive(Clone, Debug, Default)]
@@ -23,17 +24,22 @@ pub struct PeerCertificate {
 #[derive(Debug)]
 struct Certificate {
     der: CertificateDer<'static>,
+    /// The rest of the chain, which TLS has not necessarily verified.
+    rest: Vec<CertificateDer<'static>>,
     principal: OnceLock<Result<Principal, String>>,
+    introducers: OnceLock<Vec<(NodeId, KeyFingerprint)>>,
 }
 
 impl PeerCertificate {
-    /// Takes the leaf of the chain that the client presented.
+    /// Takes the chain that the client presented.
     pub fn new(chain: Option<&[CertificateDer<'_>]>) -> Self {
-        let leaf = chain.and_then(<[_]>::first).map(|der| der.clone().into_owned());
-        Self {
-            certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })),
-            ..Self::default()
-        }
+        let certificate = chain.and_then(<[_]>::split_first).map(|(leaf, rest)| Certificate {
+            der: leaf.clone().into_owned(),
+            rest: rest.iter().map(|der| der.clone().into_owned()).collect(),
+            principal: OnceLock::new(),
+            introducers: OnceLock::new(),
+        });
+        Self { certificate: certificate.map(Arc::new), ..Self::default() }
     }
 
     /// Returns whom the certificate names, even if it has been revoked. Valid once a request has been authorized or rejected.
@@ -49,9 +55,15 @@ impl PeerCertificate {
     /// Returns the certificate's principal in `cluster` or the reason it is invalid, or `None` if there is no
     /// certificate.
     pub(crate) fn principal(&self, cluster: ClusterId) -> Option<Result<&Principal, &str>> {
-        let Certificate { der, principal } = &**self.certificate.as_ref()?;
+        let Certificate { der, principal, .. } = &**self.certificate.as_ref()?;
         let read = || Principal::of_certificate(der, cluster).map_err(|error| error.to_string());
         Some(principal.get_or_init(read).as_ref().map_err(String::as_str))
+    }
+
+    /// Returns the nodes that vouch for `principal`, which is this certificate's; each vouches for the one before.
+    pub(crate) fn introducers(&self, cluster: ClusterId, principal: &Principal) -> &[(NodeId, KeyFingerprint)] {
+        let Some(Certificate { rest, introducers, .. }) = self.certificate.as_deref() else { return &[] };
+        introducers.get_or_init(|| introduction::introducers(cluster, principal, rest))
     }
 }
 

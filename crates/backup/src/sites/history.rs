@@ -218,12 +218,20 @@ mod tests {
         fn back_up(&mut self, keep_last: u32, is_manual: bool) {
             let mut spec = PolicySpec::new("p", SiteId(1), &["/"]);
             spec.retention.last = keep_last;
-            self.commit(&[PolicyTarget { id: PolicyId(1), spec, target: Target::default(), protected_after: None }], |manifest| {
-                let epoch = Epoch(*manifest.last_backup.insert(manifest.last_backup.unwrap_or(0) + 1));
-                let circumstances = Circumstances { is_manual, ..Circumstances::default() };
-                manifest.backups.push(BackupInfo { epoch, policy: "p".into(), circumstances, ..BackupInfo::default() });
-                manifest.backups.retain(|backup| backup.held || backup.epoch.0 + u64::from(keep_last) > epoch.0);
-            });
+            self.commit(
+                &[PolicyTarget { id: PolicyId(1), spec, target: Target::default(), protected_after: None }],
+                |manifest| {
+                    let epoch = Epoch(*manifest.last_backup.insert(manifest.last_backup.unwrap_or(0) + 1));
+                    let circumstances = Circumstances { is_manual, ..Circumstances::default() };
+                    manifest.backups.push(BackupInfo {
+                        epoch,
+                        policy: "p".into(),
+                        circumstances,
+                        ..BackupInfo::default()
+                    });
+                    manifest.backups.retain(|backup| backup.held || backup.epoch.0 + u64::from(keep_last) > epoch.0);
+                },
+            );
         }
 
         fn delete(&mut self, backup: u64) {

@@ -99,7 +99,7 @@ impl SiteSecrets for Secrets {
     fn export(&self, name: SharedSecret) -> Result<Option<Vec<u8>>, Failure> {
         let keystore = &self.keystore;
         Ok(match name {
-            SharedSecret::Authority => None,
+            SharedSecret::Authority | SharedSecret::NextAuthority => None,
             SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
             SharedSecret::Notification(id) => {
                 keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
@@ -124,7 +124,7 @@ impl SiteSecrets for Secrets {
             Ok::<_, StateError>(view.sites()?.into_iter().find(|site: &types::Site| site.repository == repository))
         };
         let written = match name {
-            SharedSecret::Authority => return Err(name.mismatch()),
+            SharedSecret::Authority | SharedSecret::NextAuthority => return Err(name.mismatch()),
             SharedSecret::Credentials(id) => {
                 let offered = Credentials::decode(bytes).ok_or_else(|| name.mismatch())?;
                 if stored(keystore, id).is_some_and(|stored| stored != offered) {
@@ -147,7 +147,7 @@ impl SiteSecrets for Secrets {
             }
             SharedSecret::Server(cluster) => {
                 let parsed = str::from_utf8(bytes).ok().and_then(|pem| auth::Credentials::from_pem(pem).ok());
-                keystore.put_server(cluster, &parsed.ok_or_else(|| name.mismatch())?.0)
+                keystore.put_server(cluster, &parsed.ok_or_else(|| name.mismatch())?)
             }
             SharedSecret::Grant(job) => keystore.put_grant(job, bytes),
             SharedSecret::ReadKey(repository) => {

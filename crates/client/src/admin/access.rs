@@ -37,13 +37,15 @@ impl Client {
         delete_export(DeleteExportRequest) -> DeleteExportResponse = exports.delete, "delete the export";
         /// Creates a user and obtains its first certificate.
         create_user(CreateUserRequest) -> UserCertificate = users.create, "create the user";
-        /// Changes a user's exports, IDs or certificate lifetime.
+        /// Changes a user's exports, IDs, certificate lifetime or end date.
         update_user(UpdateUserRequest) -> User = users.update, "update the user";
         /// Obtains another certificate for a user.
         renew_user(RenewUserRequest) -> UserCertificate = users.renew, "renew the certificate";
         /// Returns a user.
         get_user(GetUserRequest) -> User = users.get, "get the user";
         /// Revokes all certificates of a user.
-        revoke_user(RevokeUserRequest) -> User = users.revoke, "revoke the user";
+        revoke_user(RevokeUserRequest) -> RevokeUserResponse = users.revoke, "revoke the user";
+        /// Starts a job that replaces the CA's key and root certificate.
+        rotate_authority(RotateAuthorityRequest) -> Job = cluster.rotate_authority, "rotate the CA";
     }
 }

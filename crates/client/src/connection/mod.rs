@@ -105,6 +105,17 @@ impl Client {
         (local.status().await.ok()?.cluster == self.status().await.ok()?.cluster).then_some(local)
     }
 
+    /// Returns the identity with which the client connects, unless it uses a Unix socket.
+    pub fn identity(&self) -> Option<wire::Identity> {
+        self.router().identity()
+    }
+
+    /// Sends later requests over new connections, which present the current certificate of the [`Self::identity`].
+    /// Requests in flight finish on the old ones.
+    pub fn reconnect(&self) {
+        self.router().reconnect();
+    }
+
     /// Returns the addresses of all nodes. Needs no quorum.
     pub async fn node_addresses(&self) -> Result<v1::ListAddressesResponse, ClientError> {
         let send = |to: wire::Connection| async move { to.cluster().list_addresses(v1::ListAddressesRequest {}).await };

@@ -155,6 +155,18 @@ impl Router {
         }
     }
 
+    pub fn identity(&self) -> Option<wire::Identity> {
+        match self.endpoints().first()? {
+            Endpoint::Tcp { tls, .. } => tls.identity.clone(),
+            Endpoint::Unix(_) | Endpoint::InProcess(_) => None,
+        }
+    }
+
+    pub fn reconnect(&self) {
+        self.current.lock().connection = None;
+        self.direct.lock().clear();
+    }
+
     /// Returns the requester that a request of the current task is made for.
     pub fn current_requester(&self) -> Option<Requester> {
         Requester::current().or_else(|| self.requester.get().cloned())

@@ -20,5 +20,5 @@ pub use detector::FailureDetector;
 pub use force::{continue_alone, running_nodes};
 pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use placement::Disposition;
-pub use revocations::RevocationSync;
+pub use revocations::{RevocationSync, SessionCloser, close_sessions_without_owner};
 pub use volume_monitor::VolumeMonitor;

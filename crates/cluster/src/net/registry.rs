@@ -32,6 +32,8 @@ struct Cache {
     last_id: u64,
     /// Whether a peer has reported that this node was removed.
     is_removed: bool,
+    /// The keys of the members when this node joined. They count until its state has reached that point.
+    first_members: BTreeMap<NodeId, String>,
 }
 
 /// An announced address that differs from the registered one.
@@ -43,6 +45,12 @@ struct Announced {
 }
 
 impl Registry {
+    /// Creates the empty cache of a node that joined these members, given with the fingerprints of their keys.
+    pub fn new(first_members: impl IntoIterator<Item = (NodeId, String)>) -> Self {
+        let cache = Cache { first_members: first_members.into_iter().collect(), ..Cache::default() };
+        Self { known: Arc::new(RwLock::new(cache)) }
+    }
+
     /// Reloads the nodes from the locally applied state.
     pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         let registry = self.clone();
@@ -127,6 +135,13 @@ impl Membership for Registry {
     /// has not applied yet.
     fn key_of(&self, id: NodeId) -> KnownKey {
         let known = self.known.read();
+        if let Some((newest, _)) = known.first_members.last_key_value().filter(|(newest, _)| newest.0 > known.last_id) {
+            return match known.first_members.get(&id) {
+                Some(key) => KnownKey::Registered(key.clone()),
+                None if id > *newest => KnownKey::Pending,
+                None => KnownKey::Removed,
+            };
+        }
         match known.nodes.get(&id) {
             Some(_) if known.fenced.contains(&id) => KnownKey::Removed,
             Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
@@ -177,6 +192,17 @@ mod tests {
         assert_eq!(address(&registry, 5), "b:3", "it returned to its registered address");
         registry.announce(NodeId(7), "c:1");
         assert_eq!(registry.node(NodeId(7)), None);
+    }
+
+    #[test]
+    fn replay_of_the_log_does_not_readmit_a_node_that_was_removed_before_the_join() {
+        let registry = Registry::new([2, 5].map(|id| (NodeId(id), format!("key of {id}"))));
+        registry.replace(vec![node(1, "a:1")], NodeId(1));
+        assert_eq!(registry.key_of(NodeId(1)), KnownKey::Removed);
+        assert_eq!(registry.key_of(NodeId(2)), KnownKey::Registered("key of 2".into()));
+        assert_eq!(registry.key_of(NodeId(6)), KnownKey::Pending);
+        registry.replace(vec![node(5, "b:1")], NodeId(5));
+        assert_eq!(registry.key_of(NodeId(2)), KnownKey::Removed);
     }
 
     #[test]

@@ -79,7 +79,7 @@ pub async fn run(
     let mut configurer = Configurer { context, job, repository };
     let secrets = saved.secrets(repository.id(), &grant.private);
     Box::pin(configurer.add_placement(&saved)).await?;
-    Box::pin(configurer.add_users(&saved, &secrets)).await?;
+    Box::pin(configurer.add_users(&saved, &secrets, &grant.private)).await?;
     Box::pin(configurer.add_records(&saved, &secrets)).await?;
     configurer.add_settings(&saved).await?;
     let site = configurer.attach_site(old_site, grant).await?;

@@ -20,21 +20,28 @@ impl Configurer<'_> {
         &mut self,
         saved: &Configuration,
         secrets: &BTreeMap<SharedSecret, String>,
+        private: &repo::PrivateKey,
     ) -> Result<(), ImportError> {
         let Some(lost) = saved.cluster else {
             self.job.warn("users were not restored: the backup is of a release that did not save them".to_owned());
             return Ok(());
         };
         let keeps_authority = !self.job.scope.has_new_authority();
-        let later = self.later_users().await?;
+        let newest = self.newest_configuration().await?;
+        let later = newest.as_ref().map(users).unwrap_or_default();
         for (name, mut user) in users(saved) {
             // A revocation or a new authority is final, even if the recovery returns to a time before it.
             if let Some(later) = later.get(&name) {
                 user.inherited.retain(|issuance| later.inherited.contains(issuance));
                 user.revoked |= later.revoked || user.inherited.is_empty();
+                // The user's machines have the keys of the later time.
+                user.keys.clone_from(&later.keys);
+                user.certified_by.clone_from(&later.certified_by);
+                user.ends = later.ends;
             }
             if !keeps_authority {
                 user.inherited.clear();
+                user.keys.clear();
             }
             self.add_user(user).await?;
         }
@@ -47,30 +54,31 @@ impl Configurer<'_> {
                     .to_owned(),
             );
         }
+        // Clients no longer trust a root that a rotation has retired since.
+        let later_secrets = newest.map(|newest| newest.secrets(self.repository.id(), private)).unwrap_or_default();
         for (&name, pem) in secrets {
             let SharedSecret::Server(cluster) = name else { continue };
-            let Ok((_, authority)) = auth::Credentials::from_pem(pem) else {
+            let pem = later_secrets.get(&name).unwrap_or(pem);
+            if auth::Credentials::from_pem(pem).is_err() {
                 self.job
                     .warn(format!("the certificate authority of cluster {cluster} was not restored: it is damaged"));
                 continue;
-            };
+            }
             self.context.host.distribute(name, pem.clone().into_bytes()).await?;
-            let record = FormerCluster { authority_pem: authority.pem().to_owned() };
             self.context
                 .state
-                .propose(RecordUpdate::default().put(&cluster.to_string(), &record, Condition::Any))
+                .propose(RecordUpdate::default().put(&cluster.to_string(), &FormerCluster, Condition::Any))
                 .await?;
         }
         Ok(())
     }
 
-    /// Returns the users of the newest backup, if the job recovers an earlier one.
-    async fn later_users(&self) -> Result<BTreeMap<String, User>, ImportError> {
+    /// Returns the configuration of the newest backup, if the job recovers an earlier one.
+    async fn newest_configuration(&self) -> Result<Option<Configuration>, ImportError> {
         if self.job.scope.until().is_none() {
-            return Ok(BTreeMap::new());
+            return Ok(None);
         }
-        let newest = read_configuration(self.repository, &choose_sources(self.repository, None)?).await?;
-        Ok(users(&newest))
+        Ok(Some(read_configuration(self.repository, &choose_sources(self.repository, None)?).await?))
     }
 
     async fn add_user(&mut self, saved: User) -> Result<(), ImportError> {
@@ -105,7 +113,8 @@ fn users(saved: &Configuration) -> BTreeMap<String, User> {
 }
 
 fn is_alike(one: &User, other: &User) -> bool {
-    (one.role, &one.exports, &one.run_as, one.revoked) == (other.role, &other.exports, &other.run_as, other.revoked)
+    (one.role, &one.exports, &one.run_as, one.revoked, one.ends)
+        == (other.role, &other.exports, &other.run_as, other.revoked, other.ends)
 }
 
 /// Combines a user of the new cluster, typically its first admin, with a saved one of the same name. The former keeps its
@@ -116,5 +125,12 @@ fn merge(existing: User, saved: &User, cluster: ClusterId) -> User {
     let mut inherited = if continues { saved.inherited.clone() } else { Vec::new() };
     inherited.push(Issuance { cluster, generation: existing.generation });
     let generation = existing.generation.max(saved.generation.saturating_add(u64::from(!continues)));
-    User { generation, inherited, ..existing }
+    let mut merged = User { generation, inherited, ..existing };
+    if continues {
+        merged.keys.splice(..0, saved.keys.iter().cloned());
+        merged.certified_by.extend(saved.certified_by.iter().cloned());
+        merged.certified_by.sort();
+        merged.certified_by.dedup();
+    }
+    merged
 }

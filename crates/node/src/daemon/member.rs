@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use auth::{Credentials, Identity, Keystore, TokenStore};
+use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
@@ -73,9 +73,10 @@ pub struct Member {
     pub revocations: RevocationSync,
     /// This node's current TLS certificate and key.
     pub credentials: tokio::sync::watch::Sender<Credentials>,
-    /// The CA certificate.
-    pub authority_pem: String,
-    pub authority_expires: types::Timestamp,
+    /// The roots of the CA, as in the keystore.
+    pub roots: tokio::sync::watch::Sender<Roots>,
+    /// See [`auth::introduce`].
+    pub introductions_pem: String,
     /// The seed of the cluster's FastCDC gear table.
     pub gear_seed: u64,
     /// The join tokens that this node has issued.
@@ -132,7 +133,7 @@ impl Member {
             survey: self.survey.clone(),
             identity: self.identity.clone(),
             clock: self.platform.clock.clone(),
-            authority_expires: self.authority_expires,
+            roots: self.roots.subscribe(),
             history: self.alert_history.clone(),
         }
     }
@@ -165,11 +166,12 @@ impl Member {
         cluster::data::BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone())
     }
 
-    /// Signs a certificate for `node`, whose key the caller has authenticated. Blocks.
+    /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain. Blocks.
     pub fn certify(&self, request: &str, node: NodeId, lifetime: std::time::Duration) -> Result<String, NodeError> {
         let authority = self.keystore.authority(self.identity.cluster)?;
-        let authority = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
-        Ok(authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime)?)
+        let (authority, roots) = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
+        Ok(authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime)?
+            + &roots.chain_pem())
     }
 
     /// Returns the handles that restore jobs use.

@@ -26,6 +26,7 @@ pub use self::data_dir::DataDir;
 pub use self::member::Member;
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
+pub use self::tokens::Invitation;
 
 /// The process, whether or not it has joined a cluster.
 pub struct Daemon {

@@ -3,23 +3,44 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Expiry, Token, token_fingerprint};
+use auth::{Expiry, Inviter, Token, token_fingerprint};
 use runtime::blocking;
-use types::{Action, AuditEvent, Operation, Principal};
+use serde::{Deserialize, Serialize};
+use types::{Action, AuditEvent, Operation, Principal, Record};
 
 use super::Member;
 use crate::NodeError;
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
 
+/// How a node has joined. The record has the node's ID as its name, and outlives the node.
+#[derive(Serialize, Deserialize)]
+pub struct Invitation {
+    /// The [`token_fingerprint`] of its token.
+    pub token: String,
+    /// The fingerprint of its key.
+    pub key: String,
+    /// The admin who created the token, and those who had certified that admin.
+    pub invited_by: Vec<String>,
+}
+
+impl Record for Invitation {
+    const KIND: &'static str = "invitation";
+}
+
 impl Member {
     /// Issues join tokens and returns them once the audit log records them.
     ///
     /// # Errors
     /// This node lacks the CA key that it needs to redeem them, or they could not be stored or audited.
-    pub async fn issue_tokens(self: &Arc<Self>, principal: Principal, count: u32) -> Result<Vec<String>, NodeError> {
+    pub async fn issue_tokens(
+        self: &Arc<Self>,
+        principal: Principal,
+        inviter: Option<Inviter>,
+        count: u32,
+    ) -> Result<Vec<String>, NodeError> {
         let member = Arc::clone(self);
-        let tokens = blocking(move || member.create_tokens(count)).await?;
+        let tokens = blocking(move || member.create_tokens(inviter.as_ref(), count)).await?;
         if !tokens.is_empty() {
             let fingerprints: Vec<_> = tokens.iter().map(|token| token_fingerprint(token.secret.expose())).collect();
             let event = AuditEvent { action: Action::CreateTokens, resource: fingerprints.join(", ") };
@@ -28,14 +49,27 @@ impl Member {
         Ok(tokens.iter().map(Token::encode).collect())
     }
 
-    fn create_tokens(&self, count: u32) -> Result<Vec<Token>, NodeError> {
+    fn create_tokens(&self, inviter: Option<&Inviter>, count: u32) -> Result<Vec<Token>, NodeError> {
         let cluster = self.identity.cluster;
         let address = &self.config.network.advertise;
-        let authority = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
+        let (authority, _) = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
         let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
         let mut store = self.tokens.lock();
+        // Otherwise a revoked admin could leave the store full.
+        let is_gone =
+            |admin: &Inviter| self.revocations.list.has_lost_access(&admin.name, admin.generation, expiry.now);
+        store.withdraw(|inviter| inviter.is_some_and(is_gone))?;
         (0..count)
-            .map(|_| Ok(store.issue(cluster, address.clone(), authority.certificate(), expiry, &self.platform.seed)?))
+            .map(|_| {
+                Ok(store.issue(
+                    cluster,
+                    address.clone(),
+                    authority.certificate(),
+                    expiry,
+                    inviter.cloned(),
+                    &self.platform.seed,
+                )?)
+            })
             .collect()
     }
 }

@@ -9,7 +9,7 @@ use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{RecallWatcher, Revoker};
 use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
-use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
+use cluster::membership::{FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
 use cluster::rules::RuleEnforcer;
@@ -36,7 +36,7 @@ const TIERING_KEY_GRACE_TICKS: u32 = 10;
 pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     let scratch_dir = dir.scratch();
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
-    runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
+    runner.spawn("certificate", CertificateRenewer::new(Arc::clone(member)));
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, dir);
@@ -70,6 +70,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("membership", controller);
     runner.spawn("distances", DistancePublisher { state: state.clone(), peers: peers.clone() });
     runner.spawn("revocations", member.revocations.clone());
+    runner.spawn("session closer", SessionCloser::new(state.clone()));
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
@@ -153,8 +154,8 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
-fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
-    let Member { state, config, platform, background, .. } = member;
+fn spawn_backups(runner: &TaskRunner, member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
+    let Member { state, config, platform, background, .. } = &**member;
     let host = BackupHost {
         state: state.clone(),
         peers: member.peers.clone(),
@@ -173,6 +174,7 @@ fn spawn_backups(runner: &TaskRunner, member: &Member, scratch_dir: PathBuf, wor
         object_bytes: (config.backup.object_mib as usize) << 20,
         service: work,
         services: Arc::clone(&member.backups),
+        member: Arc::clone(member),
         tiering: member.tiering(),
         snapshot_restorer: SnapshotRestorer { state: state.clone(), client: member.gateway.client_options().clone() },
     };

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use auth::{Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, Keystore, NodeKey, Secret};
+use auth::{
+    Acquaintances, Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, Keystore, NodeKey, Roots, Secret,
+};
 use cluster::ClusterError;
 use runtime::blocking;
 use types::{
@@ -74,28 +76,33 @@ async fn issue_credentials(
     admin: &str,
 ) -> Result<v1::InitializeResponse, NodeError> {
     let platform = &daemon.platform;
-    let user = User {
+    let now = platform.wall();
+    let credentials = prepared.authority.issue_admin(admin, platform.seed.bytes(), now)?;
+    let mut user = User {
         name: admin.to_owned(),
         role: UserRole::Admin,
         generation: 1,
         exports: Vec::new(),
         run_as: None,
         lifetime_seconds: CERTIFICATE_LIFETIME_MAX.as_secs(),
-        expires: platform.wall().plus(CERTIFICATE_LIFETIME_MAX),
+        expires: now,
         revoked: false,
         inherited: Vec::new(),
+        keys: Vec::new(),
+        ends: None,
+        certified_by: Vec::new(),
     };
+    user.certify(credentials.fingerprint()?.as_str(), now);
     let record = RecordUpdate::default().put(admin, &user, Condition::Absent).audited(Action::CertifyAdmin, admin);
     member.state.propose_for(principal.clone(), record.into()).await?;
-    let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
     let others = prepared.identity.bootstrap_expect.saturating_sub(1);
     Ok(v1::InitializeResponse {
         cluster: prepared.identity.cluster.to_string(),
         address: daemon.config.network.advertise.clone(),
         authority_pem: prepared.authority.certificate().pem().to_owned(),
-        admin_certificate_pem: admin.chain_pem,
-        admin_key_pem: admin.key_pem.expose().to_owned(),
-        tokens: member.issue_tokens(principal, others.into()).await?,
+        admin_certificate_pem: credentials.chain_pem,
+        admin_key_pem: credentials.key_pem.expose().to_owned(),
+        tokens: member.issue_tokens(principal, None, others.into()).await?,
     })
 }
 
@@ -112,7 +119,8 @@ async fn prepare(daemon: &Arc<Daemon>, bootstrap_expect: u16, volumes: Vec<Volum
         let request = key.signing_request()?;
         let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
         let keystore = Keystore::open(platform.files.clone(), daemon.dir.keystore())?;
-        keystore.put_authority_certificate(authority.certificate())?;
+        keystore.put_roots(&Roots::new(authority.certificate()))?;
+        keystore.put_acquaintances(&Acquaintances::default())?;
         keystore.put_authority_key(&authority.key_pem())?;
         keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
         keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;

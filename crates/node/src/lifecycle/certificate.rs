@@ -1,4 +1,4 @@
-//! Renews this node's certificate, keeping its key.
+//! Renews this node's certificate, keeping its key, and follows the rotations of the CA (docs/protocols.md#ca-rotation).
 //!
 //! A node that has the CA key signs for itself, and any other asks its peers. Neither needs a valid certificate or a
 //! leader, so a node, or a whole cluster, can return after its certificates have expired.
@@ -6,51 +6,121 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{AuthorityCertificate, Credentials, NodeKey, cluster_name};
+use auth::{
+    Credentials, KeyFingerprint, KnownKey, Membership as _, NextRoot, NodeKey, Roots, cluster_name,
+    is_under_current_root,
+};
 use cluster::ClusterError;
+use cluster::net::Registry;
 use control::Task;
+use control::secrets::SharedSecret;
 use runtime::{Clock, blocking};
+use tokio::time::Instant;
 use types::Node;
 use wire::{ClientTls, Endpoint, Failure, peer};
 use zeroize::Zeroizing;
 
-use crate::NodeError;
 use crate::daemon::Member;
+use crate::{NodeError, rotation};
 
-const INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Between two looks at the local state.
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Shorter, because a rotation waits for this node.
+const ROTATION_RETRY_DELAY: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The task that renews the certificate.
 pub struct CertificateRenewer {
-    pub member: Arc<Member>,
+    member: Arc<Member>,
+    retry_at: Option<Instant>,
 }
 
 impl Task for CertificateRenewer {
     type Error = ClusterError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let lifetime = Duration::from_secs(self.member.config.network.certificate_seconds.into());
-        if let Err(error) = self.renew_if_due(lifetime).await {
-            tracing::warn!(%error, "failed to renew the node's certificate; retrying");
+        if self.retry_at.is_none_or(|time| time <= clock.now()) {
+            let followed = self.follow_rotation().await;
+            if let Err(error) = self.renew_if_due(lifetime).await.and(followed) {
+                tracing::warn!(%error, "failed to renew the node's certificate; retrying");
+                let delay = if self.is_under_current_root() { RETRY_DELAY_MAX } else { ROTATION_RETRY_DELAY };
+                self.retry_at = Some(clock.now() + delay.min(lifetime / 8));
+            }
         }
-        Ok(INTERVAL_MAX.min(lifetime / 8))
+        Ok(INTERVAL.min(lifetime / 8))
     }
 }
 
 impl CertificateRenewer {
+    pub const fn new(member: Arc<Member>) -> Self {
+        Self { member, retry_at: None }
+    }
+
+    fn is_under_current_root(&self) -> bool {
+        let trusted = self.member.roots.borrow().trusted_pem();
+        is_under_current_root(&self.member.credentials.borrow().chain_pem, &trusted)
+    }
+
+    /// Adopts the replicated roots, and on a voter fetches the key of the next one.
+    async fn follow_rotation(&self) -> Result<(), NodeError> {
+        let member = &self.member;
+        let read = |view: namespace::View| {
+            Ok::<_, ClusterError>((view.record::<Roots>(Roots::NAME)?, view.record::<NextRoot>(Roots::NAME)?))
+        };
+        let (roots, next) = member.state.read_local(read).await?;
+        // A node that has just joined has newer roots than the log that it replays.
+        if let Some(roots) = roots.map(|stored| stored.value).filter(|roots| roots.supersedes(&member.roots.borrow())) {
+            self.adopt(roots).await?;
+        }
+        if let Some(next) = next.filter(|_| member.keyring.is_voter(member.node()))
+            && rotation::report(member).await?.next_authority_key
+                != KeyFingerprint::of_chain(&next.value.certificate)?.as_str()
+        {
+            member.keyring.request(SharedSecret::NextAuthority).await;
+        }
+        Ok(())
+    }
+
+    async fn adopt(&self, roots: Roots) -> Result<(), NodeError> {
+        let member = Arc::clone(&self.member);
+        let rotations = roots.rotations();
+        blocking(move || {
+            if rotations != member.roots.borrow().rotations() {
+                // They pin the former root.
+                member.tokens.lock().withdraw(|_| true)?;
+            }
+            member.keystore.put_roots(&roots)?;
+            member.roots.send_replace(roots);
+            Ok::<_, NodeError>(())
+        })
+        .await?;
+        let credentials = self.member.credentials.borrow().clone();
+        self.present(credentials);
+        tracing::info!(rotations, "adopted the roots of the CA");
+        Ok(())
+    }
+
+    /// Makes all later handshakes use these credentials and the member's roots.
+    fn present(&self, credentials: Credentials) {
+        let member = &self.member;
+        let identity = client_identity(&credentials, &member.introductions_pem);
+        identity.trust(&wire::Authority(member.roots.borrow().trusted_pem()));
+        member.peers.set_identity(&identity.with_known_servers(known_servers(&member.peers.registry)));
+        member.credentials.send_replace(credentials);
+    }
+
     async fn renew_if_due(&self, lifetime: Duration) -> Result<(), NodeError> {
         let member = &self.member;
         let current = member.credentials.borrow().clone();
-        if !current.needs_renewal(lifetime, member.platform.wall())? {
+        if self.is_under_current_root() && !current.needs_renewal(lifetime, member.platform.wall())? {
             return Ok(());
         }
-        let request = NodeKey::from_pem(&current.key_pem)?.signing_request()?;
-        let certificate = self.obtain(request, lifetime).await?;
-        let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
-        let renewed = Credentials::new(&certificate, &authority, &NodeKey::from_pem(&current.key_pem)?)?;
+        let key = NodeKey::from_pem(&current.key_pem)?;
+        let renewed = Credentials::of_chain(self.obtain(key.signing_request()?, lifetime).await?, &key)?;
         // Use it before storing it, so that a full disk does not cut the node off.
-        member.peers.set_identity(&client_identity(&renewed));
-        member.credentials.send_replace(renewed.clone());
+        self.present(renewed.clone());
         tracing::info!(?lifetime, "renewed the node's certificate");
         let keystore = member.keystore.clone();
         Ok(blocking(move || keystore.put_node(&renewed)).await?)
@@ -75,15 +145,31 @@ impl CertificateRenewer {
     async fn ask(&self, peer: Node, request: peer::RenewRequest) -> Result<String, Failure> {
         let tls = ClientTls {
             server_name: cluster_name(self.member.identity.cluster),
-            authority: wire::Authority(self.member.authority_pem.clone()),
+            authority: wire::Authority(self.member.roots.borrow().trusted_pem()),
             identity: None,
         };
         let mut client = Endpoint::Tcp { address: peer.address, tls }.connect_lazily()?.enrolment();
-        Ok(self.member.peers.call(peer.id, PEER_TIMEOUT, client.renew(request)).await?.certificate_pem)
+        let chain = self.member.peers.call(peer.id, PEER_TIMEOUT, client.renew(request)).await?.certificate_pem;
+        if is_under_current_root(&chain, &self.member.roots.borrow().trusted_pem()) {
+            return Ok(chain);
+        }
+        Err(NodeError::NotAuthority { node: peer.id }.into())
     }
 }
 
 /// Returns the credentials in the form that outgoing connections need.
-pub fn client_identity(credentials: &Credentials) -> wire::Identity {
-    wire::Identity::new(credentials.chain_pem.clone(), Zeroizing::new(credentials.key_pem.expose().to_owned()))
+pub fn client_identity(credentials: &Credentials, introductions_pem: &str) -> wire::Identity {
+    let key_pem = Zeroizing::new(credentials.key_pem.expose().to_owned());
+    wire::Identity::new([&credentials.chain_pem, introductions_pem].concat(), key_pem)
+}
+
+/// Lets outgoing connections recognize the registered nodes by their keys.
+pub fn known_servers(registry: &Registry) -> wire::KnownServers {
+    let registry = registry.clone();
+    Arc::new(move |name, certificate| match registry.key_of(auth::node_of_name(name)?) {
+        KnownKey::Registered(key) => {
+            Some(KeyFingerprint::of_certificate(certificate).is_ok_and(|found| found.as_str() == key))
+        }
+        _ => None,
+    })
 }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{
-    AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Secret, Token, cluster_name,
-    fetch_authority,
+    Acquaintances, AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Roots, Secret,
+    Token, cluster_name, fetch_authority,
 };
 use cluster::ClusterError;
 use consensus::Status;
@@ -69,7 +69,7 @@ async fn enrol(
 ) -> Result<Identity, NodeError> {
     let key = prepare(daemon, token.cluster, volumes.clone(), previous_key).await?;
     let response = send_request(daemon, token, &authority, &key, &volumes, labels).await?;
-    store(daemon, token, authority, key, response, volumes).await
+    store(daemon, token, key, response, volumes).await
 }
 
 /// Fails if the node is already a member, or has been removed.
@@ -180,7 +180,6 @@ async fn send_request(
 async fn store(
     daemon: &Arc<Daemon>,
     token: &Token,
-    authority: AuthorityCertificate,
     key: NodeKey,
     response: peer::JoinResponse,
     volumes: Vec<VolumeId>,
@@ -197,8 +196,10 @@ async fn store(
         let files = &daemon.platform.files;
         let dir = &daemon.dir;
         let keystore = Keystore::open(files.clone(), dir.keystore())?;
-        keystore.put_authority_certificate(&authority)?;
-        keystore.put_node(&Credentials::new(&response.certificate_pem, &authority, &key)?)?;
+        keystore.put_roots(&Roots::from_toml(&response.roots_toml)?)?;
+        keystore.put_node(&Credentials::of_chain(response.certificate_pem, &key)?)?;
+        let members = response.members.into_iter().map(|member| (NodeId(member.id), member.key_fingerprint)).collect();
+        keystore.put_acquaintances(&Acquaintances { introductions_pem: response.introductions_pem, members })?;
         keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
         member::create_log(&daemon, NodeId(response.node))?;
         let identity = Identity::joining(cluster, NodeId(response.node), bootstrap_expect, volumes).into_member();

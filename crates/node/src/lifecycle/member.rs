@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenStore};
+use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
@@ -30,7 +30,8 @@ struct Keys {
     keystore: Keystore,
     tokens: TokenStore,
     credentials: Credentials,
-    authority: AuthorityCertificate,
+    roots: Roots,
+    acquaintances: Acquaintances,
     gear_seed: u64,
 }
 
@@ -46,8 +47,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let keys = open_keys(daemon, node).await?;
     let clock_tracker = open_clock_tracker(daemon).await;
 
-    let channels = Arc::new(channels(&identity, &keys));
-    let peers = Peers::new(node, channels, Registry::default(), clock.clone());
+    let registry = Registry::new(keys.acquaintances.members.clone());
+    let channels = Arc::new(channels(&identity, &keys, &registry));
+    let peers = Peers::new(node, channels, registry, clock.clone());
     let state = start_raft(daemon, node, &peers).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
 
@@ -121,8 +123,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         keystore: keys.keystore,
         keyring,
         credentials,
-        authority_pem: keys.authority.pem().to_owned(),
-        authority_expires: keys.authority.expires(),
+        roots: tokio::sync::watch::Sender::new(keys.roots),
+        introductions_pem: keys.acquaintances.introductions_pem,
         gear_seed: keys.gear_seed,
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
@@ -198,9 +200,13 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     blocking(move || {
         let keystore = Keystore::open(files.clone(), keystore)?;
         let missing = |what| NodeError::MissingSecret { node, what };
+        let roots = keystore.roots()?.ok_or_else(|| missing("the CA certificate"))?;
+        // A crash may have interrupted the switch to a new root.
+        keystore.put_roots(&roots)?;
         Ok(Keys {
             credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
-            authority: keystore.authority_certificate()?.ok_or_else(|| missing("the CA certificate"))?,
+            roots,
+            acquaintances: keystore.acquaintances()?,
             gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
             tokens: TokenStore::open(files, tokens)?,
             keystore,
@@ -209,7 +215,8 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     .await
 }
 
-fn channels(identity: &Identity, keys: &Keys) -> Channels {
-    let authority = wire::Authority(keys.authority.pem().to_owned());
-    Channels::new(identity.cluster, &authority, &certificate::client_identity(&keys.credentials))
+fn channels(identity: &Identity, keys: &Keys, registry: &Registry) -> Channels {
+    let own = certificate::client_identity(&keys.credentials, &keys.acquaintances.introductions_pem);
+    let authority = wire::Authority(keys.roots.trusted_pem());
+    Channels::new(identity.cluster, &authority, &own.with_known_servers(certificate::known_servers(registry)))
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use auth::{AuthorityCertificate, Credentials, FormerClusters};
+use auth::{FormerClusters, FormerCredentials};
 use cluster::ClusterError;
 use control::secrets::FormerCluster;
 use futures::future::BoxFuture;
@@ -17,7 +17,7 @@ use crate::daemon::Member;
 pub struct Recorded(pub Arc<Member>);
 
 impl FormerClusters for Recorded {
-    fn find(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<Option<(Credentials, AuthorityCertificate)>>> {
+    fn find(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<Option<FormerCredentials>>> {
         let member = &self.0;
         Box::pin(async move {
             if cluster == member.identity.cluster {
@@ -26,19 +26,20 @@ impl FormerClusters for Recorded {
             let read = move |view: View| {
                 Ok::<_, ClusterError>((view.record::<FormerCluster>(&cluster.to_string())?, view.is_recovering()?))
             };
-            let record = match member.state.read_local(read).await.map_err(io::Error::other)? {
+            match member.state.read_local(read).await.map_err(io::Error::other)? {
                 (_, true) => return Err(io::Error::other("a recovery is running")),
                 (None, false) => return Ok(None),
-                (Some(stored), false) => stored.value,
-            };
+                (Some(_), false) => {}
+            }
             // The first client must find its user in the list.
             member.revocations.refresh().await.map_err(io::Error::other)?;
             let keystore = member.keystore.clone();
             let credentials = blocking(move || keystore.server(cluster)).await.map_err(io::Error::other)?;
             let mut credentials = credentials.ok_or_else(|| io::Error::other("this node lacks the certificate"))?;
+            let roots = credentials.authorities().map_err(io::Error::other)?;
             // The end of the chain tells a client that was connected to the former cluster that this is another.
-            credentials.chain_pem += &member.authority_pem;
-            Ok(Some((credentials, AuthorityCertificate::from_pem(&record.authority_pem).map_err(io::Error::other)?)))
+            credentials.chain_pem += member.roots.borrow().first_pem();
+            Ok(Some(FormerCredentials { credentials, roots }))
         })
     }
 }

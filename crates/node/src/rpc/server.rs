@@ -52,6 +52,10 @@ const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
 /// Accepted connections queued for each server.
 const ACCEPT_QUEUE: usize = 16;
+/// Connections that can wait for this node to look for their certificates in the newest state.
+const ADMISSIONS_MAX: usize = 512;
+/// The longest such wait. It is reached only without a leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the admin socket until the listeners are shut down.
 pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<(), NodeError> {
@@ -79,13 +83,15 @@ pub fn delegated(daemon: &Arc<Daemon>) -> wire::Handler {
 pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: TcpListener) -> Result<(), NodeError> {
     let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
-    let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
+    let roots = || member.roots.borrow().all();
+    let authority = member.roots.borrow().current()?;
     let mut renewals = member.credentials.subscribe();
     let credentials = renewals.borrow_and_update().clone();
     let clock = member.platform.clock.clone();
     let acceptor =
         Acceptor::new(&credentials, &authority, Some(wire::data::ALPN), daemon.limits.acceptor.clone(), clock)?;
     let acceptor = acceptor.with_auditor(Arc::clone(&daemon.observations) as _);
+    acceptor.set_credentials(&credentials, &roots()?)?;
     let acceptor = Arc::new(acceptor.with_former_clusters(super::former_clusters::Recorded(Arc::clone(&member))));
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
     let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
@@ -93,7 +99,7 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let shutdown = daemon.network.shutdown();
     let follow_renewals = async {
         while let Some(Ok(())) = shutdown.unless_cancelled(renewals.changed()).await {
-            acceptor.set_credentials(&renewals.borrow_and_update(), &authority)?;
+            acceptor.set_credentials(&renewals.borrow_and_update(), &roots()?)?;
         }
         Ok::<_, NodeError>(())
     };
@@ -104,6 +110,15 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
         serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
     )?;
     Ok(())
+}
+
+/// What a candidate knows of the members. It holds no data, and serves only probes.
+struct UnknownMembers;
+
+impl auth::Membership for UnknownMembers {
+    fn key_of(&self, _: types::NodeId) -> auth::KnownKey {
+        auth::KnownKey::Any
+    }
 }
 
 /// Serves probes, to the nodes of the cluster that a candidate wants to join, until `tasks` shuts down.
@@ -122,7 +137,7 @@ pub async fn serve_probes(
         Arc::new(Acceptor::new(&credentials, &authority, None, daemon.limits.acceptor.clone(), clock.clone())?);
     let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
     tasks.spawn("tls acceptor", OnError::Log, accepting);
-    let membership = Arc::new(cluster::net::Registry::default());
+    let membership = Arc::new(UnknownMembers);
     let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
     let probes = wire::peer::probes_server::ProbesServer::new(ProbesService::new(daemon));
     builder()
@@ -149,11 +164,19 @@ async fn serve_connections(
         revocations: member.revocations.list.clone(),
     };
     let tracking = TrackingLayer::new(daemon, "network");
-    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone());
+    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener.clone(), member.platform.clock.clone());
     let data = DataServer::new(daemon, &tracking, &authorizer);
-    let admit =
-        |connection: TlsConnection| data.offer(connection.admit(member.identity.cluster, &daemon.limits.users)?);
-    let connections = ReceiverStream::new(connections).filter_map(|connection| ready(admit(connection)));
+    let clock = &member.platform.clock;
+    let users = &member.revocations;
+    let catch_up = move || async move {
+        users.refresh().await.is_ok() && matches!(clock.timeout(CATCH_UP_TIMEOUT, users.catch_up()).await, Ok(Ok(())))
+    };
+    let connections = ReceiverStream::new(connections)
+        .map(|connection| listener.admit(connection, clock.clone(), catch_up()).boxed())
+        .buffer_unordered(ADMISSIONS_MAX)
+        .filter_map(ready)
+        .filter_map(|connection| ready(connection.admit(member.identity.cluster, &daemon.limits.users)))
+        .filter_map(move |connection| ready(data.offer(connection)));
     server
         .layer(tracking)
         .layer(authorizer)

@@ -1,6 +1,7 @@
 //! Users: the holders of client certificates.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -82,6 +83,25 @@ pub struct User {
     /// The certificates from before a recovery that count as the current generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<Issuance>,
+    /// The keys that have been certified for the current generation, oldest first. No other key is accepted.
+    #[serde(default)]
+    pub keys: Vec<UserKey>,
+    /// When the account ends. No certificate is accepted from then on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends: Option<Timestamp>,
+    /// The admins who may hold one of the keys, sorted: those who created or renewed the user, and those who had
+    /// certified them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certified_by: Vec<String>,
+}
+
+/// A public key of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserKey {
+    /// The hex SHA-256 of its `SubjectPublicKeyInfo`.
+    pub fingerprint: String,
+    /// When the last of its certificates expires.
+    pub expires: Timestamp,
 }
 
 /// The certificates that one cluster has issued to one generation of a user.
@@ -98,6 +118,30 @@ impl Record for User {
 }
 
 impl User {
+    /// The most keys that a user has. One more displaces the key that was certified least recently.
+    pub const KEYS_MAX: usize = 32;
+
+    /// Returns whether the account has reached its end date.
+    pub fn has_ended(&self, now: Timestamp) -> bool {
+        self.ends.is_some_and(|ends| ends <= now)
+    }
+
+    /// Returns whether the user is neither revoked nor past its end date.
+    pub fn is_active(&self, now: Timestamp) -> bool {
+        !self.revoked && !self.has_ended(now)
+    }
+
+    /// Records that a key gets a new certificate, which lasts until the updated [`Self::expires`].
+    pub fn certify(&mut self, fingerprint: &str, now: Timestamp) {
+        let full_term = now.plus(Duration::from_secs(self.lifetime_seconds));
+        self.expires = self.ends.map_or(full_term, |ends| ends.min(full_term));
+        let earlier = self.keys.iter().find(|key| key.fingerprint == fingerprint);
+        let expires = earlier.map_or(self.expires, |key| key.expires.max(self.expires));
+        self.keys.retain(|key| key.fingerprint != fingerprint);
+        self.keys.push(UserKey { fingerprint: fingerprint.to_owned(), expires });
+        self.keys.drain(..self.keys.len().saturating_sub(Self::KEYS_MAX));
+    }
+
     /// Returns the lowest generation whose certificates are valid.
     pub const fn first_valid_generation(&self) -> u64 {
         self.generation.saturating_add(self.revoked as u64)

@@ -83,6 +83,17 @@ pub enum Command {
         #[arg(long, default_value_t = 1)]
         count: u32,
     },
+    /// Replace the key and root certificate of the cluster's certificate authority, while everything keeps running
+    ///
+    /// Do this after removing a node, or if a node's disk or keystore may have been copied. Nodes get new certificates at
+    /// once, running mounts within ten seconds, and other contexts with their next command. Unused join tokens end. Run a
+    /// backup afterwards, so that a recovery has the new root.
+    #[command(after_help = examples(&["holdfast cluster rotate-ca"]))]
+    RotateCa {
+        /// Return as soon as the job has started
+        #[arg(long)]
+        detach: bool,
+    },
     /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
     ///
     /// The job runs on all nodes and continues if this command is interrupted; `holdfast job wait` follows it again.
@@ -133,6 +144,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Token { count } => {
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
+        }
+        Command::RotateCa { detach } => {
+            let client = invocation.connect().await?;
+            let started = client.rotate_authority(v1::RotateAuthorityRequest {}).await?;
+            Box::pin(job::follow(&started, detach, &client, &mut invocation.output)).await?;
+            invocation.update_context(&client).await;
+            let advice = "once the CA is rotated, run `holdfast backup run`: clients no longer trust the root in earlier backups";
+            notify(invocation.output.format(), &advice);
+            Ok(())
         }
         Command::Recover(arguments) => {
             Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await

@@ -12,14 +12,13 @@ use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use types::LeaseMode;
 use vfs::Vfs;
-use wire::Endpoint;
 
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::Output;
 
-/// How often a mount asks for the addresses of the nodes.
+/// How often a mount asks for the addresses of the nodes and the roots of the CA.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub const EXAMPLES: &[&str] = &[
@@ -90,10 +89,10 @@ async fn connect(
 ) -> Result<(Arc<Vfs>, bool), CliError> {
     let endpoints = invocation.cluster.endpoints()?;
     let cluster = invocation.cluster.selected_cluster()?;
-    let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
+    let selected = invocation.cluster.selected()?;
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
     let client = invocation.connect_with(options).await?;
-    if is_remote {
+    if let Some(selected) = selected {
         discover_nodes(&client, &invocation.cluster, &cluster).await?;
         let client = client.clone();
         let context = invocation.cluster.clone();
@@ -104,6 +103,10 @@ async fn connect(
                     Clock::real().sleep(DISCOVERY_INTERVAL).await;
                     // The mount's own requests report an unavailable cluster.
                     let _ = discover_nodes(&client, &context, &cluster).await;
+                    if let Ok(announced) = client.node_addresses().await {
+                        // The context may be read-only, and the old certificate keeps working.
+                        let _ = Box::pin(crate::rotation::follow(&client, &context, &selected, &announced)).await;
+                    }
                 }
             };
             let _: Option<()> = shutdown.unless_cancelled(Box::pin(poll)).await;

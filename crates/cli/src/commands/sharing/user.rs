@@ -6,14 +6,18 @@ use auth::{NodeKey, SecretText};
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Value, json};
-use types::{Credentials, UserRole};
+use types::{Credentials, Timestamp, UserRole};
+use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
 use crate::commands::examples;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::warn;
 use crate::ui::text;
+
+const HEADINGS: [&str; 6] = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
 
 /// User commands.
 #[derive(Debug, Subcommand)]
@@ -25,8 +29,12 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast user create backup-bot --role operator",
         "holdfast user create laptop --role client --export home --run-as 1000:1000 --output laptop",
+        "holdfast user create auditor --role viewer --valid-for 14d",
     ]))]
     Create(Create),
+    /// Change when an account ends, or the lifetime of its later certificates
+    #[command(after_help = examples(&["holdfast user update auditor --expires 2027-03-01T00:00:00Z"]))]
+    Update(Update),
     /// List users
     #[command(after_help = examples(&["holdfast user list"]))]
     List,
@@ -36,7 +44,7 @@ pub enum Command {
         /// User name
         name: String,
     },
-    /// Obtain a new certificate; earlier ones remain valid until they expire
+    /// Obtain a new certificate, which does not outlast the account; earlier ones remain valid until they expire
     #[command(after_help = examples(&["holdfast user renew", "holdfast user renew laptop --output laptop"]))]
     Renew {
         /// User to renew, which takes an admin [default: the user of the selected context]
@@ -45,11 +53,17 @@ pub enum Command {
         #[arg(long, value_name = "DIR", requires = "name")]
         output: Option<PathBuf>,
     },
-    /// Revoke all certificates of a user, even on open connections
-    #[command(after_help = examples(&["holdfast user revoke backup-bot"]))]
+    /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and share links
+    ///
+    /// An admin may have kept the keys of the users that it created or renewed, and of the nodes that joined with its
+    /// tokens. Those are listed.
+    #[command(after_help = examples(&["holdfast user revoke backup-bot", "holdfast user revoke mallory --cascade"]))]
     Revoke {
         /// User name
         name: String,
+        /// Also revoke the users that it created or renewed, directly or through other admins, except yourself
+        #[arg(long)]
+        cascade: bool,
     },
 }
 
@@ -67,12 +81,38 @@ pub struct Create {
     /// Run all requests of a client with these IDs, whichever its host asserts
     #[arg(long, value_name = "UID:GID")]
     pub run_as: Option<Credentials>,
-    /// Lifetime of each certificate, at most 3650d
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = seconds)]
-    pub valid_for: u64,
+    #[command(flatten)]
+    pub validity: Validity,
     /// Save a configuration of its own in this directory, to be handed to the user
     #[arg(long, value_name = "DIR")]
     pub output: Option<PathBuf>,
+}
+
+/// How long an account and its certificates last.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct Validity {
+    /// End the account this long from now, at most 3650d; renewing does not extend it
+    #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "expires")]
+    pub valid_for: Option<u64>,
+    /// End the account at this time; renewing does not extend it
+    #[arg(long, value_name = "TIME", value_parser = text::parse_local_time)]
+    pub expires: Option<Timestamp>,
+    /// Lifetime of each certificate, which the user can renew; at most 3650d [default: until the account ends, or 365d]
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    pub certificate_lifetime: Option<u64>,
+}
+
+/// Arguments of `user update`.
+#[derive(Debug, Args)]
+pub struct Update {
+    /// User name
+    name: String,
+    #[command(flatten)]
+    validity: Validity,
+    /// Let the account last until it is revoked
+    #[arg(long, conflicts_with_all = ["valid_for", "expires"])]
+    no_expires: bool,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -82,14 +122,52 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Renew { name, output } => return renew(name, output, &client, invocation).await,
         Command::List => client.users().await?,
         Command::Show { name } => vec![client.get_user(v1::GetUserRequest { name }).await?],
-        Command::Revoke { name } => vec![client.revoke_user(v1::RevokeUserRequest { name }).await?],
+        Command::Update(arguments) => vec![client.update_user(arguments.into_request()?).await?],
+        Command::Revoke { name, cascade } => {
+            return revoke(v1::RevokeUserRequest { name, cascade }, &client, invocation).await;
+        }
     };
     let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
-    invocation.output.table(&["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES"], &rows)
+    invocation.output.table(&HEADINGS, &rows)
+}
+
+impl Update {
+    fn into_request(self) -> Result<v1::UpdateUserRequest, CliError> {
+        let Validity { valid_for, expires, certificate_lifetime } = self.validity;
+        let now = runtime::Clock::real().wall();
+        let from_now =
+            |seconds| Timestamp { seconds: now.seconds.saturating_add_unsigned(seconds), nanoseconds: now.nanoseconds };
+        let end_time = expires.or(valid_for.map(from_now)).map(Into::into);
+        let lifetime = certificate_lifetime.map(wire::seconds_message);
+        let fields = [("end_time", end_time.is_some() || self.no_expires), ("lifetime", lifetime.is_some())];
+        let fields: Vec<_> = fields.into_iter().filter_map(|(field, is_given)| is_given.then_some(field)).collect();
+        if fields.is_empty() {
+            return Err(CliError::usage("nothing to change: see `holdfast user update --help`"));
+        }
+        let user = v1::User { name: self.name, end_time, lifetime, ..v1::User::default() };
+        Ok(v1::UpdateUserRequest { user: Some(user), update_mask: Some(wire::mask(&fields)) })
+    }
+}
+
+async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let name = request.name.clone();
+    let v1::RevokeUserResponse { revoked, certified_users, invited_nodes } = client.revoke_user(request).await?;
+    let remaining = json!({ "certified_users": certified_users, "invited_nodes": invited_nodes });
+    let rows: Vec<_> = revoked.iter().map(|user| (cells(user), text::merged(value(user), remaining.clone()))).collect();
+    invocation.output.table(&HEADINGS, &rows)?;
+    let remedies = [
+        (certified_users, "users, which remain valid", "revoke them, or all but yourself with --cascade"),
+        (invited_nodes, "nodes, which remain members", "remove any that you do not know with `holdfast node remove`"),
+    ];
+    for (names, what, remedy) in remedies.into_iter().filter(|(names, ..)| !names.is_empty()) {
+        let names = client::printable(names.join(", ").as_bytes());
+        warn(invocation.output.format(), &format!("{name} may hold the keys of these {what}: {names}; {remedy}"));
+    }
+    Ok(())
 }
 
 pub async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Create { name, role, exports, run_as, valid_for, output } = arguments;
+    let Create { name, role, exports, run_as, validity, output } = arguments;
     let mut target = Target::named(&name, output, invocation)?;
     target.export = exports.first().cloned();
     // Never the key of an earlier user of this name, which may have been revoked because the key was stolen.
@@ -99,7 +177,11 @@ pub async fn create(arguments: Create, client: &Client, invocation: &mut Invocat
         role: role.number(),
         exports,
         run_as: run_as.map(|credentials| credentials.to_string()),
-        lifetime: Some(wire::seconds_message(valid_for)),
+        lifetime: validity.certificate_lifetime.map(wire::seconds_message),
+        end: validity
+            .expires
+            .map(|time| End::EndTime(time.into()))
+            .or(validity.valid_for.map(|seconds| End::ValidFor(wire::seconds_message(seconds)))),
         certificate_request_pem: key.signing_request()?,
     };
     target.save(client.create_user(request).await?, &key, invocation)
@@ -173,8 +255,11 @@ impl Target {
 }
 
 fn seconds(input: &str) -> Result<u64, String> {
-    let seconds = text::parse_duration(input).ok().map(|duration| duration.as_secs()).filter(|seconds| *seconds > 0);
-    seconds.ok_or_else(|| "expected a duration such as 90d or 12h".to_owned())
+    let seconds = text::parse_duration(input)
+        .ok()
+        .map(|duration| duration.as_secs())
+        .filter(|seconds| (1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(seconds));
+    seconds.ok_or_else(|| "expected a duration such as 90d or 12h, of at most 3650 days".to_owned())
 }
 
 fn cells(user: &v1::User) -> Vec<String> {
@@ -185,8 +270,9 @@ fn cells(user: &v1::User) -> Vec<String> {
     };
     let name = client::printable(user.name.as_bytes());
     let run_as = user.run_as.clone().unwrap_or_default();
+    let ends = text::time_of(user.end_time).map(text::time).unwrap_or_default();
     let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-    [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires].map(or_dash).into()
+    [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires, ends].map(or_dash).into()
 }
 
 fn value(user: &v1::User) -> Value {
@@ -196,6 +282,8 @@ fn value(user: &v1::User) -> Value {
         "exports": user.exports,
         "run_as": user.run_as,
         "expires": text::time_of(user.expires).map(text::exact_time),
+        "ends": text::time_of(user.end_time).map(text::exact_time),
         "revoked": user.revoked,
+        "certified_by": user.certified_by,
     })
 }

@@ -1,5 +1,6 @@
 //! The `Cluster` service: bootstrap, join and status.
 
+use auth::{Caller, Inviter};
 use cluster::ClusterError;
 use cluster::status::{Scope, cluster_status};
 use tonic::{Request, Response};
@@ -28,11 +29,17 @@ impl Cluster for AdminService {
     async fn create_tokens(&self, request: Request<v1::CreateTokensRequest>) -> RpcResult<v1::CreateTokensResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
+        let inviter = match request.extensions().get::<Caller>() {
+            Some(Caller::User { name, generation, .. }) => {
+                Some(Inviter { name: name.clone(), generation: *generation })
+            }
+            _ => None,
+        };
         let count = request.into_inner().count;
         if !(1..=TOKENS_MAX).contains(&count) {
             return Err(too_many("count", count as usize).into());
         }
-        let tokens = member.issue_tokens(principal, count).await?;
+        let tokens = member.issue_tokens(principal, inviter, count).await?;
         Ok(Response::new(v1::CreateTokensResponse { tokens }))
     }
 
@@ -82,7 +89,12 @@ impl Cluster for AdminService {
     async fn list_addresses(&self, _: Request<v1::ListAddressesRequest>) -> RpcResult<v1::ListAddressesResponse> {
         let member = self.daemon.member()?;
         let cluster = member.identity.cluster.to_string();
-        Ok(Response::new(v1::ListAddressesResponse { cluster, addresses: node_addresses(member) }))
+        let authority_pem = member.roots.borrow().trusted_pem();
+        Ok(Response::new(v1::ListAddressesResponse { cluster, addresses: node_addresses(member), authority_pem }))
+    }
+
+    async fn rotate_authority(&self, request: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::Job> {
+        Ok(Response::new(crate::rotation::start(self.daemon.member()?, principal(&request)?).await?))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {

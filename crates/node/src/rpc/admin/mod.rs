@@ -16,4 +16,6 @@ mod quotas;
 mod shares;
 mod users;
 
+pub(super) use self::users::certifiers;
+
 super::service!(AdminService);

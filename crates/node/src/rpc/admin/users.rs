@@ -1,62 +1,84 @@
 //! The `Users` service: creates and updates users, and signs and revokes their certificates.
 //!
-//! The record is committed before a certificate is signed, so every certificate can be revoked.
+//! The record, with the key, is committed before a certificate is signed (docs/protocols.md#registered-keys).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Authority, Caller};
+use auth::{Authority, Caller, KeyFingerprint, Roots};
 use cluster::ClusterError;
+use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
+use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
-use wire::{Failure, Numbered as _, Page, RpcResult, v1};
+use wire::{Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
 use crate::NodeError;
-use crate::daemon::Member;
+use crate::daemon::{Invitation, Member};
 use crate::rpc::fs::admission::current_user;
 use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
+
+/// Bounds [`User::certified_by`].
+const CERTIFIERS_MAX: usize = 256;
+/// Bounds a cascade whose users keep creating others. Those that remain are listed.
+const CASCADE_ROUNDS_MAX: usize = 8;
 
 #[tonic::async_trait]
 impl Users for AdminService {
     async fn create(&self, request: Request<v1::CreateUserRequest>) -> RpcResult<v1::UserCertificate> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
+        let caller = caller(&request);
         let request = request.into_inner();
-        let user = new_user(&request, member.platform.wall())?;
+        let now = member.platform.wall();
+        let mut user = new_user(&request, now)?;
         let signer = Signer::new(member, request.certificate_request_pem).await?;
+        user.certify(signer.key.as_str(), now);
         let name = user.name.clone();
-        let update = member.state.read(move |view| creation(&view, user)).await?;
+        let creator = caller.clone();
+        let (update, replaces) = member.state.read(move |view| creation(&view, &creator, user, now)).await?;
+        if replaces {
+            // Sessions name only their owner, so the new user would inherit them.
+            close_sessions_without_owner(&member.state, now).await?;
+        }
         member.state.propose_for(principal, update.into()).await?;
-        // After a retry, the record is the one that the first attempt wrote.
-        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
-        signer.sign(member, stored.value)
+        signer.sign(member, caller, name).await
     }
 
     async fn update(&self, request: Request<v1::UpdateUserRequest>) -> RpcResult<v1::User> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
+        let caller = caller(&request);
         let v1::UpdateUserRequest { user, update_mask } = request.into_inner();
         let update = user.unwrap_or_default();
         let name = update.name.clone();
         let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        let v1::User { exports, run_as, lifetime, .. } =
+        let v1::User { exports, run_as, lifetime, end_time, .. } =
             wire::apply_mask(&with_etag(stored.clone()), update, update_mask)?;
         let User { name, role, .. } = stored.value.clone();
         let settings =
             v1::CreateUserRequest { name, role: role.number(), exports, run_as, lifetime, ..Default::default() };
         let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, member.platform.wall())?;
-        let user = User { exports, run_as, lifetime_seconds, ..stored.value };
+        let ends = end_time.map(|time| wire::time("end_time", Some(time))).transpose()?;
+        let user = User { exports, run_as, lifetime_seconds, ends, ..stored.value };
         let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
         let update = update.audited(Action::UpdateUser, summary(&user));
-        member.state.read(move |view| check_exports(&view, &user)).await?;
+        let check = move |view: View| {
+            if ends != stored.value.ends {
+                check_end(&view, &caller, &user)?;
+            }
+            check_exports(&view, &user)
+        };
+        member.state.read(check).await?;
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders().await?;
         member.state.propose_for(principal, update.into()).await?;
+        member.revocations.catch_up().await?;
         member.state.flush_holders().await?;
         Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
@@ -64,15 +86,17 @@ impl Users for AdminService {
     async fn renew(&self, request: Request<v1::RenewUserRequest>) -> RpcResult<v1::UserCertificate> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
+        let caller = caller(&request);
         let v1::RenewUserRequest { name, certificate_request_pem } = request.into_inner();
-        let stored = member.state.read(move |view| renewable(&view, &caller, &name)).await?;
+        let now = member.platform.wall();
+        let renewer = caller.clone();
+        let stored = member.state.read(move |view| renewable(&view, &renewer, &name, now)).await?;
         let signer = Signer::new(member, certificate_request_pem).await?;
-        let expires = member.platform.wall().plus(Duration::from_secs(stored.value.lifetime_seconds));
-        let user = User { expires, ..stored.value };
+        let mut user = stored.value;
+        user.certify(signer.key.as_str(), now);
         let update = RecordUpdate::default().put(&user.name, &user, Condition::Unchanged(stored.modified));
         member.state.propose_for(principal, update.audited(Action::RenewUser, &user.name).into()).await?;
-        signer.sign(member, user)
+        signer.sign(member, caller, user.name).await
     }
 
     async fn get(&self, request: Request<v1::GetUserRequest>) -> RpcResult<v1::User> {
@@ -89,51 +113,162 @@ impl Users for AdminService {
         Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
     }
 
-    async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::User> {
+    async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::RevokeUserResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let name = request.into_inner().name;
-        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
-        // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
-        // overwrite its successor.
-        let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
-        let user = User { revoked: true, ..stored.value };
-        let update = RecordUpdate::default().put(&user.name, &user, condition);
-        member.state.propose_for(principal, update.audited(Action::RevokeUser, &user.name).into()).await?;
-        member.revocations.list.extend([user.clone()]);
-        Ok(Response::new(message(user)))
+        let own_name = user_name(&caller(&request)).map(str::to_owned);
+        let v1::RevokeUserRequest { name, cascade } = request.into_inner();
+        let admin = name.clone();
+        let mut wanted = vec![member.state.read(move |view| existing::<User>(&view, &name)).await?];
+        let mut response = v1::RevokeUserResponse::default();
+        for _ in 0..CASCADE_ROUNDS_MAX {
+            for stored in wanted {
+                let (update, user) = revocation(stored);
+                // With the same ID, the later proposals would count as repetitions of the first.
+                let first = RequestId::current().filter(|_| response.revoked.is_empty());
+                let id = first.unwrap_or_else(|| RequestId::new(member.platform.seed.u64(), 1));
+                id.scope(member.state.propose_for(principal.clone(), update.into())).await?;
+                response.revoked.push(message(user));
+            }
+            let admin = admin.clone();
+            let now = member.platform.wall();
+            (wanted, response.invited_nodes) = member.state.read(move |view| admitted_by(&view, &admin, now)).await?;
+            response.certified_users = wanted.iter().map(|user| user.name.clone()).collect();
+            wanted.retain(|user| cascade && Some(&user.name) != own_name.as_ref());
+            if wanted.is_empty() {
+                break;
+            }
+        }
+        member.revocations.refresh().await?;
+        Ok(Response::new(response))
     }
+}
+
+fn caller<T>(request: &Request<T>) -> Caller {
+    request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous)
+}
+
+fn user_name(caller: &Caller) -> Option<&str> {
+    match caller {
+        Caller::User { name, .. } => Some(name),
+        _ => None,
+    }
+}
+
+fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
+    // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
+    // overwrite its successor.
+    let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
+    let user = User { revoked: true, ..stored.value };
+    (RecordUpdate::default().put(&user.name, &user, condition).audited(Action::RevokeUser, &user.name), user)
+}
+
+/// Returns the valid users whose keys an admin may hold, and the names of the nodes that it has invited.
+fn admitted_by(view: &View, admin: &String, now: Timestamp) -> Result<(Vec<Stored<User>>, Vec<String>), ClusterError> {
+    let mut users = view.records::<User>()?;
+    users.retain(|user| user.value.is_active(now) && user.value.certified_by.contains(admin));
+    let mut nodes = Vec::new();
+    for node in view.nodes()? {
+        if view.record::<Invitation>(&node.id.to_string())?.is_some_and(|found| found.value.invited_by.contains(admin))
+        {
+            nodes.push(node.name);
+        }
+    }
+    Ok((users, nodes))
+}
+
+/// Returns an admin and those who may hold its key.
+///
+/// # Errors
+/// `Denied` if the admin has lost its access.
+pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> Result<Vec<String>, ClusterError> {
+    let mut admin = current_user(view, name, generation)?;
+    if admin.has_ended(now) {
+        return Err(denied(format!("the account of user {name:?} has ended")));
+    }
+    admin.certified_by.push(admin.name);
+    Ok(admin.certified_by)
+}
+
+/// Records that `caller` gets a key of another user.
+fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<(), ClusterError> {
+    let Caller::User { name, generation, .. } = caller else { return Ok(()) };
+    check_end(view, caller, user)?;
+    user.certified_by.extend(certifiers(view, name, *generation, now)?);
+    user.certified_by.sort();
+    user.certified_by.dedup();
+    if user.certified_by.len() > CERTIFIERS_MAX {
+        return Err(denied(format!(
+            "over {CERTIFIERS_MAX} admins have certified this user: use the admin socket of a node"
+        )));
+    }
+    Ok(())
+}
+
+/// Keeps an admin from outlasting its own end date, in its own account or in that of another admin.
+fn check_end(view: &View, caller: &Caller, user: &User) -> Result<(), ClusterError> {
+    let Some(name) = user_name(caller).filter(|_| user.role == UserRole::Admin) else { return Ok(()) };
+    match existing::<User>(view, name)?.value.ends {
+        Some(limit) if user.ends.is_none_or(|ends| ends > limit) => Err(denied(format!(
+            "your account ends at {}, so you cannot grant the admin role beyond that: ask another admin",
+            policy::schedule::utc(limit)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn denied(message: String) -> ClusterError {
+    Failure::new(ErrorKind::Denied, "denied", message).into()
 }
 
 /// A verified signing request, and the CA that will sign it.
 struct Signer {
     authority: Authority,
+    roots: Roots,
     request: String,
+    key: KeyFingerprint,
     former_clusters: Vec<String>,
 }
 
 impl Signer {
     async fn new(member: &Arc<Member>, request: String) -> Result<Self, Status> {
-        Authority::verify_request(&request).map_err(invalid_setting)?;
+        let key = Authority::verify_request(&request).map_err(invalid_setting)?;
         let keystore = member.keystore.clone();
         let cluster = member.identity.cluster;
         let node = member.node();
         let authority = blocking(move || keystore.authority(cluster)).await.map_err(NodeError::from)?;
         // Reported as transient, so that the client tries the next node.
         let missing = || Failure { kind: ErrorKind::Unavailable, ..NodeError::NotAuthority { node }.into() };
-        let authority = authority.ok_or_else(missing)?;
+        let (authority, roots) = authority.ok_or_else(missing)?;
         let former = member.state.read_local(|view| view.records::<FormerCluster>()).await?;
-        Ok(Self { authority, request, former_clusters: former.into_iter().map(|record| record.name).collect() })
+        Ok(Self {
+            authority,
+            roots,
+            request,
+            key,
+            former_clusters: former.into_iter().map(|record| record.name).collect(),
+        })
     }
 
-    fn sign(self, member: &Member, user: User) -> RpcResult<v1::UserCertificate> {
-        let serial = member.platform.seed.bytes();
+    /// Signs for the committed record, which after a retry is the one that the first attempt wrote.
+    async fn sign(self, member: &Member, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
         let now = member.platform.wall();
+        let read = move |view: View| {
+            // The revocation of the caller has listed its users, and may have come just before this one.
+            if let Caller::User { name, generation, .. } = &caller {
+                current_user(&view, name, *generation)?;
+            }
+            existing::<User>(&view, &name)
+        };
+        let stored = member.state.read(read).await?;
+        member.revocations.list.extend([stored.clone()]);
+        let user = stored.value;
+        let serial = member.platform.seed.bytes();
         let certificate = self.authority.sign_user(&self.request, &user, serial, now).map_err(NodeError::from)?;
         Ok(Response::new(v1::UserCertificate {
             user: Some(message(user)),
-            certificate_pem: certificate + &member.authority_pem,
-            authority_pem: member.authority_pem.clone(),
+            certificate_pem: certificate + &self.roots.chain_pem(),
+            authority_pem: self.roots.trusted_pem(),
             cluster: member.identity.cluster.to_string(),
             addresses: node_addresses(member),
             former_clusters: self.former_clusters,
@@ -152,7 +287,17 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
         return Err(invalid_setting("only a client can be limited to exports or to a user ID: use --role client"));
     }
     let lifetime = wire::duration("lifetime", request.lifetime)?.filter(|lifetime| lifetime.as_secs() > 0);
-    let lifetime = lifetime.unwrap_or(auth::USER_CERTIFICATE_LIFETIME);
+    let ends = match request.end {
+        Some(End::EndTime(time)) => Some(wire::time("end_time", Some(time))?),
+        Some(End::ValidFor(period)) => wire::duration("valid_for", Some(period))?.map(|period| now.plus(period)),
+        None => None,
+    };
+    if ends.is_some_and(|ends| ends <= now) {
+        return Err(invalid_setting("the account would have ended already: choose a later end"));
+    }
+    let until_end =
+        |ends: Timestamp| Duration::from_secs(ends.seconds_after(now).max(1)).min(auth::CERTIFICATE_LIFETIME_MAX);
+    let lifetime = lifetime.or(ends.map(until_end)).unwrap_or(auth::USER_CERTIFICATE_LIFETIME);
     if lifetime > auth::CERTIFICATE_LIFETIME_MAX {
         return Err(invalid_setting("a certificate can be valid for at most 3650 days"));
     }
@@ -161,7 +306,6 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     exports.dedup();
     let name = request.name.clone();
     let lifetime_seconds = lifetime.as_secs();
-    let expires = now.plus(lifetime);
     Ok(User {
         name,
         role,
@@ -169,19 +313,28 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
         exports,
         run_as,
         lifetime_seconds,
-        expires,
+        expires: now,
         revoked: false,
         inherited: Vec::new(),
+        keys: Vec::new(),
+        ends,
+        certified_by: Vec::new(),
     })
 }
 
-/// Returns the update that creates a user, in place of a revoked one if there is one.
-fn creation(view: &View, mut user: User) -> Result<RecordUpdate, ClusterError> {
+/// Returns the update that creates a user, and whether it replaces one that is revoked or has ended.
+fn creation(
+    view: &View,
+    caller: &Caller,
+    mut user: User,
+    now: Timestamp,
+) -> Result<(RecordUpdate, bool), ClusterError> {
     check_exports(view, &user)?;
-    let revoked = view.record::<User>(&user.name)?.filter(|old| old.value.revoked);
-    user.generation = revoked.as_ref().map_or(user.generation, |old| old.value.first_valid_generation());
-    let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(revoked.as_ref()));
-    Ok(update.audited(Action::CreateUser, summary(&user)))
+    add_certifier(view, caller, &mut user, now)?;
+    let former = view.record::<User>(&user.name)?.filter(|old| !old.value.is_active(now));
+    user.generation = former.as_ref().map_or(user.generation, |old| old.value.generation.saturating_add(1));
+    let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(former.as_ref()));
+    Ok((update.audited(Action::CreateUser, summary(&user)), former.is_some()))
 }
 
 fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
@@ -190,30 +343,34 @@ fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
 
 /// Describes a user for the audit log.
 fn summary(user: &User) -> String {
-    format!("{}: {} {}", user.name, user.role, user.exports.join(",")).trim_end().to_owned()
+    let ends = user.ends.map(|ends| format!(" until {}", policy::schedule::utc(ends))).unwrap_or_default();
+    format!("{}: {} {}", user.name, user.role, user.exports.join(",")).trim_end().to_owned() + &ends
 }
 
 /// Returns the user whose certificate `caller` asks to renew, if it may.
-fn renewable(view: &View, caller: &Caller, name: &str) -> Result<Stored<User>, ClusterError> {
+fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
     if let Caller::User { name: own, generation, .. } = caller
         && (name.is_empty() || name == own)
     {
-        current_user(view, own, *generation)?;
+        certifiers(view, own, *generation, now)?;
         return existing(view, own);
     }
     if !auth::Access::Admin.admits(caller) {
-        return Err(
-            Failure::new(ErrorKind::Denied, "denied", format!("{caller} may renew only its own certificate")).into()
-        );
+        return Err(denied(format!("{caller} may renew only its own certificate")));
     }
     if name.is_empty() {
         return Err(invalid_setting("the admin socket has no certificate: name the user to renew").into());
     }
-    let stored = existing::<User>(view, name)?;
+    let mut stored = existing::<User>(view, name)?;
     if stored.value.revoked {
         let text = format!("user {name:?} has been revoked: create it again to issue a new certificate");
         return Err(Failure::new(ErrorKind::Conflict, "revoked", text).into());
     }
+    if stored.value.has_ended(now) {
+        let text = format!("the account of user {name:?} has ended: extend it with `holdfast user update`");
+        return Err(Failure::new(ErrorKind::Conflict, "account_ended", text).into());
+    }
+    add_certifier(view, caller, &mut stored.value, now)?;
     Ok(stored)
 }
 
@@ -221,9 +378,22 @@ fn with_etag(stored: Stored<User>) -> v1::User {
     v1::User { etag: stored.modified.to_string(), ..message(stored.value) }
 }
 
-fn message(User { name, role, exports, run_as, lifetime_seconds, expires, revoked, .. }: User) -> v1::User {
+fn message(user: User) -> v1::User {
+    let User { name, role, exports, run_as, lifetime_seconds, expires, revoked, ends, certified_by, .. } = user;
     let run_as = run_as.map(|credentials| credentials.to_string());
     let lifetime = Some(wire::seconds_message(lifetime_seconds));
-    let expires = Some(expires.into());
-    v1::User { name, role: role.number(), exports, run_as, expires, revoked, lifetime, etag: String::new() }
+    let expires = Some(ends.map_or(expires, |ends| ends.min(expires)).into());
+    let end_time = ends.map(Into::into);
+    v1::User {
+        name,
+        role: role.number(),
+        exports,
+        run_as,
+        expires,
+        revoked,
+        lifetime,
+        etag: String::new(),
+        end_time,
+        certified_by,
+    }
 }

@@ -7,15 +7,18 @@ use std::time::Duration;
 use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerprint};
 use bytes::Bytes;
 use cluster::ClusterError;
+use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
 use types::{
-    Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, Timestamp, VolumeId,
+    Condition, ErrorKind, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, Timestamp,
+    VolumeId,
 };
 use wire::peer::enrolment_server::Enrolment;
-use wire::{InvalidMessage, RpcResult, peer, v1};
+use wire::{Failure, InvalidMessage, RpcResult, peer, v1};
 
-use crate::daemon::Member;
+use crate::daemon::{Invitation, Member};
+use crate::rpc::admin::certifiers;
 use crate::rpc::{check_address, service};
 use crate::{NodeError, diagnosis};
 
@@ -32,23 +35,36 @@ impl Enrolment for EnrolmentService {
     async fn join(&self, request: Request<peer::JoinRequest>) -> RpcResult<peer::JoinResponse> {
         let member = self.daemon.member()?;
         let request = request.into_inner();
-        check_token(member, request.secret.clone(), TokenStore::check).await?;
+        let invited_by = check_token(member, request.secret.clone(), TokenStore::check).await?;
         let new = new_node(&request)?;
         let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
         let fingerprint = redeem(member, &request).await?;
-        let principal = Principal::Token(token_fingerprint(&request.secret));
+        let invitation =
+            Invitation { token: token_fingerprint(&request.secret), key: fingerprint.as_str().to_owned(), invited_by };
+        refuse_removed(member, &invitation).await?;
+        let principal = Principal::Token(invitation.token.clone());
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         let node = register(member, principal, new).await?;
-        member.state.propose(RecordUpdate::default().put(&node.id.to_string(), &labels, Condition::Any).into()).await?;
+        let id = node.id.to_string();
+        let update = RecordUpdate::default().put(&id, &labels, Condition::Any).put(&id, &invitation, Condition::Any);
+        member.state.propose(update.into()).await?;
+        let own = member.credentials.borrow().clone();
+        let cluster = member.identity.cluster;
+        let introductions_pem =
+            auth::introduce(cluster, node.id, &request.certificate_request_pem, &own, &member.introductions_pem)
+                .map_err(NodeError::from)?;
         let certificate_pem =
             certify(member, node.id, request.certificate_request_pem, auth::CERTIFICATE_LIFETIME_MAX).await?;
-        let members = member.state.read(|view| view.nodes()).await?;
+        let mut members = member.state.read(|view| view.nodes()).await?;
+        members.retain(|node| !member.peers.registry.is_fenced(node.id));
+        let roots_toml = member.roots.borrow().to_toml();
         tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
         Ok(Response::new(peer::JoinResponse {
             node: node.id.0,
-            cluster: member.identity.cluster.to_string(),
+            cluster: cluster.to_string(),
             certificate_pem,
-            authority_pem: member.authority_pem.clone(),
+            roots_toml,
+            introductions_pem,
             members: members.into_iter().map(Into::into).collect(),
             gear_seed: member.gear_seed,
             bootstrap_expect: member.identity.bootstrap_expect.into(),
@@ -62,8 +78,7 @@ impl Enrolment for EnrolmentService {
         let peer::RenewRequest { certificate_request_pem: request, lifetime_seconds } = request.into_inner();
         let key = Authority::verify_request(&request).map_err(NodeError::from)?;
         let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
-        let unknown =
-            || wire::Failure::new(types::ErrorKind::Denied, "unknown_key", "no node of this cluster has that key");
+        let unknown = || Failure::new(ErrorKind::Denied, "unknown_key", "no node of this cluster has that key");
         let node = node.ok_or_else(unknown)?.id;
         let certificate_pem = certify(member, node, request, Duration::from_secs(lifetime_seconds)).await?;
         Ok(Response::new(peer::RenewResponse { certificate_pem }))
@@ -99,13 +114,42 @@ fn new_node(request: &peer::JoinRequest) -> Result<NewNode, InvalidMessage> {
 
 type TokenCheck = fn(&TokenStore, &[u8], Timestamp) -> Result<(), TokenStoreError>;
 
-async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> Result<(), NodeError> {
-    let member = Arc::clone(member);
-    blocking(move || {
-        let store = member.tokens.lock();
-        Ok(check(&store, &secret, member.platform.wall())?)
-    })
-    .await
+/// Checks a token and the admin who created it, and returns [`Invitation::invited_by`].
+async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> Result<Vec<String>, NodeError> {
+    let now = member.platform.wall();
+    let issuer = Arc::clone(member);
+    let inviter = blocking(move || {
+        let store = issuer.tokens.lock();
+        check(&store, &secret, now).map(|()| store.inviter(&secret))
+    });
+    let Some(inviter) = inviter.await? else { return Ok(Vec::new()) };
+    let read = move |view: View| match certifiers(&view, &inviter.name, inviter.generation, now) {
+        Err(error) if error.kind() == ErrorKind::Denied => {
+            Err(rejected("the admin who created the join token has been revoked, or the account has ended"))
+        }
+        result => result,
+    };
+    Ok(member.state.read(read).await?)
+}
+
+/// A redeemed token does not expire, so its node could otherwise return with it after it has been removed.
+async fn refuse_removed(member: &Member, invitation: &Invitation) -> Result<(), ClusterError> {
+    let token = invitation.token.clone();
+    let key = invitation.key.clone();
+    let check = move |view: View| {
+        let earlier = view.records::<Invitation>()?;
+        let has_joined = earlier.iter().any(|earlier| earlier.value.token == token && earlier.value.key == key);
+        if has_joined && view.node_by_fingerprint(&key)?.is_none() {
+            return Err(rejected("the node that used the join token has been removed"));
+        }
+        Ok(())
+    };
+    member.state.read(check).await
+}
+
+fn rejected(reason: &str) -> ClusterError {
+    let message = format!("{reason}: create a new token with `holdfast cluster token`");
+    Failure::new(ErrorKind::Denied, "token_rejected", message).into()
 }
 
 async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint, NodeError> {

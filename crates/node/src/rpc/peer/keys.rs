@@ -27,7 +27,9 @@ impl Keys for KeysService {
 
     async fn list(&self, request: Request<peer::ListKeysRequest>) -> RpcResult<peer::ListKeysResponse> {
         calling_node(&request)?;
-        let keystore = self.daemon.member()?.keystore.clone();
+        let member = self.daemon.member()?;
+        let authority = crate::rotation::report(member).await?;
+        let keystore = member.keystore.clone();
         let keys = blocking(move || {
             let mut keys = Vec::new();
             for repository in keystore.repositories()? {
@@ -41,6 +43,6 @@ impl Keys for KeysService {
             }
             Ok::<_, ClusterError>(keys)
         });
-        Ok(Response::new(peer::ListKeysResponse { keys: keys.await? }))
+        Ok(Response::new(peer::ListKeysResponse { keys: keys.await?, ..authority }))
     }
 }

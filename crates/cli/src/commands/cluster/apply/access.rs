@@ -116,7 +116,9 @@ pub async fn plan_users(
             role: arguments.role.number(),
             exports,
             run_as: arguments.run_as.as_ref().map(ToString::to_string),
-            lifetime: Some(wire::seconds_message(arguments.valid_for)),
+            lifetime: arguments.validity.certificate_lifetime.map(wire::seconds_message),
+            // A file that names no end must not undo one.
+            end_time: arguments.validity.expires.map(Into::into).or(current.and_then(|current| current.end_time)),
             ..current.cloned().unwrap_or_default()
         };
         let diff = Diff::new("user", name, current.map(user_fields), user_fields(&wanted));
@@ -137,7 +139,7 @@ pub async fn plan_users(
                 )));
             }
             Some(_) => {
-                let update_mask = Some(wire::mask(&["exports", "run_as", "lifetime"]));
+                let update_mask = Some(wire::mask(&["exports", "run_as", "lifetime", "end_time"]));
                 (diff, Desired::UpdateUser(v1::UpdateUserRequest { user: Some(wanted), update_mask }))
             }
         });
@@ -147,7 +149,7 @@ pub async fn plan_users(
 
 /// Makes the checks that the cluster would make only after earlier entries have been applied.
 fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String> {
-    let UserEntry { role, exports, run_as, valid_for, output } = entry;
+    let UserEntry { role, exports, run_as, certificate_lifetime, expires, output } = entry;
     let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(|error| error.to_string())?;
     if *role == UserRole::Client && exports.is_empty() {
         return Err("a client needs `exports`".to_owned());
@@ -155,12 +157,18 @@ fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String>
     if *role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
         return Err("only a client can have `exports` or `run_as`".to_owned());
     }
-    let valid_for = valid_for.as_ref().map_or(auth::USER_CERTIFICATE_LIFETIME, |period| period.0).as_secs();
-    if !(1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(&valid_for) {
-        return Err("`valid_for` must be between 1s and 3650d".to_owned());
+    let lifetime = certificate_lifetime.as_ref().map_or(auth::USER_CERTIFICATE_LIFETIME, |period| period.0).as_secs();
+    if !(1..=auth::CERTIFICATE_LIFETIME_MAX.as_secs()).contains(&lifetime) {
+        return Err("`certificate_lifetime` must be between 1s and 3650d".to_owned());
     }
+    let expires = expires
+        .as_deref()
+        .map(crate::ui::text::parse_time)
+        .transpose()
+        .map_err(|error| format!("`expires`: {error}"))?;
+    let validity = user::Validity { valid_for: None, expires, certificate_lifetime: Some(lifetime) };
     let name = name.to_owned();
-    Ok(user::Create { name, role: *role, exports: exports.clone(), run_as, valid_for, output: output.clone() })
+    Ok(user::Create { name, role: *role, exports: exports.clone(), run_as, validity, output: output.clone() })
 }
 
 fn user_fields(user: &v1::User) -> Fields {
@@ -169,6 +177,7 @@ fn user_fields(user: &v1::User) -> Fields {
         ("role", json!(user.role().name())),
         ("exports", json!(user.exports)),
         ("run_as", json!(user.run_as)),
-        ("valid_for", json!(lifetime.map(policy::exact_duration))),
+        ("certificate_lifetime", json!(lifetime.map(policy::exact_duration))),
+        ("expires", json!(crate::ui::text::time_of(user.end_time).map(crate::ui::text::exact_time))),
     ]
 }

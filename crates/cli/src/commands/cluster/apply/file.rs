@@ -62,7 +62,8 @@ pub struct UserEntry {
     #[serde(default)]
     pub exports: Vec<String>,
     pub run_as: Option<String>,
-    pub valid_for: Option<Period>,
+    pub certificate_lifetime: Option<Period>,
+    pub expires: Option<String>,
     pub output: Option<PathBuf>,
 }
 

@@ -143,6 +143,11 @@ async fn set_mode(
         (NodeMode::Maintenance, _) => (mode_name(mode), "is in maintenance and can be stopped"),
         (NodeMode::InService | NodeMode::Unspecified, _) => (mode_name(mode), "is in service"),
     };
+    if is_removal {
+        let advice = "the disks of a removed node hold keys that can pose as the cluster to clients: once it is removed, run \
+                      `holdfast cluster rotate-ca`";
+        crate::ui::output::notify(invocation.output.format(), &advice);
+    }
     invocation.output.summary(format!("node {name} {outcome}"), &json!({ "node": id, "name": name, "state": state }))
 }
 

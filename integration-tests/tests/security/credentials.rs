@@ -1,0 +1,428 @@
+//! Credentials end: by revocation, by date, and by a rotation of the CA.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use auth::{Authority, AuthorityCertificate, Credentials, NodeKey, SecretText, Token};
+use serde_json::{Value, json};
+use testkit::cluster::{Cli, Cluster, eventually, free_ports};
+use tokio::runtime::Runtime;
+use tonic::Code;
+use tonic::codegen::tokio_stream;
+use tonic::transport::{self, Channel, ClientTlsConfig, Server, ServerTlsConfig};
+use types::{ClusterId, NodeId, Timestamp, User, UserRole};
+use wire::v1::cluster_client::ClusterClient;
+use wire::v1::namespace_client::NamespaceClient;
+use wire::{ClientTls, ConnectError, Endpoint, Identity, peer, v1};
+
+use crate::mount::Fixture;
+
+const DENIED: i32 = 5;
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap()
+}
+
+fn now() -> Timestamp {
+    Timestamp { seconds: jiff::Timestamp::now().as_second(), nanoseconds: 0 }
+}
+
+fn keystore(cluster: &Cluster, node: usize) -> PathBuf {
+    cluster.path(&format!("n{node}/data/keystore"))
+}
+
+/// Returns a command line that runs with what `user create --output DIR/USER` wrote.
+fn as_user(user: &str, command: &str) -> String {
+    format!("--config DIR/{user}/config.toml {command}")
+}
+
+fn credentials_of(cluster: &Cluster, user: &str) -> Credentials {
+    let dir = cluster.path(user).join(user);
+    Credentials { chain_pem: read(dir.join("user.pem")), key_pem: SecretText::new(read(dir.join("user.key"))) }
+}
+
+fn cluster_id(cli: &Cli) -> ClusterId {
+    cli.json("cluster status")["cluster"].as_str().unwrap().parse().unwrap()
+}
+
+/// Somebody with a copy of the first node's keystore, and raw access to its port.
+struct Thief {
+    cluster: ClusterId,
+    authority: Authority,
+    port: u16,
+    runtime: Runtime,
+}
+
+impl Thief {
+    fn new(cluster: &Cluster) -> Self {
+        wire::install_crypto_provider();
+        let id = cluster_id(&cluster.cli(1));
+        let root = AuthorityCertificate::from_pem(&read(keystore(cluster, 1).join("authority.crt"))).unwrap();
+        let key = SecretText::new(read(keystore(cluster, 1).join("authority.key")));
+        let authority = Authority::load(id, root, &key).unwrap();
+        Self { cluster: id, authority, port: cluster.nodes()[0].port(), runtime: Runtime::new().unwrap() }
+    }
+
+    fn connect(&self, credentials: Option<&Credentials>) -> Channel {
+        let mut tls = ClientTlsConfig::new()
+            .domain_name(auth::cluster_name(self.cluster))
+            .ca_certificate(transport::Certificate::from_pem(self.authority.certificate().pem()));
+        if let Some(Credentials { chain_pem, key_pem }) = credentials {
+            tls = tls.identity(transport::Identity::from_pem(chain_pem, key_pem.expose()));
+        }
+        let endpoint = transport::Endpoint::from_shared(format!("https://127.0.0.1:{}", self.port)).unwrap();
+        self.runtime.block_on(endpoint.tls_config(tls).unwrap().connect()).unwrap()
+    }
+
+    /// Calls a method that every valid certificate may call.
+    fn call(&self, credentials: &Credentials) -> Result<(), Code> {
+        let mut client = ClusterClient::new(self.connect(Some(credentials)));
+        self.runtime
+            .block_on(client.list_addresses(v1::ListAddressesRequest {}))
+            .map(drop)
+            .map_err(|error| error.code())
+    }
+
+    fn forge_node(&self, node: u64) -> Credentials {
+        let key = NodeKey::generate().unwrap();
+        let certificate = self.authority.sign_node(&key.signing_request().unwrap(), NodeId(node), [1; 16], now());
+        Credentials::new(&certificate.unwrap(), self.authority.certificate(), &key).unwrap()
+    }
+
+    /// Certifies a user's real key once more, in any role.
+    fn forge_role(&self, name: &str, real: &Credentials, role: UserRole) -> Credentials {
+        let key = NodeKey::from_pem(&real.key_pem).unwrap();
+        let expires = now().plus(Duration::from_hours(1));
+        let user = json!({ "name": name, "role": role, "generation": 1, "exports": [], "lifetime_seconds": 1,
+            "expires": expires, "revoked": false });
+        let user: User = serde_json::from_value(user).unwrap();
+        let certificate = self.authority.sign_user(&key.signing_request().unwrap(), &user, [1; 16], now());
+        Credentials::new(&certificate.unwrap(), self.authority.certificate(), &key).unwrap()
+    }
+
+    fn assert_forgeries_fail(&self, cli: &Cli) {
+        let admin = cli.rows("user list").into_iter().find(|user| user["role"] == "admin").unwrap();
+        for name in ["ghost", admin["name"].as_str().unwrap()] {
+            let forged = self.authority.issue_admin(name, [1; 16], now()).unwrap();
+            assert_eq!(self.call(&forged), Err(Code::PermissionDenied), "admin {name}");
+        }
+        for node in [1, 99] {
+            assert_eq!(self.call(&self.forge_node(node)), Err(Code::PermissionDenied), "node {node}");
+        }
+    }
+
+    /// Starts a server with a forged certificate, and returns its address.
+    fn pose_as_node(&self) -> String {
+        let Credentials { chain_pem, key_pem } = self.forge_node(1);
+        let tls = ServerTlsConfig::new().identity(transport::Identity::from_pem(chain_pem, key_pem.expose()));
+        let _context = self.runtime.enter();
+        let incoming = transport::server::TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = incoming.local_addr().unwrap().to_string();
+        let server = Server::builder().tls_config(tls).unwrap();
+        self.runtime.spawn(server.serve_with_incoming(tonic::service::Routes::default(), incoming));
+        address
+    }
+}
+
+/// Returns a cluster of one node that serves share links, and a second node that has not joined.
+fn cluster_and_candidate() -> Cluster {
+    let share = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+    let cluster =
+        Cluster::start_prepared(2, |node| node.configure(if node.number() == 1 { &share } else { "" }).unwrap());
+    let cluster = cluster.unwrap();
+    cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+    cluster.wait_until_ready().unwrap();
+    cluster
+}
+
+#[test]
+fn ca_key_and_a_removed_node_admit_nobody() {
+    let cluster = cluster_and_candidate();
+    let cli = cluster.cli_without_cluster();
+    let thief = Thief::new(&cluster);
+    thief.assert_forgeries_fail(cli);
+    cli.ok("user create viewer --role viewer --output DIR/viewer");
+    let viewer = credentials_of(&cluster, "viewer");
+    assert_eq!(thief.call(&thief.forge_role("viewer", &viewer, UserRole::Viewer)), Ok(()));
+    assert_eq!(thief.call(&thief.forge_role("viewer", &viewer, UserRole::Admin)), Err(Code::PermissionDenied));
+
+    cli.ok("pool set default --replicas 1");
+    let token = cli.ok("cluster token");
+    cluster.cli(2).ok(&["cluster", "join", token.trim()]);
+    let removed = auth::Keystore::open(runtime::Files::real(), keystore(&cluster, 2)).unwrap();
+    let introductions = removed.acquaintances().unwrap().introductions_pem;
+    let removed = removed.node().unwrap().unwrap();
+    let mut protege = thief.forge_node(99);
+    let request = NodeKey::from_pem(&protege.key_pem).unwrap().signing_request().unwrap();
+    protege.chain_pem += &auth::introduce(thief.cluster, NodeId(99), &request, &removed, &introductions).unwrap();
+    assert_eq!(thief.call(&protege), Ok(()), "a member vouches for it");
+    cli.run("node remove n2").assert_code(0).assert_stderr("holdfast cluster rotate-ca");
+    eventually("the removal to take effect", || thief.call(&removed) == Err(Code::PermissionDenied));
+    assert_eq!(thief.call(&protege), Err(Code::PermissionDenied));
+
+    let again = peer::JoinRequest {
+        secret: token.parse::<Token>().unwrap().secret.expose().to_vec().into(),
+        certificate_request_pem: NodeKey::from_pem(&removed.key_pem).unwrap().signing_request().unwrap(),
+        address: "127.0.0.1:1".to_owned(),
+        volumes: vec![thief.cluster.to_string()],
+        name: "again".to_owned(),
+        labels: None,
+    };
+    let mut enrolment = peer::enrolment_client::EnrolmentClient::new(thief.connect(None));
+    let refusal = thief.runtime.block_on(enrolment.join(again)).unwrap_err();
+    assert!(refusal.message().contains("has been removed"), "{refusal}");
+}
+
+/// What a user has started.
+struct Activity {
+    session: u64,
+    upload: tokio::task::JoinHandle<bool>,
+    token: String,
+    link: String,
+}
+
+impl Activity {
+    fn start(cluster: &Cluster, thief: &Thief, user: &str) -> Self {
+        let cli = cluster.cli_without_cluster();
+        let channel = thief.connect(Some(&credentials_of(cluster, user)));
+        let mut files = v1::files_client::FilesClient::new(channel.clone());
+        let endless = tokio_stream::pending::<v1::WriteFileRequest>();
+        let upload = thief.runtime.spawn(async move { files.write(endless).await.is_ok() });
+        let open = v1::OpenSessionRequest { label: user.to_owned() };
+        let session =
+            thief.runtime.block_on(NamespaceClient::new(channel).open_session(open)).unwrap().into_inner().session;
+        let token = cli.ok(&as_user(user, "cluster token"));
+        let link = cli.json(&as_user(user, "share create /"))["id"].as_str().unwrap().to_owned();
+        assert!(!upload.is_finished());
+        Self { session, upload, token, link }
+    }
+
+    fn assert_ended(self, cluster: &Cluster, thief: &Thief) {
+        let upload = thief.runtime.block_on(async { tokio::time::timeout(DEADLINE, self.upload).await });
+        assert!(!upload.expect("the stream is still open").unwrap());
+        cluster.cli(2).exits(DENIED, &["cluster", "join", self.token.trim()]).assert_stderr("join token");
+        assert_eq!(cluster.cli(1).json(&format!("share show {}", self.link))["state"], "denied");
+        let socket = thief.runtime.block_on(Endpoint::Unix(cluster.nodes()[0].socket()).connect()).unwrap();
+        eventually("the session to be closed, with its locks", || {
+            let request = v1::RaiseBlockMarkRequest { session: self.session, ..Default::default() };
+            let result = thief.runtime.block_on(socket.namespace().raise_block_mark(request));
+            result.is_err_and(|status| wire::Failure::from(status).code == wire::code::NO_SESSION)
+        });
+    }
+}
+
+#[test]
+fn revocation_ends_everything_that_the_user_started() {
+    let cluster = cluster_and_candidate();
+    let cli = cluster.cli_without_cluster();
+    let thief = Thief::new(&cluster);
+    cli.all_ok(&[
+        "user create mallory --role admin --output DIR/mallory",
+        "user create renewed --role viewer --output DIR/renewed",
+        "user create untouched --role viewer --output DIR/untouched",
+        &as_user("mallory", "user create backdoor --role admin --output DIR/backdoor"),
+        &as_user("mallory", "user renew renewed --output DIR/copy"),
+        &as_user("backdoor", "user create deeper --role admin --output DIR/deeper"),
+        &as_user("mallory", "user revoke backdoor"),
+    ]);
+    let activity = Activity::start(&cluster, &thief, "mallory");
+    let revoked = cli.run_json("user revoke mallory").assert_code(0).assert_stderr("--cascade").last_row();
+    assert_eq!(revoked["certified_users"], json!(["deeper", "renewed"]));
+    activity.assert_ended(&cluster, &thief);
+
+    cluster.cli(2).ok(&["cluster", "join", cli.ok(&as_user("deeper", "cluster token")).trim()]);
+    // The stolen admin locks out the real one, who returns through the socket.
+    let admin = cli.rows("user list").into_iter().find(|user| user["certified_by"] == json!([])).unwrap();
+    cli.ok(&as_user("deeper", &format!("user revoke {}", admin["name"].as_str().unwrap())));
+    cluster.cli(1).ok("user create rescue --role admin --output DIR/rescue");
+    let revoked = cli.rows(&as_user("rescue", "user revoke mallory --cascade"));
+    assert_eq!(revoked.iter().map(|user| &user["name"]).collect::<Vec<_>>(), ["mallory", "deeper", "renewed"]);
+    assert_eq!(revoked[0]["invited_nodes"], json!(["n2"]));
+    for user in ["deeper", "copy"] {
+        cli.exits(DENIED, &as_user(user, "user renew")).assert_stderr("revoked");
+    }
+    cli.ok(&as_user("untouched", "cluster status"));
+}
+
+#[test]
+fn account_ends_although_its_user_keeps_renewing() {
+    let cluster = cluster_and_candidate();
+    let cli = cluster.cli_without_cluster();
+    let thief = Thief::new(&cluster);
+    let ends = cli.json("user create brief --role viewer --valid-for 3s --output DIR/brief")["ends"].clone();
+    eventually("the account to end", || {
+        let renewal = cli.run_json(&as_user("brief", "user renew"));
+        assert!(renewal.code != Some(0) || renewal.last_row()["expires"] == ends, "{}", renewal.text());
+        renewal.code != Some(0)
+    });
+    eventually("the end of the last second", || {
+        cli.run("user renew brief --output DIR/brief").stderr.contains("has ended")
+    });
+    let forged = thief.forge_role("brief", &credentials_of(&cluster, "brief"), UserRole::Viewer);
+    assert_eq!(thief.call(&forged), Err(Code::PermissionDenied));
+    cli.all_ok(&[
+        "user update brief --no-expires --certificate-lifetime 1h",
+        "user renew brief --output DIR/brief",
+        &as_user("brief", "cluster status"),
+        "user create temp --role admin --valid-for 1h --output DIR/temp",
+    ]);
+    for escape in ["user update temp --valid-for 2h", "user update temp --no-expires", "user create heir --role admin"]
+    {
+        cli.exits(DENIED, &as_user("temp", escape)).assert_stderr("your account ends");
+    }
+    let activity = Activity::start(&cluster, &thief, "temp");
+    cli.ok("user update temp --expires 2020-01-01T00:00:00Z");
+    cli.exits(DENIED, &as_user("temp", "user list")).assert_stderr("account has ended");
+    activity.assert_ended(&cluster, &thief);
+}
+
+/// Writes, syncs and reads files until the sender of `stop` is dropped. Any failure panics.
+fn load(dir: &Path, written: &AtomicU64, stop: &mpsc::Receiver<()>) {
+    while stop.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+        let number = written.load(Ordering::Relaxed);
+        let path = dir.join(number.to_string());
+        let contents = format!("{number:8}").repeat(1000);
+        let mut file = File::create_new(&path).unwrap();
+        file.write_all(contents.as_bytes()).and_then(|()| file.sync_all()).unwrap();
+        assert!(read(&path) == contents, "file {number}");
+        written.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits until all nodes have the same new root, its key and a certificate from it, and returns the root.
+fn new_root(cluster: &Cluster, old: &str) -> String {
+    let file = |node, name| fs::read_to_string(keystore(cluster, node).join(name)).unwrap_or_default();
+    eventually("all nodes to have the new root", || {
+        let root = file(1, "authority.crt");
+        let has_switched = |node| {
+            file(node, "authority.crt") == root
+                && file(node, "node.crt").contains(&root)
+                && !file(node, "authority.key").is_empty()
+        };
+        root != old && (1..=3).all(has_switched)
+    });
+    file(1, "authority.crt")
+}
+
+#[test]
+fn ca_rotates_without_a_failed_request_from_a_mount() {
+    let Some(mut fixture) = Fixture::new(3, &["mount"]) else { return };
+    let cluster = &mut fixture.cluster;
+    let thief = Thief::new(cluster);
+    let original = thief.authority.certificate().pem();
+    cluster.cli(1).ok("user create offline --role viewer --output DIR/offline");
+    eventually("three voters with the CA key", || {
+        (1..=3).all(|node| keystore(cluster, node).join("authority.key").exists())
+    });
+    let dir = cluster.path("mount");
+    let written = AtomicU64::new(0);
+    let root = std::thread::scope(|scope| {
+        let (_running, stop) = mpsc::channel();
+        let load = scope.spawn(|| load(&dir, &written, &{ stop }));
+        let more_files = || {
+            let target = written.load(Ordering::Relaxed) + 3;
+            eventually("more files", || load.is_finished() || written.load(Ordering::Relaxed) >= target);
+            assert!(!load.is_finished(), "a request has failed");
+        };
+        more_files();
+        cluster.node(3).kill().unwrap();
+        cluster.cli(1).ok("cluster rotate-ca");
+        more_files();
+        cluster.node(3).start().unwrap();
+        let root = new_root(cluster, original);
+
+        // The leader dies while it runs the second rotation.
+        let mut leader = Value::Null;
+        eventually("a leader", || {
+            leader = cluster.cli(1).json("cluster status")["leader"].clone();
+            leader.is_u64()
+        });
+        let leader = leader.as_u64().unwrap() as usize;
+        let job = cluster.cli(leader).json("cluster rotate-ca --detach")["job"].as_str().unwrap().to_owned();
+        eventually("the new key", || {
+            let keystore = keystore(cluster, leader);
+            keystore.join("next-authority.key").exists() || read(keystore.join("authority.crt")) != root
+        });
+        cluster.node(leader).kill().unwrap();
+        more_files();
+        cluster.node(leader).start().unwrap();
+        cluster.cli(leader % 3 + 1).ok(&format!("job wait {job}"));
+        let root = new_root(cluster, &root);
+
+        // Only the mount has used this context.
+        let config = PathBuf::from(cluster.cli(1).json("user create probe --role viewer")["config"].as_str().unwrap());
+        let context = config.with_file_name("holdfast");
+        eventually("the mount to follow", || {
+            read(context.join("authority.pem")) == root && read(context.join("admin.pem")).contains(&root)
+        });
+        more_files();
+        root
+    });
+
+    let cli = cluster.cli_without_cluster();
+    let offline = cluster.path("offline/offline");
+    assert_eq!(read(offline.join("authority.pem")), original);
+    cli.ok(&as_user("offline", "cluster status"));
+    assert_eq!(read(offline.join("authority.pem")), root);
+    assert!(read(offline.join("user.pem")).contains(&root));
+    thief.assert_forgeries_fail(cli);
+
+    let Credentials { chain_pem, key_pem } = credentials_of(cluster, "offline");
+    let identity = Identity::new(chain_pem, key_pem.expose().to_owned().into());
+    let tls = ClientTls {
+        server_name: auth::cluster_name(thief.cluster),
+        authority: wire::Authority(original.to_owned()),
+        identity: Some(identity.clone()),
+    };
+    let impostor = Endpoint::Tcp { address: thief.pose_as_node(), tls };
+    thief.runtime.block_on(impostor.connect()).expect("a client that has only the old root is deceived");
+    identity.trust(&wire::Authority(root));
+    assert!(matches!(thief.runtime.block_on(impostor.connect()), Err(ConnectError::Untrusted { .. })));
+}
+
+#[test]
+fn joins_and_recovery_work_after_a_rotation() {
+    let mut lost = cluster_and_candidate();
+    let old = lost.cli(1);
+    let clients = lost.cli_without_cluster().clone();
+    fs::create_dir(lost.path("bucket")).unwrap();
+    old.add_site("file://DIR/bucket");
+    old.all_ok(&[
+        "user create offline --role viewer --output DIR/offline",
+        "user create online --role viewer --output DIR/online",
+        "fs mkdir /home",
+        "policy create p --site cloud /",
+        "backup run p",
+    ]);
+    let before = old.json("restore --kit DIR/kit DIR/restored")["time"].as_str().unwrap().to_owned();
+    let token = old.ok("cluster token");
+    clients.ok("cluster rotate-ca");
+    clients.ok(&as_user("online", "cluster status"));
+    old.ok("backup run p");
+    lost.cli(2).exits(DENIED, &["cluster", "join", token.trim()]).assert_stderr("withdrawn");
+    lost.join(2, 1).unwrap();
+    assert_eq!(read(keystore(&lost, 2).join("authority.crt")), read(lost.path("online/online/authority.pem")));
+
+    let port = lost.node(1).port();
+    (1..=2).for_each(|node| lost.node(node).kill().unwrap());
+    let recovered = Cluster::start_prepared(1, |node| {
+        node.reconfigure(&format!(":{}\"", node.port()), &format!(":{port}\"")).unwrap()
+    });
+    let recovered = recovered.unwrap();
+    recovered.form().unwrap();
+    let new = recovered.cli(1).in_dir(lost.dir());
+    new.ok(&format!("cluster recover --kit DIR/kit --at {before}"));
+    new.ok("cluster rotate-ca");
+    for user in ["offline", "online"] {
+        clients.all_ok(&[
+            &as_user(user, "cluster status"),
+            &as_user(user, "user renew"),
+            &as_user(user, "cluster status"),
+        ]);
+    }
+}
