@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use backup::sites::TieringKey;
 use cluster::ClusterError;
 use namespace::View;
-use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
+use types::{BlockId, ErrorKind, Extent, Lin, Revision, SiteId, SnapshotId};
 use wire::Failure;
 
 use crate::pins::Pins;
@@ -45,31 +45,55 @@ impl Tiering {
         }
         let (mut extents, pinned_bytes) = self.state.read(move |view| unpinned(&view, batch)).await?;
         progress.send_modify(|progress| progress.pinned_bytes += pinned_bytes);
+        let locked = self.state.read(|view| locked_revisions(&view)).await?;
         let mut failure = None;
         let mut lacks_keys = false;
         for &site in sites {
             if extents.is_empty() {
                 break;
             }
-            match Box::pin(self.cloud.tier(site, &extents)).await {
+            let (withheld, offered): (Vec<_>, Vec<_>) =
+                extents.iter().cloned().partition(|extent| is_withheld(extent.block, site, &locked));
+            match Box::pin(self.cloud.tier(site, &offered)).await {
                 Ok(outcome) => {
                     progress.send_modify(|progress| {
                         progress.moved_bytes += outcome.bytes;
                         progress.damage = outcome.damage.as_ref().map_or(progress.damage.clone(), ToString::to_string);
                     });
                     lacks_keys |= outcome.lacks_keys;
-                    extents = outcome.kept;
+                    extents = [outcome.kept, withheld].concat();
                 }
                 Err(error) => failure = failure.or(Some(Failure::from(error))),
             }
         }
-        let kept: u64 = extents.iter().map(|extent| u64::from(extent.block_length)).sum();
+        let (withheld, kept): (Vec<_>, Vec<_>) = extents
+            .iter()
+            .cloned()
+            .partition(|extent| sites.iter().any(|site| is_withheld(extent.block, *site, &locked)));
+        let kept = block_bytes(&kept);
         progress.send_modify(|progress| {
+            progress.pinned_bytes += block_bytes(&withheld);
             progress.skipped_bytes += kept;
             progress.lacks_keys |= lacks_keys && kept > 0;
         });
         failure.filter(|_| kept > 0).map_or(Ok(()), |failure| Err(failure.into()))
     }
+}
+
+fn block_bytes(extents: &[Extent]) -> u64 {
+    extents.iter().map(|extent| u64::from(extent.block_length)).sum()
+}
+
+/// Returns the revisions of the locked snapshots.
+fn locked_revisions(view: &View) -> Result<Vec<Revision>, ClusterError> {
+    let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
+    Ok(locked.map(|snapshot| snapshot.revision).collect())
+}
+
+/// Returns whether a block may be in a locked snapshot that is older than a site. Otherwise an admin could add a site of its own,
+/// move the snapshot's data there, and destroy it. The IDs of sites and sessions are the revisions that created them.
+fn is_withheld(block: BlockId, site: SiteId, locked: &[Revision]) -> bool {
+    locked.iter().any(|revision| (block.session.0..site.0).contains(&revision.0))
 }
 
 /// Returns the sites of all policies that have a tiering key, preferred ones first.

@@ -159,8 +159,8 @@ fn disks_are_added_and_retired_and_certificates_renewed() {
     const LIFETIME: Duration = Duration::from_secs(6);
     let mut cluster = Cluster::start_prepared(2, |node| {
         let path = node.dir().join("holdfastd.toml");
-        let setting = format!("[node]\ncertificate_seconds = {}\n", LIFETIME.as_secs());
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[node]\n", &setting)).unwrap();
+        let setting = format!("[network]\ncertificate_seconds = {}\n", LIFETIME.as_secs());
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[network]\n", &setting)).unwrap();
     })
     .unwrap();
     create(&cluster);

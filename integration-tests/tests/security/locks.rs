@@ -5,7 +5,7 @@ use std::fs;
 
 use testkit::cluster::{Cli, Cluster, eventually};
 
-use crate::support::{nodes_with_clocks, snapshots};
+use crate::support::{nodes_with_clocks, snapshots, write_random};
 
 const CONFLICT: i32 = 4;
 const DENIED: i32 = 5;
@@ -84,6 +84,25 @@ fn admin_shortens_neither_a_lock_nor_a_minimum_retention() {
     cli.all_ok(&[&format!("cluster accept-time {}", jump.as_str().unwrap()), "backup run nightly"]);
     assert_protected();
     assert_eq!(cli.ok("fs cat --at monday /home/file"), "text");
+}
+
+#[test]
+fn admin_cannot_tier_a_locked_snapshot_to_a_site_of_its_own() {
+    const BYTES: usize = 20_000;
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli_without_cluster();
+    write_random(&cli.dir().join("old"), BYTES);
+    write_random(&cli.dir().join("new"), BYTES);
+    cli.all_ok(&["fs put DIR/old /old", "snapshot create monday", "snapshot lock monday --for 30d"]);
+
+    fs::create_dir(cli.dir().join("own")).unwrap();
+    cli.add_site("file://DIR/own");
+    cli.all_ok(&["fs put DIR/new /new", "policy create p --site cloud /", "backup run p"]);
+    let tiered = cli.json("fs tier / --kit DIR/kit");
+    assert_eq!(tiered["tiered_bytes"], BYTES);
+    assert_eq!(tiered["pinned_bytes"], BYTES);
+    fs::remove_dir_all(cli.dir().join("own")).unwrap();
+    assert!(cli.bytes("fs cat --at monday /old") == fs::read(cli.dir().join("old")).unwrap());
 }
 
 #[test]

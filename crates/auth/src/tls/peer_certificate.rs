@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use types::{ClusterId, NodeId};
 
 use crate::pki::introduction;
-use crate::{Allowance, KeyFingerprint, Principal};
+use crate::{Allowance, KeyFingerprint, Principal, Role};
 
 /// A connection's client certificate, if any. Clones share a cache, so it is parsed once per connection.
 #[derive(Clone, Debug, Default)]

@@ -45,7 +45,10 @@ pub async fn tier_some(cluster: &Cluster, seed: &Seed) {
     extents.retain(|_| seed.below(2) == 0);
     extents.truncate(1024);
     let (cloud, _dir) = cluster.cloud();
-    // A sweep can also delete the commit that the lookup is reading.
+    // A sweep can also delete the commit that a lookup is reading.
+    if let Err(error) = Box::pin(cluster.grant_keys(&extents)).await {
+        assert!(error.is_damage(), "{error}");
+    }
     if let Err(error) = Box::pin(cloud.tier(cluster.site_record.id, &extents)).await {
         assert!(matches!(error, TierError::Busy { .. }) || error.is_damage(), "{error}");
     }
@@ -76,6 +79,7 @@ async fn only_verified_copies_replace_replicas() {
     let content = cluster.content_with_digest(&[2; 5000], block::digest(&[1; 5000])).await;
     let forged = cluster.create(Lin::ROOT, "forged", FileKind::File, content, 5000, "");
     let new = cluster.file(Lin::ROOT, "new", &[3; 5000]).await;
+    Box::pin(cluster.grant_keys(&extents_below(&cluster.view(), secret))).await.unwrap();
     let (cloud, _dir) = cluster.cloud();
     let tier = async |lin| Box::pin(cloud.tier(site, &extents_below(&cluster.view(), lin))).await;
     assert_eq!([tier(forged).await.unwrap().bytes, tier(new).await.unwrap().bytes], [0, 0]);

@@ -176,7 +176,8 @@ async fn serve_connections(
         .buffer_unordered(ADMISSIONS_MAX)
         .filter_map(ready)
         .filter_map(|connection| ready(connection.admit(member.identity.cluster, &daemon.limits.users)))
-        .filter_map(move |connection| ready(data.offer(connection)));
+        .filter_map(move |connection| ready(data.offer(connection)))
+        .boxed();
     server
         .layer(tracking)
         .layer(authorizer)

@@ -3,6 +3,7 @@
 mod files;
 mod node;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -199,6 +200,30 @@ impl Cluster {
         runner.job_runner().spawn(&tasks);
         runner.spawn(tasks.child("jobs"));
         self.running.push((node, tasks));
+    }
+
+    /// Grants the nodes the keys of all objects that hold `extents`, as `fs tier --kit` does.
+    pub async fn grant_keys(&self, extents: &[types::Extent]) -> Result<(), repo::RepoError> {
+        let keys = &self.shared.keys.keys;
+        let public = self.shared.other_keys.keys.private.public();
+        let record = backup::sites::TieringKey { public, versions: vec![1] };
+        let update = types::RecordUpdate::default().put(&REPOSITORY.to_string(), &record, types::Condition::Any);
+        self.shared.try_apply(update.into()).unwrap();
+        let Some(head) = self.view().site(self.site_record.id).unwrap().state.head else { return Ok(()) };
+        let site = Site::open(&self.site_record.url).unwrap();
+        let inventory = Box::pin(repo::Inventory::open(&site, REPOSITORY, &keys.writer, Some(&head.name))).await?;
+        let digests = extents.iter().map(|extent| keys.writer.keyed(&extent.digest)).collect();
+        let mut granted = BTreeMap::new();
+        for row in Box::pin(inventory.find_blocks(&digests)).await?.into_values().flatten() {
+            let Some(address) = inventory.address(row.location).await? else { continue };
+            let key =
+                Box::pin(address.slot_key(&site)).await?.rewrap(REPOSITORY, &keys.private, &public, &self.seed)?;
+            granted.insert((key.holder, key.salt), key);
+        }
+        for key in granted.into_values() {
+            self.shared.try_apply(backup::sites::GrantedKey::put(REPOSITORY, &[key]).into()).unwrap();
+        }
+        Ok(())
     }
 
     /// Returns access to tiered blocks with empty caches, and its scratch directory.

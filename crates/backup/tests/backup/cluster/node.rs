@@ -251,7 +251,7 @@ impl BlockSource for Node {
 
 impl Keys for Node {
     fn tiering_key(&self, _: u64) -> Option<repo::PrivateKey> {
-        None
+        Some(self.shared.other_keys.keys.private.clone())
     }
 
     fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {

@@ -142,7 +142,10 @@ pub fn print_moved(job: &v1::Job, moved: &v1::MoveReport, output: &mut Output) -
     if moved.pinned_bytes > 0 {
         warn(
             output.format(),
-            &format!("{path}: {} stay in the cluster because of a pin", text::bytes(moved.pinned_bytes)),
+            &format!(
+                "{path}: {} stay in the cluster because of a pin or a snapshot lock",
+                text::bytes(moved.pinned_bytes)
+            ),
         );
     }
     let kept = text::bytes(moved.skipped_bytes);
