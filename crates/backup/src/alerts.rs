@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use control::StateError;
 use namespace::{Failure, View};
+use policy::schedule::utc;
 use types::{FileKind, Health, Lin, Timestamp};
 use wire::{AlertCode, v1};
 
@@ -31,6 +32,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
     for site in view.sites()? {
         let history = SiteHistory::of(view, site.id)?;
         alerts.extend(history.object_lock_alert(&site));
+        alerts.extend(history.lowering_alert(view));
         let space = SiteSpace::of(view, site.id)?;
         alerts.extend(space.alerts(&site.name, history.held_space()));
         let mut problems = Verification::of(view, &site)?.problems();
@@ -47,6 +49,10 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
                 format!("The base snapshot of policy {name} was deleted to free space. Its backups are intact.");
             alerts.push(AlertCode::BaseReleased.alert(name, summary));
         }
+    }
+    for (policy, time) in view.falling_minimums()? {
+        let summary = format!("The minimum retention of policy {policy} falls at {:.0}.", utc(time));
+        alerts.push(AlertCode::ProtectionLowered.alert(&format!("policy {policy}"), summary));
     }
     alerts.extend(Findings::of(view)?.alert());
     alerts.extend(of_uncovered_files(view)?);

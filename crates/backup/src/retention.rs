@@ -197,7 +197,7 @@ mod tests {
         let protected_after = protected_after.map(|day| Timestamp { seconds: day * 86_400, nanoseconds: 0 });
         let spec = PolicySpec { retention, keep_within, ..PolicySpec::new("nightly", SiteId(1), &["/"]) };
         let target = Target { base: backups.last().map(|last| last.epoch), ..Target::default() };
-        let policy = PolicyTarget { id: PolicyId(1), spec, target, protected_after };
+        let policy = PolicyTarget { id: PolicyId(1), spec, target, minimum: None, protected_after };
         let decisions = decide(&backups, &[policy]);
         history.chars().zip(decisions).map(|(letter, decision)| if decision.is_kept() { letter } else { '.' }).collect()
     }

@@ -179,3 +179,28 @@ async fn locked_objects_are_not_deleted_and_stay_readable_as_they_were() {
     assert_eq!(listed, names);
     assert!(before.delete("h").await.is_err());
 }
+
+#[test]
+fn credentials_cannot_redirect_requests_or_stand_for_the_machines_role() {
+    let refusal = |url: &str, identity: &Identity, proxy_login: &str| {
+        let settings = SiteSettings {
+            endpoint: Some("https://127.0.0.1:1".to_owned()),
+            account: url.starts_with("az").then(|| "account".to_owned()),
+            proxy: Some("http://127.0.0.1:2".to_owned()),
+            ..SiteSettings::default()
+        };
+        let credentials = Credentials { identity: Some(identity.clone()), proxy_login: Some(proxy_login.to_owned()) };
+        let config = Config { settings, credentials };
+        let site = Site::connect(&url.parse().unwrap(), move || Ok(config.clone()));
+        site.err().map(|error| error.to_string()).unwrap_or_default()
+    };
+    let aws = Identity::AwsKey { id: "id".to_owned(), secret: "secret".to_owned(), token: None };
+    let azure = Identity::AzureKey("a2V5".to_owned());
+    for (url, identity) in [("gs://bucket", &aws), ("az://bucket", &aws), ("s3://bucket", &azure)] {
+        assert!(refusal(url, identity, "").contains("another cloud provider"), "{url}");
+    }
+    for login in ["169.254.169.254/", "other:3128/@", "other#@", "other?@", "other\\@", "other."] {
+        assert!(refusal("s3://bucket", &aws, login).contains("percent-encoded"), "{login}");
+    }
+    assert_eq!(refusal("s3://bucket", &aws, "user:pass%2Fword@"), "");
+}

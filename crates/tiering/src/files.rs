@@ -1,11 +1,11 @@
 //! Tiers the blocks of files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use backup::sites::TieringKey;
 use cluster::ClusterError;
 use namespace::View;
-use types::{BlockId, ErrorKind, Extent, Lin, Revision, SiteId, SnapshotId};
+use types::{BlockId, ErrorKind, Extent, Lin, Revision, Site, SiteId, SnapshotId};
 use wire::Failure;
 
 use crate::pins::Pins;
@@ -45,7 +45,7 @@ impl Tiering {
         }
         let (mut extents, pinned_bytes) = self.state.read(move |view| unpinned(&view, batch)).await?;
         progress.send_modify(|progress| progress.pinned_bytes += pinned_bytes);
-        let locked = self.state.read(|view| locked_revisions(&view)).await?;
+        let locks = self.state.read(|view| Locks::load(&view)).await?;
         let mut failure = None;
         let mut lacks_keys = false;
         for &site in sites {
@@ -53,7 +53,7 @@ impl Tiering {
                 break;
             }
             let (withheld, offered): (Vec<_>, Vec<_>) =
-                extents.iter().cloned().partition(|extent| is_withheld(extent.block, site, &locked));
+                extents.iter().cloned().partition(|extent| locks.withhold(extent.block, site));
             match Box::pin(self.cloud.tier(site, &offered)).await {
                 Ok(outcome) => {
                     progress.send_modify(|progress| {
@@ -69,7 +69,7 @@ impl Tiering {
         let (withheld, kept): (Vec<_>, Vec<_>) = extents
             .iter()
             .cloned()
-            .partition(|extent| sites.iter().any(|site| is_withheld(extent.block, *site, &locked)));
+            .partition(|extent| sites.iter().any(|site| locks.withhold(extent.block, *site)));
         let kept = block_bytes(&kept);
         progress.send_modify(|progress| {
             progress.pinned_bytes += block_bytes(&withheld);
@@ -84,16 +84,31 @@ fn block_bytes(extents: &[Extent]) -> u64 {
     extents.iter().map(|extent| u64::from(extent.block_length)).sum()
 }
 
-/// Returns the revisions of the locked snapshots.
-fn locked_revisions(view: &View) -> Result<Vec<Revision>, ClusterError> {
-    let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
-    Ok(locked.map(|snapshot| snapshot.revision).collect())
+/// Keeps the data of a locked snapshot from the stores that were configured after it. Otherwise an admin could move that data to a
+/// store of its own, and destroy it there.
+struct Locks {
+    /// The revisions of the locked snapshots.
+    snapshots: Vec<Revision>,
+    /// The revision since which each site has led to the same store.
+    sites: BTreeMap<SiteId, Revision>,
 }
 
-/// Returns whether a block may be in a locked snapshot that is older than a site. Otherwise an admin could add a site of its own,
-/// move the snapshot's data there, and destroy it. The IDs of sites and sessions are the revisions that created them.
-fn is_withheld(block: BlockId, site: SiteId, locked: &[Revision]) -> bool {
-    locked.iter().any(|revision| (block.session.0..site.0).contains(&revision.0))
+impl Locks {
+    fn load(view: &View) -> Result<Self, ClusterError> {
+        let locked = view.snapshots()?.into_iter().filter(|snapshot| snapshot.locked_until.is_some());
+        // The ID of a site is the revision that added it.
+        let since = |site: Site| (site.id, site.state.rerouted.max(Revision(site.id.0)));
+        Ok(Self {
+            snapshots: locked.map(|snapshot| snapshot.revision).collect(),
+            sites: view.sites()?.into_iter().map(since).collect(),
+        })
+    }
+
+    fn withhold(&self, block: BlockId, site: SiteId) -> bool {
+        // The ID of a session is the revision that opened it, so no earlier snapshot has its blocks.
+        let opened = Revision(block.session.0);
+        self.sites.get(&site).is_none_or(|since| self.snapshots.iter().any(|locked| (opened..*since).contains(locked)))
+    }
 }
 
 /// Returns the sites of all policies that have a tiering key, preferred ones first.

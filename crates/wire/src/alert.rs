@@ -170,6 +170,9 @@ alert_codes! {
     NotificationRemoved = "notification_removed", Warning,
         "Alerts no longer reach this destination.",
         "If that was not intended, find who did it with `holdfast audit`, and check `holdfast status`.";
+    ProtectionLowered = "protection_lowered", Warning,
+        "From then on, an administrator can destroy backups sooner.",
+        "If that was not intended, set the former value again, and find who did it with `holdfast audit`.";
     NoObjectLock = "no_object_lock", Info,
         "Whoever has the site's credentials or controls a node can destroy its backups at once, despite soft delete.",
         "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite: \

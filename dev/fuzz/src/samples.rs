@@ -60,7 +60,7 @@ pub fn batch() -> Batch {
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RewindTime { actual: TIME },
-        Operation::LockSnapshot { snapshot: AFTER, period: std::time::Duration::from_secs(1) },
+        Operation::LockSnapshot { snapshot: BEFORE, period: std::time::Duration::from_secs(1) },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
         Operation::Relocate(vec![relocation()]),
         Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),

@@ -272,6 +272,20 @@ fn kit_remembers_a_private_ca_but_not_the_proxy() {
     fixture.cli.ok("backup run daily");
     assert!(!proxy.take_requests().is_empty());
     fixture.assert_confined("proxy-secret", 1);
+
+    // Unlike the CLI, a program can name another proxy and leave out its login.
+    let other = FaultProxy::start(&store.endpoint);
+    other.set(|_| Action::Reply(Response::new(407, "")));
+    let update = async {
+        let admin = wire::Endpoint::Unix(fixture.cluster.nodes()[0].socket()).connect().await.unwrap();
+        let mut site = admin.sites().get(wire::v1::GetSiteRequest { name: "cloud".to_owned() }).await?.into_inner();
+        site.settings.as_mut().unwrap().proxy = Some(other.endpoint());
+        let update_mask = Some(wire::mask(&["settings"]));
+        admin.sites().update(wire::v1::UpdateSiteRequest { site: Some(site), update_mask, credentials: None }).await
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(update).unwrap_err();
+    let requests = other.take_requests();
+    assert!(!requests.is_empty() && requests.iter().all(|request| request.header("proxy-authorization").is_empty()));
     drop(proxy);
     fs::remove_file(store.ca_file()).unwrap();
     fixture.restores("--kit DIR/kit");

@@ -15,7 +15,7 @@ struct Fixture {
     cluster: Cluster,
     cli: Cli,
     proxy: FaultProxy,
-    _store: ObjectStore,
+    store: ObjectStore,
     seed: Seed,
 }
 
@@ -28,7 +28,7 @@ impl Fixture {
         let cli = cluster.cli(1).with_variables(&variables);
         let url = store.url("nas");
         let proxy = FaultProxy::start(&store.endpoint);
-        let fixture = Self { cluster, cli, proxy, _store: store, seed: testkit::seed() };
+        let fixture = Self { cluster, cli, proxy, store, seed: testkit::seed() };
         let endpoint = fixture.proxy.endpoint();
         fixture.cli.ok(&format!("site add cloud {url} --endpoint {endpoint} --allow-http --soft-delete 0s"));
         fixture.cli.ok("repo kit cloud --output DIR/kit");
@@ -240,4 +240,20 @@ fn policies_tier_by_age_and_hold_three_times_the_capacity() {
     fixture.cli.ok("policy update p --clear tier-after");
     fixture.cli.fails("fs recall /data", "full");
     fixture.cli.ok("fsck");
+}
+
+#[test]
+fn data_of_a_locked_snapshot_is_not_tiered_to_a_new_endpoint() {
+    let Some(fixture) = Fixture::new(1, "") else { return };
+    let cli = &fixture.cli;
+    for path in ["/data/before", "/data/after"] {
+        fixture.put(path, 20_000);
+    }
+    cli.all_ok(&["backup run p", "snapshot create monday", "snapshot lock monday --for 30d"]);
+    cli.all_ok(&["site update cloud --organization other", "fs tier /data/before --kit DIR/kit"]);
+    assert_eq!(fixture.tiered("/data/before"), 20_000);
+
+    cli.ok(&format!("site update cloud --endpoint {}", fixture.store.endpoint));
+    cli.exits(0, "fs tier /data/after --kit DIR/kit").assert_stderr("snapshot lock");
+    assert_eq!(fixture.tiered("/data/after"), 0);
 }

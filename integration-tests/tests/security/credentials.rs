@@ -165,6 +165,14 @@ fn ca_key_and_a_removed_node_admit_nobody() {
     eventually("the removal to take effect", || thief.call(&removed) == Err(Code::PermissionDenied));
     assert_eq!(thief.call(&protege), Err(Code::PermissionDenied));
 
+    // Refused certificates are limited like none at all.
+    let used = |limit| cluster.nodes()[0].metric(&format!("holdfast_limit_used{{limit=\"{limit}\"}}")).unwrap();
+    eventually("earlier connections to close", || used("join_connections") == 0);
+    let ghost = thief.authority.issue_admin("ghost", [1; 16], now()).unwrap();
+    let connections = [&removed, &ghost].map(|credentials| thief.connect(Some(credentials)));
+    eventually("both connections to be counted", || used("join_connections") >= 2);
+    drop(connections);
+
     let again = peer::JoinRequest {
         secret: token.parse::<Token>().unwrap().secret.expose().to_vec().into(),
         certificate_request_pem: NodeKey::from_pem(&removed.key_pem).unwrap().signing_request().unwrap(),
@@ -176,6 +184,22 @@ fn ca_key_and_a_removed_node_admit_nobody() {
     let mut enrolment = peer::enrolment_client::EnrolmentClient::new(thief.connect(None));
     let refusal = thief.runtime.block_on(enrolment.join(again)).unwrap_err();
     assert!(refusal.message().contains("has been removed"), "{refusal}");
+}
+
+#[test]
+fn node_that_missed_an_extension_sends_the_user_to_another_node() {
+    let mut cluster = Cluster::formed(3).unwrap();
+    let thief = Thief::new(&cluster);
+    cluster.cli(1).ok("user create brief --role viewer --valid-for 1s --output DIR/brief");
+    let first = credentials_of(&cluster, "brief");
+    eventually("the account to end", || thief.call(&first) == Err(Code::PermissionDenied));
+    cluster.node(1).terminate(DEADLINE).unwrap();
+    cluster.cli(2).ok("user update brief --no-expires");
+    (2..=3).for_each(|node| cluster.node(node).kill().unwrap());
+    cluster.node(1).start().unwrap();
+    let port = cluster.nodes()[0].port();
+    eventually("the node to listen", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    assert!(thief.call(&first).is_err_and(|code| code != Code::PermissionDenied));
 }
 
 /// What a user has started.
@@ -417,7 +441,7 @@ fn joins_and_recovery_work_after_a_rotation() {
     recovered.form().unwrap();
     let new = recovered.cli(1).in_dir(lost.dir());
     new.ok(&format!("cluster recover --kit DIR/kit --at {before}"));
-    new.ok("cluster rotate-ca");
+    new.exits(0, "cluster rotate-ca").assert_stderr("user renew");
     for user in ["offline", "online"] {
         clients.all_ok(&[
             &as_user(user, "cluster status"),

@@ -83,6 +83,7 @@ fn kit_restores_every_backup_after_the_worst_that_an_admin_can_do() {
     };
     attack(&["notify delete silenced", "site update cloud --soft-delete 0s", "fs rm -r /data", "fs mkdir /data"]);
     silenced.wait_for("firing", "notification_removed silenced");
+    kept.wait_for("firing", "protection_lowered cloud");
     attack(&["snapshot delete monday", "policy update p --keep-last 1", "backup run p --accept-shrunk"]);
     attack(&["policy delete p", "backup release 1", "backup delete 1 2 3 4", "repo prune cloud --grace 0"]);
     cli.exits(1, "status").assert_stderr("backups_deleted cloud").assert_stdout("4 backups were deleted");
@@ -156,4 +157,30 @@ fn ordinary_expiry_raises_no_alert_and_frees_space_after_the_period() {
     cli.exits(1, "status").assert_stderr("backups_deleted cloud");
     cli.all_ok(&["backup undelete 5", "status", "repo check --kit DIR/kit --deleted --deep"]);
     assert_same(&newest, &cli.download("restore --kit DIR/kit --path /data"));
+}
+
+#[test]
+fn admin_cannot_shorten_history_unnoticed() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = protect(&cluster, "", "");
+    (1..=4).for_each(|number| drop(back_up(&cli, number)));
+    // All of them are then older than the new rule.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    cli.all_ok(&["policy update p --keep-within 1s", "backup run p"]);
+    assert_eq!(numbers(&cli, "backup list"), [5]);
+    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
+
+    for number in numbers(&cli, "backup list --deleted") {
+        cli.ok(&format!("backup undelete {number}"));
+    }
+    assert!(alert(&cli, "backups_deleted").is_none());
+    cli.ok("repo prune cloud");
+    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
+
+    for [setting, lower] in [["policy update p --keep-within", "1d"], ["site update cloud --soft-delete", "0s"]] {
+        cli.all_ok(&[&format!("{setting} 30d"), &format!("{setting} {lower}")]);
+        assert!(alert(&cli, "protection_lowered").is_some(), "{setting}");
+        cli.ok(&format!("{setting} 30d"));
+        assert!(alert(&cli, "protection_lowered").is_none(), "{setting}");
+    }
 }

@@ -40,8 +40,8 @@ use crate::{KeyFingerprint, PeerCertificate, Role, TlsConnection};
 
 /// Marks the rejection of a node that has been removed.
 const REMOVED_HEADER: &str = "holdfast-node-removed";
-/// Marks the rejection of a user's key that this node does not know.
-const UNREGISTERED_HEADER: &str = "holdfast-key-unregistered";
+/// Marks the rejection of a user that a newer record of the user could lift.
+const PROVISIONAL_HEADER: &str = "holdfast-refusal-provisional";
 /// A connection is closed between one and two such intervals after this node has learnt that its certificate is invalid.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -201,8 +201,8 @@ fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &C
                 }
                 Err(refusal) => {
                     let mut status = Status::permission_denied(format!("the certificate of user {name:?} {refusal}"));
-                    if refusal == Refusal::Unregistered {
-                        status.metadata_mut().insert(UNREGISTERED_HEADER, MetadataValue::from_static("true"));
+                    if matches!(refusal, Refusal::Unregistered | Refusal::Ended | Refusal::NotRenewed) {
+                        status.metadata_mut().insert(PROVISIONAL_HEADER, MetadataValue::from_static("true"));
                     }
                     Err(status)
                 }
@@ -226,14 +226,14 @@ impl Listener {
         let listener = self.clone();
         let timer = clock.clone();
         let check = move || network_caller(&listener, Some(&peer), &clock).map(drop);
-        let is_unregistered = |refusal: Status| refusal.metadata().contains_key(UNREGISTERED_HEADER);
-        if check().is_err() && !catch_up.await && check().is_err_and(is_unregistered) {
+        let is_provisional = |refusal: Status| refusal.metadata().contains_key(PROVISIONAL_HEADER);
+        if check().is_err() && !catch_up.await && check().is_err_and(is_provisional) {
             return None;
         }
         let was_refused = check().is_err();
         connection.is_refused = was_refused;
         connection.close_after(Box::pin(async move {
-            // A connection that has never had access stays open, so that its requests are told the reason.
+            // A connection that has never had access stays open for a while, so that its requests are told the reason.
             while was_refused && check().is_err() {
                 timer.sleep(RECHECK_INTERVAL).await;
             }

@@ -38,6 +38,9 @@ pub(super) enum Refusal {
     Ended,
     #[display("has expired")]
     Expired,
+    /// The certificate outlasts the expiry that is recorded for its key.
+    #[display("has expired")]
+    NotRenewed,
 }
 
 impl Revocations {
@@ -78,9 +81,12 @@ impl Revocations {
         if user.has_ended(now) {
             return Err(Refusal::Ended);
         }
-        // A former cluster may have renewed the certificate after its last backup.
-        if now.seconds > claim.not_after || (is_own && now.seconds > key.expires.seconds) {
+        if now.seconds > claim.not_after {
             return Err(Refusal::Expired);
+        }
+        // A former cluster may have renewed the certificate after its last backup.
+        if is_own && now.seconds > key.expires.seconds {
+            return Err(Refusal::NotRenewed);
         }
         Ok(generation)
     }

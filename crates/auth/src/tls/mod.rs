@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
-use types::{Auditor, ClusterId, Observation, UserRole};
+use types::{Auditor, ClusterId, Observation};
 
 pub use self::peer_certificate::PeerCertificate;
 use self::users::UserSlots;
@@ -59,6 +59,16 @@ pub struct AcceptorLimits {
     pub unauthenticated: Connections,
     /// Maximum lifetime of such a connection.
     pub unauthenticated_timeout: Duration,
+}
+
+impl AcceptorLimits {
+    /// Reserves a slot for an unauthenticated connection.
+    fn lease(&self, peer: IpAddr, clock: &Clock) -> Option<Lease> {
+        let slot = self.unauthenticated.admit(peer.into())?;
+        let clock = clock.clone();
+        let timeout = self.unauthenticated_timeout;
+        Some(Lease { expiry: Some(async move { clock.sleep(timeout).await }.boxed()), slot })
+    }
 }
 
 /// Destinations for established connections.
@@ -166,7 +176,7 @@ impl Acceptor {
             Ok(TlsConnection { former_cluster: Some(cluster), .. }) => {
                 tracing::debug!(?peer, %cluster, "connection closed: no node can enrol in a former cluster");
             }
-            Ok(connection) => match self.lease(peer) {
+            Ok(connection) => match self.limits.lease(peer, &self.clock) {
                 Some(lease) => {
                     let _stopping =
                         queues.unauthenticated.send(TlsConnection { lease: Some(lease), ..connection }).await;
@@ -209,14 +219,6 @@ impl Acceptor {
         let tls = Arc::new(server_config(&credentials, &roots, self.other_protocol).map_err(io::Error::other)?);
         self.former_tls.write().insert(cluster, Arc::clone(&tls));
         Ok(Some(tls))
-    }
-
-    /// Reserves a slot for an unauthenticated connection.
-    fn lease(&self, peer: IpAddr) -> Option<Lease> {
-        let slot = self.limits.unauthenticated.admit(peer.into())?;
-        let clock = self.clock.clone();
-        let unauthenticated_timeout = self.limits.unauthenticated_timeout;
-        Some(Lease { expiry: Some(async move { clock.sleep(unauthenticated_timeout).await }.boxed()), slot })
     }
 }
 
@@ -276,7 +278,7 @@ struct Lease {
 }
 
 impl TlsConnection {
-    /// Returns whether the client has presented a certificate from the cluster's CA.
+    /// Returns whether the client has presented a certificate from the cluster's CA, and that was not refused.
     pub const fn is_authenticated(&self) -> bool {
         self.lease.is_none()
     }
@@ -287,20 +289,21 @@ impl TlsConnection {
     }
 
     /// Counts the connection against the limits of its user, if it has one. Returns `None`, which closes it, if they are reached.
-    pub fn admit(self, cluster: ClusterId, limits: &UserLimits) -> Option<Self> {
+    ///
+    /// A refused certificate counts as none, since anyone with an old CA key can choose its name and role.
+    pub fn admit(self, cluster: ClusterId, users: &UserLimits, others: &AcceptorLimits, clock: &Clock) -> Option<Self> {
         let mut peer = self.connect_info();
+        if self.is_refused {
+            return Some(Self { lease: Some(others.lease(peer.address?, clock)?), ..self });
+        }
         let issuer = self.former_cluster.unwrap_or(cluster);
         let Some(Ok(crate::Principal { role: Role::User { name, role, generation }, .. })) = peer.principal(issuer)
         else {
             return Some(self);
         };
         let address = peer.address?.into();
-        // A revoked or forged certificate must not use up the share of the valid one.
-        let (slots, allowance) = if self.is_refused {
-            limits.admit(&format!("{name} refused"), UserRole::Viewer, address)?
-        } else {
-            limits.admit(&format!("{name} {generation}"), *role, address)?
-        };
+        // A revoked certificate must not use up the share of its successor.
+        let (slots, allowance) = users.admit(&format!("{name} {generation}"), *role, address)?;
         peer.allowance = Some(Arc::new(allowance));
         Some(Self { user: Some((slots, peer)), ..self })
     }

@@ -153,7 +153,7 @@ impl Maintainer {
         let target = stored.map(|policy| policy.target.clone()).unwrap_or_default();
         let backups: Vec<_> = head.manifest.retained().filter(|backup| backup.policy == spec.name).cloned().collect();
         let protected_after = stored.and_then(|policy| policy.protected_after);
-        let policy = PolicyTarget { id: PolicyId::default(), spec, target, protected_after };
+        let policy = PolicyTarget { id: PolicyId::default(), spec, target, minimum: None, protected_after };
         Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
 

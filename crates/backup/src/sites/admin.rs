@@ -117,13 +117,16 @@ impl SiteAdmin {
         let SiteUpdate { organization, location, settings, credentials: given, modified } = update;
         let current = self.record(id).await?;
         let record = types::Site { organization, location, settings: Box::new(settings), ..current.clone() };
+        let current_proxy = current.settings.proxy.clone();
         let check = async {
             let keystore = self.keystore.clone();
             let current = current.clone();
             let stored = blocking(move || site_credentials(&keystore, &current)).await;
             // A rotation must also repair a site whose credentials are lost.
             let stored = if given.identity.is_some() { stored.unwrap_or_default() } else { stored? };
-            let credentials = given.or(stored.clone());
+            // The password of one proxy is not for another.
+            let proxy_login = stored.proxy_login.clone().filter(|_| record.settings.proxy == current_proxy);
+            let credentials = given.or(types::SiteCredentials { proxy_login, ..stored.clone() });
             let site = self.open_proposed(&record, credentials.clone()).await?;
             expect_repository(&site, &record).await?;
             self.probe(&site).await?;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use control::{By, StateError};
 use namespace::{StoreError, View};
 use policy::schedule::utc;
-use repo::{Deletion, Manifest};
+use repo::{BackupInfo, Deletion, Manifest};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, PolicyTarget, Record, Site, SiteId, Timestamp};
+use types::{Epoch, PolicySpec, PolicyTarget, Record, Site, SiteId, Timestamp};
 use wire::{AlertCode, v1};
 
 use crate::BackupContext;
@@ -45,10 +45,21 @@ pub(crate) struct SiteHistory {
     has_object_lock: bool,
     /// The end of the first soft-delete period that is running.
     next_purge: Option<Timestamp>,
+    /// The wait for a lower soft-delete period.
+    lowering: Option<Deletion>,
     /// By policy name, the settings with which retention was last applied.
     rules: BTreeMap<String, String>,
+    /// By policy name, its schedule.
+    schedules: BTreeMap<String, KnownSchedule>,
     /// The backups that were removed other than by ordinary retention.
     removals: BTreeMap<Epoch, Removal>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct KnownSchedule {
+    expression: Option<String>,
+    /// The number of the site's last backup before the schedule changed, if it has.
+    changed_after: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,19 +121,28 @@ impl SiteHistory {
 
     fn add(&mut self, Change { before, after, expiring }: Change<'_>, now: Timestamp) {
         self.next_purge = after.soft_delete.next_purge_time();
+        let period = after.soft_delete.period;
+        self.lowering = after.soft_delete.lowering.map(|(_, time)| Deletion { time, period });
         let retained: BTreeMap<_, _> = after.retained().map(|backup| (backup.epoch, backup)).collect();
         let policies: BTreeSet<_> = retained.values().map(|backup| &backup.policy).collect();
         let mut unchanged = BTreeSet::new();
-        for PolicyTarget { spec, .. } in expiring {
-            let rules = serde_json::json!([spec.retention, spec.continuous, spec.keep_journal]).to_string();
-            if self.rules.insert(spec.name.clone(), rules.clone()) == Some(rules) {
+        for PolicyTarget { spec, minimum, .. } in expiring {
+            let rules = serde_json::json!([spec.retention, spec.keep_within, minimum, spec.continuous, spec.keep_journal]);
+            if self.rules.insert(spec.name.clone(), rules.to_string()) == Some(rules.to_string()) {
                 unchanged.insert(&spec.name);
             }
+            self.note_schedule(spec, before);
         }
         self.rules.retain(|policy, _| policies.contains(policy));
+        self.schedules.retain(|policy, _| policies.contains(policy));
         let Some(before) = before else { return };
-        let added = after.backups.last().filter(|_| after.last_backup != before.last_backup);
-        let is_manual_run = added.is_some_and(|backup| backup.circumstances.is_manual);
+        for backup in retained.values() {
+            // The rules that removed an undeleted backup may remove it again.
+            if before.deletion(backup.epoch).is_some() && self.removals.contains_key(&backup.epoch) {
+                self.rules.remove(&backup.policy);
+            }
+        }
+        let displaced = self.displaced(before, after, expiring);
         let mut has_removed = false;
         let mut has_emptied_policy = false;
         for backup in before.retained() {
@@ -133,8 +153,7 @@ impl SiteHistory {
                 }
                 continue;
             }
-            let is_displaced = is_manual_run && !backup.circumstances.is_manual;
-            if is_displaced || !unchanged.contains(&backup.policy) {
+            if displaced == Some(backup.epoch) || !unchanged.contains(&backup.policy) {
                 let deletion = after.deletion(backup.epoch).unwrap_or(Deletion { time: now, period: Duration::ZERO });
                 self.removals.entry(backup.epoch).or_insert(Removal { deletion, is_mass: false });
                 has_removed = true;
@@ -148,6 +167,42 @@ impl SiteHistory {
         while self.removals.len() > REMOVALS_MAX {
             self.removals.pop_first();
         }
+    }
+
+    fn note_schedule(&mut self, spec: &PolicySpec, before: Option<&Manifest>) {
+        let expression = &spec.schedule.expression;
+        let first = KnownSchedule { expression: expression.clone(), changed_after: None };
+        let known = self.schedules.entry(spec.name.clone()).or_insert(first);
+        if known.expression != *expression {
+            known.expression.clone_from(expression);
+            known.changed_after = before.and_then(|manifest| manifest.last_backup);
+        }
+    }
+
+    /// Returns the backup that a new one has pushed out of `--keep-last` early: by a manual run, or by a new schedule that runs
+    /// at least twice as often.
+    fn displaced(&self, before: &Manifest, after: &Manifest, expiring: &[PolicyTarget]) -> Option<Epoch> {
+        let added = after.backups.last().filter(|_| after.last_backup != before.last_backup)?;
+        expiring.iter().find(|policy| policy.spec.name == added.policy && policy.spec.retention.last > 0)?;
+        let earlier: Vec<_> = before.retained().filter(|backup| backup.policy == added.policy).collect();
+        let is_removed = |backup: &&BackupInfo| after.retained().all(|kept| kept.epoch != backup.epoch);
+        let position = earlier.iter().rposition(is_removed)?;
+        let removed = earlier.get(position)?;
+        if added.circumstances.is_manual {
+            return (!removed.circumstances.is_manual).then_some(removed.epoch);
+        }
+        let interval = |older: &BackupInfo, newer: &BackupInfo| {
+            newer.snapshot_time.seconds.saturating_sub(older.snapshot_time.seconds)
+        };
+        let is_faster = interval(earlier.last()?, added).saturating_mul(2) <= interval(removed, earlier.get(position + 1)?);
+        (is_faster && removed.epoch.0 <= self.schedules.get(&added.policy)?.changed_after?).then_some(removed.epoch)
+    }
+
+    /// Returns the alert about a soft-delete period that is about to fall.
+    pub fn lowering_alert(&self, view: &View) -> Option<v1::Alert> {
+        let wait = self.lowering.filter(|wait| !is_over(*wait, view))?;
+        let summary = format!("The soft-delete period of site {} falls at {:.0}.", self.site, utc(wait.purge_time()));
+        Some(AlertCode::ProtectionLowered.alert(&self.site, summary).since(Some(wait.time.into())))
     }
 
     /// Returns the alerts about mass deletions, also at sites that have since been removed.
@@ -191,10 +246,29 @@ pub(crate) fn held_space(next_purge: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
-    use repo::BackupInfo;
-    use types::{Circumstances, PolicyId, PolicySpec, Target};
+    use types::{Circumstances, PolicyId, Target};
 
     use super::*;
+
+    const DAY: i64 = 86_400;
+
+    fn policy() -> PolicyTarget {
+        let spec = PolicySpec::new("p", SiteId(1), &["/"]);
+        PolicyTarget { id: PolicyId(1), spec, target: Target::default(), minimum: None, protected_after: None }
+    }
+
+    fn add(manifest: &mut Manifest, interval: i64, is_manual: bool) -> Epoch {
+        let epoch = Epoch(*manifest.last_backup.insert(manifest.last_backup.unwrap_or(0) + 1));
+        let seconds = manifest.backups.last().map_or(0, |last| last.snapshot_time.seconds) + interval;
+        manifest.backups.push(BackupInfo {
+            epoch,
+            policy: "p".into(),
+            snapshot_time: Timestamp { seconds, nanoseconds: 0 },
+            circumstances: Circumstances { is_manual, ..Circumstances::default() },
+            ..BackupInfo::default()
+        });
+        epoch
+    }
 
     #[derive(Default)]
     struct Site {
@@ -216,22 +290,18 @@ mod tests {
         }
 
         fn back_up(&mut self, keep_last: u32, is_manual: bool) {
-            let mut spec = PolicySpec::new("p", SiteId(1), &["/"]);
-            spec.retention.last = keep_last;
-            self.commit(
-                &[PolicyTarget { id: PolicyId(1), spec, target: Target::default(), protected_after: None }],
-                |manifest| {
-                    let epoch = Epoch(*manifest.last_backup.insert(manifest.last_backup.unwrap_or(0) + 1));
-                    let circumstances = Circumstances { is_manual, ..Circumstances::default() };
-                    manifest.backups.push(BackupInfo {
-                        epoch,
-                        policy: "p".into(),
-                        circumstances,
-                        ..BackupInfo::default()
-                    });
-                    manifest.backups.retain(|backup| backup.held || backup.epoch.0 + u64::from(keep_last) > epoch.0);
-                },
-            );
+            self.back_up_every(DAY, keep_last, is_manual);
+        }
+
+        /// Makes a backup `interval` seconds after the previous one, under a schedule with that interval.
+        fn back_up_every(&mut self, interval: i64, keep_last: u32, is_manual: bool) {
+            let mut policy = policy();
+            policy.spec.retention.last = keep_last;
+            policy.spec.schedule.expression = Some(format!("@every {interval}s"));
+            self.commit(&[policy], |manifest| {
+                let epoch = add(manifest, interval, is_manual);
+                manifest.backups.retain(|backup| backup.held || backup.epoch.0 + u64::from(keep_last) > epoch.0);
+            });
         }
 
         fn delete(&mut self, backup: u64) {
@@ -255,8 +325,29 @@ mod tests {
     }
 
     #[test]
+    fn manual_run_after_an_outage_and_a_similar_schedule_are_no_mass_deletion() {
+        let mut site = Site::with_backups(30);
+        site.commit(&[policy()], |_| {});
+        site.commit(&[policy()], |manifest| {
+            add(manifest, 12 * DAY, true);
+            manifest.backups.drain(..12);
+        });
+        assert!(!site.alerts());
+
+        let mut site = Site::with_backups(3);
+        (0..10).for_each(|_| site.back_up_every(DAY - 3600, 3, false));
+        assert!(!site.alerts());
+    }
+
+    #[test]
     fn every_way_to_remove_many_backups_is_a_mass_deletion() {
-        let attacks: [fn(&mut Site); 5] = [
+        let attacks: [fn(&mut Site); 7] = [
+            |site| (0..10).for_each(|_| site.back_up_every(60, 30, false)),
+            |site| {
+                // A former minimum retention ends.
+                site.commit(&[PolicyTarget { minimum: Some(Duration::from_hours(720)), ..policy() }], |_| {});
+                site.commit(&[policy()], |manifest| drop(manifest.backups.drain(..29)));
+            },
             |site| (1..=10).for_each(|backup| site.delete(backup)),
             |site| site.back_up(1, false),
             |site| (20..30).rev().for_each(|keep_last| site.back_up(keep_last, false)),

@@ -28,7 +28,8 @@ impl FormerMinimum {
         (time.excluding_jumps(self.period) < self.end()).then_some(self.period)
     }
 
-    fn end(self) -> Timestamp {
+    /// Returns the earliest time at which it stops being in force.
+    pub fn end(self) -> Timestamp {
         self.lowered.plus(self.period)
     }
 }

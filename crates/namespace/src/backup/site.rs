@@ -42,6 +42,10 @@ pub fn update(
         return Err(record_modified(RecordKind::Site, &current.name).into());
     }
     current.state.modified = tx.revision();
+    let old = &current.settings;
+    if old.endpoint != settings.endpoint || old.account != settings.account || old.proxy != settings.proxy {
+        current.state.rerouted = tx.revision();
+    }
     let site = Site {
         organization: organization.to_owned(),
         location: location.to_owned(),

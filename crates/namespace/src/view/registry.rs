@@ -129,23 +129,42 @@ impl View {
     }
 
     fn with_minimum_retention(&self, policy: PolicyTarget) -> Result<PolicyTarget, StoreError> {
-        Ok(PolicyTarget { protected_after: self.protected_after(&policy.spec.name)?, ..policy })
+        let name = &policy.spec.name;
+        Ok(PolicyTarget { minimum: self.minimum_retention(name)?, protected_after: self.protected_after(name)?, ..policy })
     }
 
     /// Returns the time after which the backups of a policy, which may have been deleted, are within its minimum retention
     /// (docs/protocols.md#minimum-retention).
     pub fn protected_after(&self, policy: &str) -> Result<Option<Timestamp>, StoreError> {
-        let current = match self.policy_by_name(policy) {
-            Ok(policy) => policy.spec.keep_within,
-            Err(Failure::Rejected(_)) => None,
-            Err(Failure::Store(error)) => return Err(error),
-        };
-        let former =
-            self.record::<FormerMinimum>(policy)?.and_then(|former| former.value.in_force(&self.progress.time));
-        Ok(current.max(former).map(|period| {
+        Ok(self.minimum_retention(policy)?.map(|period| {
             let now = self.time_excluding_jumps(period);
             Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now }
         }))
+    }
+
+    fn minimum_retention(&self, policy: &str) -> Result<Option<Duration>, StoreError> {
+        let former =
+            self.record::<FormerMinimum>(policy)?.and_then(|former| former.value.in_force(&self.progress.time));
+        Ok(self.configured_minimum(policy)?.max(former))
+    }
+
+    fn configured_minimum(&self, policy: &str) -> Result<Option<Duration>, StoreError> {
+        match self.policy_by_name(policy) {
+            Ok(policy) => Ok(policy.spec.keep_within),
+            Err(Failure::Rejected(_)) => Ok(None),
+            Err(Failure::Store(error)) => Err(error),
+        }
+    }
+
+    /// Returns the names of the policies whose minimum retention is about to fall, each with the earliest time of that.
+    pub fn falling_minimums(&self) -> Result<Vec<(String, Timestamp)>, StoreError> {
+        let mut falling = Vec::new();
+        for former in self.records::<FormerMinimum>()? {
+            if former.value.in_force(&self.progress.time) > self.configured_minimum(&former.name)? {
+                falling.push((former.name, former.value.end()));
+            }
+        }
+        Ok(falling)
     }
 
     /// Returns a policy by id.

@@ -24,6 +24,7 @@ use super::budget::charge;
 use super::fs::{BlocksService, LeasesService, NamespaceService};
 use super::middleware::{TrackingLayer, TrackingService};
 use super::peer::{RaftService, ReplicasService};
+use crate::audit::Origin;
 use crate::daemon::Daemon;
 
 /// The server of one listener's data connections.
@@ -79,7 +80,7 @@ impl DataServer {
             Ok(charge) => charge,
             Err(refusal) => {
                 head.skip_body(connection).await?;
-                return write(Status::from(refusal).into_http(), connection).await;
+                return self.refuse(refusal.into(), connection, certificate).await;
             }
         };
         let Frame { path, metadata, body } = head.read_body(connection).await?;
@@ -94,9 +95,15 @@ impl DataServer {
             Ok(_charge) => write(response, connection).await,
             Err(refusal) => {
                 drop(response);
-                write(Status::from(refusal).into_http(), connection).await
+                self.refuse(refusal.into(), connection, certificate).await
             }
         }
+    }
+
+    /// Answers a request that exceeds a limit, and audits that.
+    async fn refuse(&mut self, status: Status, connection: &mut TlsConnection, peer: &PeerCertificate) -> io::Result<()> {
+        Origin::Network(peer.clone()).audit_call(&self.daemon, "data connection", Some(&status));
+        write(status.into_http(), connection).await
     }
 }
 

@@ -167,6 +167,7 @@ async fn serve_connections(
     let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener.clone(), member.platform.clock.clone());
     let data = DataServer::new(daemon, &tracking, &authorizer);
     let clock = &member.platform.clock;
+    let limits = &daemon.limits;
     let users = &member.revocations;
     let catch_up = move || async move {
         users.refresh().await.is_ok() && matches!(clock.timeout(CATCH_UP_TIMEOUT, users.catch_up()).await, Ok(Ok(())))
@@ -175,7 +176,7 @@ async fn serve_connections(
         .map(|connection| listener.admit(connection, clock.clone(), catch_up()).boxed())
         .buffer_unordered(ADMISSIONS_MAX)
         .filter_map(ready)
-        .filter_map(|connection| ready(connection.admit(member.identity.cluster, &daemon.limits.users)))
+        .filter_map(|connection| ready(connection.admit(member.identity.cluster, &limits.users, &limits.acceptor, clock)))
         .filter_map(move |connection| ready(data.offer(connection)))
         .boxed();
     server

@@ -48,6 +48,15 @@ impl Client {
         if identity.values().iter().any(|value| value.contains(char::is_control)) {
             return Err(SiteError::config("the credentials contain a control character"));
         }
+        // The store would fall back to the machine's own role, and present that to the endpoint.
+        if !is_for(bucket.provider, &identity) {
+            return Err(SiteError::config("the credentials are for another cloud provider than the site's URL"));
+        }
+        let login = credentials.proxy_login.as_deref().unwrap_or_default();
+        // Anything else would change the host of the proxy's URL.
+        if !login.is_empty() && (!login.ends_with('@') || login.contains(['/', '\\', '?', '#'])) {
+            return Err(SiteError::config("the proxy's user name or password has a character that must be percent-encoded"));
+        }
         let region = settings.region.as_deref().unwrap_or("us-east-1");
         let account = settings.account.as_deref().unwrap_or_default();
         let (public, credentials_help) = match bucket.provider {
@@ -55,7 +64,7 @@ impl Client {
             Provider::Azure => (format!("https://{account}.blob.core.windows.net"), AZURE_HELP),
             Provider::Google => ("https://storage.googleapis.com".to_owned(), GOOGLE_HELP),
         };
-        let login = format!("://{}", credentials.proxy_login.as_deref().unwrap_or_default());
+        let login = format!("://{login}");
         let connector = Connector {
             endpoint: http_url("--endpoint", settings.endpoint.as_ref().unwrap_or(&public))?,
             ca_certificates: settings.ca_certificates.clone(),
@@ -163,6 +172,15 @@ fn s3(
         return Err(SiteError::NoCredentials { site: bucket.to_string(), advice: AWS_HELP.to_owned() });
     }
     Ok(builder)
+}
+
+const fn is_for(provider: Provider, identity: &Identity) -> bool {
+    match identity {
+        Identity::Ambient => true,
+        Identity::AwsKey { .. } => matches!(provider, Provider::S3),
+        Identity::AzureKey(_) | Identity::AzureSas(_) | Identity::AzureClient { .. } => matches!(provider, Provider::Azure),
+        Identity::GoogleKey(_) => matches!(provider, Provider::Google),
+    }
 }
 
 fn azure(identity: &Identity, environment: &Environment) -> MicrosoftAzureBuilder {

@@ -45,6 +45,7 @@ impl Policy {
             id: self.id,
             target: self.target(site)?.clone(),
             spec: self.spec.clone(),
+            minimum: None,
             protected_after: None,
         })
     }
@@ -137,6 +138,8 @@ pub struct PolicyTarget {
     pub spec: PolicySpec,
     /// Its state at the site.
     pub target: Target,
+    /// The minimum retention that is in force, which may be a former one. Views fill it in.
+    pub minimum: Option<std::time::Duration>,
     /// Backups that are dated after this time are within the minimum retention. Views fill it in.
     pub protected_after: Option<Timestamp>,
 }

@@ -88,6 +88,9 @@ pub struct SiteState {
     /// The revision of the last update of the site's settings. An update must quote it.
     #[serde(default)]
     pub modified: crate::Revision,
+    /// The revision that last changed the endpoint, account or proxy, and so perhaps the store. Not sent to clients.
+    #[serde(default)]
+    pub rerouted: crate::Revision,
 }
 
 impl SiteState {

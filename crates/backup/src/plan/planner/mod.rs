@@ -273,7 +273,8 @@ impl<'a> Planner<'a> {
         }
         let first = self.now.view().list_extents(lin, 0, SPARSE_EXTENTS_MAX)?;
         let data = first.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
-        Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
+        let has_all_extents = first.since.is_some() && first.next.is_none();
+        Ok(if has_all_extents && data <= self.range_length { data } else { size })
     }
 
     fn push(&mut self, lin: Lin, size: u64) -> Result<(), PlanError> {

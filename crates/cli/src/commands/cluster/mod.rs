@@ -152,6 +152,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             invocation.update_context(&client).await;
             let advice = "once the CA is rotated, run `holdfast backup run`: clients no longer trust the root in earlier backups";
             notify(invocation.output.format(), &advice);
+            let advice = "a context from before a `cluster recover` trusts the lost cluster's root until it runs `holdfast user renew`";
+            notify(invocation.output.format(), &advice);
             Ok(())
         }
         Command::Recover(arguments) => {
