@@ -409,6 +409,9 @@ fn locks_are_extended_and_outlast_delete_markers() {
     assert_eq!((days, extended.len(), data.is_empty()), (1.0, 0, false));
     let before = format!("--version-at @{:.6}", now());
 
+    assert_eq!(fixture.cli.json("site test cloud")["object_lock"], true);
+    assert!(!fixture.cli.ok("status").contains("no_object_lock"));
+
     // As if 29 days of 30 had passed.
     store.mc("retention set --default compliance 30d store/locked");
     let (days, extended, _) = back_up(&fixture);
@@ -442,9 +445,6 @@ fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
     fixture.cli.ok("fs put -r DIR/tree/. /tree");
     fixture.cli.ok("backup run daily");
     fixture.cli.ok("policy update daily --keep-last 1");
-
-    assert_eq!(fixture.cli.json("site test cloud")["object_lock"], true);
-    assert!(!fixture.cli.ok("status").contains("no_object_lock"));
 
     // The node dies when its commit is prepared in Raft, but not yet at the site.
     let is_commit = |request: &Request| request.method == "PUT" && request.target.contains("/commits/");

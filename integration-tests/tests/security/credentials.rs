@@ -187,6 +187,18 @@ fn ca_key_and_a_removed_node_admit_nobody() {
 }
 
 #[test]
+fn first_node_admits_the_others_after_it_has_lost_its_applied_state() {
+    let mut cluster = Cluster::formed(3).unwrap();
+    cluster.node(1).kill().unwrap();
+    // As after a power loss before the first flush.
+    fs::remove_dir_all(cluster.path("n1/data/state")).unwrap();
+    cluster.cli(2).ok("fs mkdir /later");
+    cluster.node(1).start().unwrap();
+    cluster.wait_until_ready().unwrap();
+    cluster.cli(1).ok("fs stat /later");
+}
+
+#[test]
 fn node_that_missed_an_extension_sends_the_user_to_another_node() {
     let mut cluster = Cluster::formed(3).unwrap();
     let thief = Thief::new(&cluster);

@@ -120,12 +120,15 @@ async fn prepare(daemon: &Arc<Daemon>, bootstrap_expect: u16, volumes: Vec<Volum
         let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
         let keystore = Keystore::open(platform.files.clone(), daemon.dir.keystore())?;
         keystore.put_roots(&Roots::new(authority.certificate()))?;
-        keystore.put_acquaintances(&Acquaintances::default())?;
+        let fingerprint = key.fingerprint().as_str().to_owned();
+        // Every chain of introductions ends here. This node must know that even if a crash has lost its applied state.
+        let members = vec![(FIRST_NODE, fingerprint.clone())];
+        keystore.put_acquaintances(&Acquaintances { introductions_pem: String::new(), members })?;
         keystore.put_authority_key(&authority.key_pem())?;
         keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
         keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;
         member::create_log(&daemon, FIRST_NODE)?;
-        Ok(Prepared { identity, authority, fingerprint: key.fingerprint().as_str().to_owned() })
+        Ok(Prepared { identity, authority, fingerprint })
     })
     .await
 }

@@ -272,9 +272,11 @@ impl<'a> Planner<'a> {
             return Ok(size);
         }
         let first = self.now.view().list_extents(lin, 0, SPARSE_EXTENTS_MAX)?;
-        let data = first.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
-        let has_all_extents = first.since.is_some() && first.next.is_none();
-        Ok(if has_all_extents && data <= self.range_length { data } else { size })
+        let data = match first.since {
+            Some(_) => first.extents.iter().map(|extent| extent.end() - extent.offset()).sum(),
+            None => size.min(types::INLINE_LENGTH_MAX as u64),
+        };
+        Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
     }
 
     fn push(&mut self, lin: Lin, size: u64) -> Result<(), PlanError> {
