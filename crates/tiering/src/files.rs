@@ -66,10 +66,8 @@ impl Tiering {
                 Err(error) => failure = failure.or(Some(Failure::from(error))),
             }
         }
-        let (withheld, kept): (Vec<_>, Vec<_>) = extents
-            .iter()
-            .cloned()
-            .partition(|extent| sites.iter().any(|site| locks.withhold(extent.block, *site)));
+        let (withheld, kept): (Vec<_>, Vec<_>) =
+            extents.iter().cloned().partition(|extent| sites.iter().any(|site| locks.withhold(extent.block, *site)));
         let kept = block_bytes(&kept);
         progress.send_modify(|progress| {
             progress.pinned_bytes += block_bytes(&withheld);

@@ -191,7 +191,7 @@ fn first_node_admits_the_others_after_it_has_lost_its_applied_state() {
     let mut cluster = Cluster::formed(3).unwrap();
     cluster.node(1).kill().unwrap();
     // As after a power loss before the first flush.
-    fs::remove_dir_all(cluster.path("n1/data/state")).unwrap();
+    fs::remove_dir_all(cluster.path("n1/data/raft/state")).unwrap();
     cluster.cli(2).ok("fs mkdir /later");
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();

@@ -127,7 +127,8 @@ impl SiteHistory {
         let policies: BTreeSet<_> = retained.values().map(|backup| &backup.policy).collect();
         let mut unchanged = BTreeSet::new();
         for PolicyTarget { spec, minimum, .. } in expiring {
-            let rules = serde_json::json!([spec.retention, spec.keep_within, minimum, spec.continuous, spec.keep_journal]);
+            let rules =
+                serde_json::json!([spec.retention, spec.keep_within, minimum, spec.continuous, spec.keep_journal]);
             if self.rules.insert(spec.name.clone(), rules.to_string()) == Some(rules.to_string()) {
                 unchanged.insert(&spec.name);
             }
@@ -194,7 +195,8 @@ impl SiteHistory {
         let interval = |older: &BackupInfo, newer: &BackupInfo| {
             newer.snapshot_time.seconds.saturating_sub(older.snapshot_time.seconds)
         };
-        let is_faster = interval(earlier.last()?, added).saturating_mul(2) <= interval(removed, earlier.get(position + 1)?);
+        let is_faster =
+            interval(earlier.last()?, added).saturating_mul(2) <= interval(removed, earlier.get(position + 1)?);
         (is_faster && removed.epoch.0 <= self.schedules.get(&added.policy)?.changed_after?).then_some(removed.epoch)
     }
 

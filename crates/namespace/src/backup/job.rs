@@ -106,7 +106,13 @@ impl Run<'_> {
         tx.progress.last_ids.job += 1;
         let job = JobId(tx.progress.last_ids.job);
         let Destination { target, site } = to.clone();
-        let policy = PolicyTarget { id: self.policy.id, spec: self.policy.spec.clone(), target, minimum: None, protected_after: None };
+        let policy = PolicyTarget {
+            id: self.policy.id,
+            spec: self.policy.spec.clone(),
+            target,
+            minimum: None,
+            protected_after: None,
+        };
         tx.put::<PolicyJobs>(&PolicyJobKey { target: policy.target_id(), job }, &Present);
         policy::prune_old_jobs(tx, policy.target_id())?;
         let transition =

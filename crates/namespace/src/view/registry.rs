@@ -130,7 +130,11 @@ impl View {
 
     fn with_minimum_retention(&self, policy: PolicyTarget) -> Result<PolicyTarget, StoreError> {
         let name = &policy.spec.name;
-        Ok(PolicyTarget { minimum: self.minimum_retention(name)?, protected_after: self.protected_after(name)?, ..policy })
+        Ok(PolicyTarget {
+            minimum: self.minimum_retention(name)?,
+            protected_after: self.protected_after(name)?,
+            ..policy
+        })
     }
 
     /// Returns the time after which the backups of a policy, which may have been deleted, are within its minimum retention

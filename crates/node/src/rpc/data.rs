@@ -101,7 +101,12 @@ impl DataServer {
     }
 
     /// Answers a request that exceeds a limit, and audits that.
-    async fn refuse(&mut self, status: Status, connection: &mut TlsConnection, peer: &PeerCertificate) -> io::Result<()> {
+    async fn refuse(
+        &mut self,
+        status: Status,
+        connection: &mut TlsConnection,
+        peer: &PeerCertificate,
+    ) -> io::Result<()> {
         Origin::Network(peer.clone()).audit_call(&self.daemon, "data connection", Some(&status));
         write(status.into_http(), connection).await
     }

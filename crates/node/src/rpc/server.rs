@@ -176,7 +176,9 @@ async fn serve_connections(
         .map(|connection| listener.admit(connection, clock.clone(), catch_up()).boxed())
         .buffer_unordered(ADMISSIONS_MAX)
         .filter_map(ready)
-        .filter_map(|connection| ready(connection.admit(member.identity.cluster, &limits.users, &limits.acceptor, clock)))
+        .filter_map(|connection| {
+            ready(connection.admit(member.identity.cluster, &limits.users, &limits.acceptor, clock))
+        })
         .filter_map(move |connection| ready(data.offer(connection)))
         .boxed();
     server

@@ -55,7 +55,9 @@ impl Client {
         let login = credentials.proxy_login.as_deref().unwrap_or_default();
         // Anything else would change the host of the proxy's URL.
         if !login.is_empty() && (!login.ends_with('@') || login.contains(['/', '\\', '?', '#'])) {
-            return Err(SiteError::config("the proxy's user name or password has a character that must be percent-encoded"));
+            return Err(SiteError::config(
+                "the proxy's user name or password has a character that must be percent-encoded",
+            ));
         }
         let region = settings.region.as_deref().unwrap_or("us-east-1");
         let account = settings.account.as_deref().unwrap_or_default();
@@ -178,7 +180,9 @@ const fn is_for(provider: Provider, identity: &Identity) -> bool {
     match identity {
         Identity::Ambient => true,
         Identity::AwsKey { .. } => matches!(provider, Provider::S3),
-        Identity::AzureKey(_) | Identity::AzureSas(_) | Identity::AzureClient { .. } => matches!(provider, Provider::Azure),
+        Identity::AzureKey(_) | Identity::AzureSas(_) | Identity::AzureClient { .. } => {
+            matches!(provider, Provider::Azure)
+        }
         Identity::GoogleKey(_) => matches!(provider, Provider::Google),
     }
 }

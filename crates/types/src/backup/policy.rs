@@ -139,7 +139,7 @@ pub struct PolicyTarget {
     /// Its state at the site.
     pub target: Target,
     /// The minimum retention that is in force, which may be a former one. Views fill it in.
-    pub minimum: Option<std::time::Duration>,
+    pub minimum: Option<Duration>,
     /// Backups that are dated after this time are within the minimum retention. Views fill it in.
     pub protected_after: Option<Timestamp>,
 }

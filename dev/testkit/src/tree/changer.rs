@@ -229,10 +229,12 @@ mod tests {
         make(&a, options, &Seed::fixed(number)).unwrap();
         make(&b, options, &Seed::fixed(number)).unwrap();
 
-        let changes = change(&b, KINDS.len() as u64, &seed).unwrap();
-
-        assert_eq!(changes.iter().map(|change| change.kind).collect::<Vec<_>>(), KINDS);
+        // The last two kinds move or delete a directory, which may contain all other changes.
+        let changes = change(&b, KINDS.len() as u64 - 2, &seed).unwrap();
         let comparison = compare(&a, &b, CompareOptions::default()).unwrap();
         assert!(comparison.differences.len() >= 5, "{changes:?} gave {:?}", comparison.differences);
+
+        let changes = change(&a, KINDS.len() as u64, &seed).unwrap();
+        assert_eq!(changes.iter().map(|change| change.kind).collect::<Vec<_>>(), KINDS);
     }
 }

@@ -21,7 +21,8 @@ fn site() -> Site {
 
 fn policy() -> PolicyTarget {
     PolicyTarget {
-        minimum: None, protected_after: None,
+        minimum: None,
+        protected_after: None,
         id: PolicyId(5),
         spec: PolicySpec::new("daily", SiteId(4), &["/"]),
         target: types::Target {
