@@ -31,7 +31,7 @@ pub use join::{
 pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NextRoot, NodeKey,
-    PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, cluster_name, introduce, is_expiring,
+    PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, cluster_name, expiry, introduce, is_expiring,
     is_under_current_root, node_name, node_of_name,
 };
 pub use secret::{Secret, SecretText};

@@ -386,7 +386,14 @@ impl Configuration {
         let context = self.get(name)?;
         let dir = dir(file, name);
         let [certificate, key] = context.credential_files(&dir);
-        let identity = Identity::new(read_text(&certificate)?.to_string(), read_text(&key)?);
+        let chain = read_text(&certificate)?.to_string();
+        // A node would reject it after the handshake, which looks like a broken connection and is retried.
+        if let Ok(expired) = auth::expiry(&chain)
+            && expired.seconds < runtime::Clock::real().wall().seconds
+        {
+            return Err(CliError::CertificateExpired { context: name.to_owned(), expired });
+        }
+        let identity = Identity::new(chain, read_text(&key)?);
         let tls = ClientTls {
             server_name: format!("{}.holdfast", context.cluster),
             authority: Authority(read_text(&dir.join(AUTHORITY_FILE))?.to_string()),

@@ -22,6 +22,13 @@ pub enum CliError {
     /// None of the selected endpoints accepts a connection.
     #[error("{source}; {advice}")]
     Unreachable { source: Box<ClientError>, advice: &'static str },
+    /// The certificate of the selected context has expired, by this machine's clock.
+    #[error(
+        "the certificate of context {context} expired at {}: ask an administrator to run `holdfast user renew`, after \
+         extending the account if it has ended",
+        crate::ui::text::exact_time(*expired)
+    )]
+    CertificateExpired { context: String, expired: types::Timestamp },
     /// An error prefixed with the path or resource that it concerns.
     #[error("{path}: {}", without_action(source))]
     At { path: String, source: Box<CliError> },
@@ -179,6 +186,7 @@ impl CliError {
         match self {
             Self::Client(error) => (error.kind().into(), error.code()),
             Self::Unreachable { source, .. } => (source.kind().into(), source.code()),
+            Self::CertificateExpired { .. } => (Exit::Denied, "certificate_expired"),
             Self::At { source, .. } => source.classify(),
             Self::File(error) => (exit_of(error.io_kind()), "file"),
             Self::Local { source, .. } => (exit_of(source.kind()), "file"),

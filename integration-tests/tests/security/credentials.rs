@@ -192,6 +192,7 @@ fn first_node_admits_the_others_after_it_has_lost_its_applied_state() {
     cluster.node(1).kill().unwrap();
     // As after a power loss before the first flush.
     fs::remove_dir_all(cluster.path("n1/data/raft/state")).unwrap();
+    fs::remove_file(cluster.path("n1/data/raft/committed")).unwrap();
     cluster.cli(2).ok("fs mkdir /later");
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
@@ -203,15 +204,16 @@ fn node_that_missed_an_extension_sends_the_user_to_another_node() {
     let mut cluster = Cluster::formed(3).unwrap();
     let thief = Thief::new(&cluster);
     cluster.cli(1).ok("user create brief --role viewer --valid-for 1s --output DIR/brief");
-    let first = credentials_of(&cluster, "brief");
-    eventually("the account to end", || thief.call(&first) == Err(Code::PermissionDenied));
+    // It stands for the certificate of a renewal after the extension.
+    let renewed = thief.forge_role("brief", &credentials_of(&cluster, "brief"), UserRole::Viewer);
+    eventually("the account to end", || thief.call(&renewed) == Err(Code::PermissionDenied));
     cluster.node(1).terminate(DEADLINE).unwrap();
     cluster.cli(2).ok("user update brief --no-expires");
     (2..=3).for_each(|node| cluster.node(node).kill().unwrap());
     cluster.node(1).start().unwrap();
     let port = cluster.nodes()[0].port();
     eventually("the node to listen", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
-    assert!(thief.call(&first).is_err_and(|code| code != Code::PermissionDenied));
+    assert!(thief.call(&renewed).is_err_and(|code| code != Code::PermissionDenied));
 }
 
 /// What a user has started.
@@ -298,6 +300,10 @@ fn account_ends_although_its_user_keeps_renewing() {
     });
     eventually("the end of the last second", || {
         cli.run("user renew brief --output DIR/brief").stderr.contains("has ended")
+    });
+    eventually("the CLI to name the reason", || {
+        let status = cli.run(&as_user("brief", "cluster status"));
+        status.code == Some(DENIED) && status.stderr.contains("context brief expired at")
     });
     let forged = thief.forge_role("brief", &credentials_of(&cluster, "brief"), UserRole::Viewer);
     assert_eq!(thief.call(&forged), Err(Code::PermissionDenied));

@@ -138,6 +138,8 @@ fn operator_displaces_no_backup_or_snapshot() {
         "snapshot schedule update yearly --keep-last 1",
         "snapshot schedule update yearly --schedule @hourly",
         "snapshot schedule update yearly --lock-for 1s",
+        "snapshot schedule pause yearly",
+        "snapshot schedule delete yearly",
         "status --dismiss ransomware_suspected",
     ] {
         cli.exits(DENIED, &otto(line));
@@ -145,7 +147,9 @@ fn operator_displaces_no_backup_or_snapshot() {
     for line in [
         "snapshot lock monday --for 30d",
         "snapshot schedule update yearly --keep-last 6",
-        "snapshot schedule pause yearly",
+        "snapshot schedule create plain --schedule @yearly",
+        "snapshot schedule pause plain",
+        "snapshot schedule delete plain",
     ] {
         cli.ok(&otto(line));
     }

@@ -107,3 +107,35 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
     eventually("the alert to end", || alert(&cli).is_none());
     assert_eq!(held(&cli), [0; 0]);
 }
+
+#[test]
+fn second_attack_does_not_make_the_first_one_count_as_clean() {
+    let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
+    let cli = fixture.cluster.cli(1);
+    std::fs::create_dir(cli.dir().join("repository")).unwrap();
+    cli.add_site("file://DIR/repository");
+    cli.all_ok(&["fs mkdir /home", "policy create nightly --site cloud /home"]);
+    fixture.mount("nas", &[]);
+    let shell = |script: &str| fixture.shell(&format!("{FUNCTIONS}{script}"));
+    let attack = |directory: &str| {
+        shell(&format!(
+            "for n in nas/home/{directory}/*; do encrypt $n > new; dd if=new of=$n bs=1M conv=notrunc; touch -d 2020-01-01 $n; done
+            sync nas/home/{directory}/*"
+        ));
+    };
+    shell("text nas/home/a 30; text nas/home/b 30; cp -r nas/home original; holdfast backup run nightly");
+    cli.ok("snapshot create monday");
+    attack("a");
+    cli.ok("backup run nightly");
+    assert_alert_says(&cli, &["in /home/a (", "Held backup 1 at"]);
+    cli.all_ok(&["snapshot rollback monday /home", "status --dismiss ransomware_suspected", "backup release 1"]);
+
+    attack("b");
+    assert_alert_says(&cli, &["in /home/b (", "Held backup 1 at"]);
+    assert_eq!(held(&cli), [1]);
+    let summary = alert(&cli).unwrap()["summary"].as_str().unwrap().to_owned();
+    let clean = summary.split("last clean snapshot, ").nth(1).unwrap().split('.').next().unwrap();
+    shell(&format!(
+        "holdfast snapshot rollback {clean} /home; holdfast fs get -r /home restored; diff -r original restored"
+    ));
+}

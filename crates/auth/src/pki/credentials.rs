@@ -16,6 +16,12 @@ pub fn is_expiring(expires: Timestamp, lifetime_seconds: u64, now: Timestamp) ->
     expires.seconds_after(now) <= EXPIRY_NOTICE_SECONDS.min(lifetime_seconds / 4)
 }
 
+/// Returns the last second in which the leaf of a chain is valid.
+pub fn expiry(chain_pem: &str) -> Result<Timestamp, PkiError> {
+    let (_, not_after) = principal::validity(&super::certificate_of_pem(chain_pem)?)?;
+    Ok(Timestamp { seconds: not_after, nanoseconds: 0 })
+}
+
 /// The TLS identity of a node or admin.
 #[derive(Clone, Debug)]
 pub struct Credentials {

@@ -8,7 +8,7 @@ use control::StateError;
 use namespace::{Failure, View};
 use types::{BlockId, Snapshot, SnapshotId};
 
-use super::changes::{self, Compressibility, Dismissal, Replacement, Sample};
+use super::changes::{self, Compressibility, Replacement, Sample};
 use crate::BlockSource;
 
 /// Block headers read per comparison. The next pass finds these in the cache, and reads further ones.
@@ -21,12 +21,11 @@ const NEIGHBOURS: usize = 8;
 pub struct Analyst {
     blocks: Arc<dyn BlockSource>,
     cache: BTreeMap<BlockId, Compressibility>,
-    pub dismissed: Dismissal,
 }
 
 impl Analyst {
-    pub fn new(blocks: Arc<dyn BlockSource>, dismissed: Dismissal) -> Self {
-        Self { blocks, cache: BTreeMap::new(), dismissed }
+    pub fn new(blocks: Arc<dyn BlockSource>) -> Self {
+        Self { blocks, cache: BTreeMap::new() }
     }
 
     /// Returns the files whose compressible data in `base` is incompressible in `to`, or else at the head. Returns none,
@@ -39,8 +38,7 @@ impl Analyst {
         wanted: usize,
     ) -> Result<Vec<Replacement>, StateError> {
         let view = view.clone();
-        let dismissed = self.dismissed;
-        let mut replaced = runtime::blocking(move || changes::replacements(&view, base, to, dismissed)).await?;
+        let mut replaced = runtime::blocking(move || changes::replacements(&view, base, to)).await?;
         if replaced.len() < wanted {
             return Ok(Vec::new());
         }

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use control::optional;
 use namespace::{ChangeFlags, Failure, StoredContent, View};
-use serde::{Deserialize, Serialize};
-use types::{Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Timestamp};
+use types::{Extent, FileExtent, FileKind, Lin, SnapshotId};
 
 /// Shorter data says little about its compressibility.
 const SAMPLE_LENGTH_MIN: u64 = 512;
@@ -23,7 +22,7 @@ const OVERHEAD_MAX: u64 = 1024;
 const PADDING: u64 = 16;
 /// How many of a directory's largest files suggest the overhead. Some may be ransom notes, or not encrypted yet.
 const LARGEST_TRIED: usize = 4;
-/// What compressors append to the name of the file that they replace.
+/// What compressors append to the name of the file that they replace. Log rotation puts a number or date before it.
 const COMPRESSED_SUFFIXES: &[&str] =
     &[".7z", ".br", ".bz2", ".gz", ".lz", ".lz4", ".lzma", ".xz", ".Z", ".zip", ".zst"];
 
@@ -68,13 +67,6 @@ pub struct Replacement {
     pub after: Sample,
 }
 
-/// When an administrator last dismissed the alert. What was encrypted before raises no alert again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dismissal {
-    pub revision: Revision,
-    pub time: Timestamp,
-}
-
 /// A file that was created or removed.
 struct Entry {
     name: Bytes,
@@ -82,14 +74,8 @@ struct Entry {
     lin: Lin,
 }
 
-/// Returns the replacements between `base` and `to`, or else the head, that may be encryptions. Leaves out those that
-/// were dismissed.
-pub fn replacements(
-    view: &View,
-    base: SnapshotId,
-    to: Option<SnapshotId>,
-    dismissed: Dismissal,
-) -> Result<Vec<Replacement>, Failure> {
+/// Returns the replacements between `base` and `to`, or else the head, that may be encryptions.
+pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Result<Vec<Replacement>, Failure> {
     let older = view.at(base)?;
     let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
     let mut found = Vec::new();
@@ -107,7 +93,7 @@ pub fn replacements(
             } else if change.flags.contains(ChangeFlags::REMOVED) {
                 removed.push(change.lin);
             } else if change.flags.contains(ChangeFlags::CONTENT) && found.len() < FILES_MAX {
-                found.extend(replacement(&older, change.lin, &newer, change.lin, dismissed)?);
+                found.extend(replacement(&older, change.lin, &newer, change.lin)?);
             }
         }
         cursor = page.next;
@@ -119,28 +105,14 @@ pub fn replacements(
     if !removed.is_empty() {
         for (directory, created) in by_directory(&newer, created, |directory| removed.contains_key(&directory))? {
             for (original, file) in pair(removed.remove(&directory).unwrap_or_default(), created) {
-                found.extend(replacement(&older, original, &newer, file, dismissed)?);
+                found.extend(replacement(&older, original, &newer, file)?);
             }
         }
     }
     Ok(found)
 }
 
-fn replacement(
-    older: &View,
-    original: Lin,
-    newer: &View,
-    file: Lin,
-    dismissed: Dismissal,
-) -> Result<Option<Replacement>, Failure> {
-    if older.revision() < dismissed.revision {
-        let now = newer.attributes(file)?;
-        // Defragmentation changes the revision but not the modification time, which an attacker may preserve too.
-        let was_written_before = now.mtime <= dismissed.time && now.mtime != older.attributes(original)?.mtime;
-        if now.revision <= dismissed.revision || was_written_before {
-            return Ok(None);
-        }
-    }
+fn replacement(older: &View, original: Lin, newer: &View, file: Lin) -> Result<Option<Replacement>, Failure> {
     let Some(after) = sample(newer, file)? else { return Ok(None) };
     if matches!(after, Sample::Known(known) if known != Compressibility::Incompressible) {
         return Ok(None);
@@ -209,7 +181,7 @@ fn pair(removed: Vec<Entry>, created: Vec<Entry>) -> Vec<(Lin, Lin)> {
             is_boundary.then(|| removed.remove(prefix)).flatten().map(|original| (original, suffix))
         });
         match named {
-            Some((_, suffix)) if COMPRESSED_SUFFIXES.iter().any(|known| known.as_bytes() == suffix) => {}
+            Some((_, suffix)) if COMPRESSED_SUFFIXES.iter().any(|known| suffix.ends_with(known.as_bytes())) => {}
             Some((original, _)) => pairs.push((original.lin, lin)),
             None => {
                 unnamed.insert((size, lin));
@@ -258,6 +230,12 @@ mod tests {
         let removed = [("a.txt", 9000), ("b.txt", 9000), ("c.log", 9000), ("d", 9000)];
         let created = [("b.txt", 600), ("a.txt.id-7.locked", 700), ("c.log.gz", 9000), ("dog", 800)];
         assert_eq!(paired(&removed, &created), [(1, 0), (0, 1)]);
+    }
+
+    #[test]
+    fn rotated_logs_are_not_paired() {
+        let removed = [("a.log", 9000), ("b.log", 9000)];
+        assert_eq!(paired(&removed, &[("a.log.1.gz", 900), ("b.log-20270105.zst", 900)]), []);
     }
 
     #[test]

@@ -6,26 +6,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::{By, State, StateError};
 use namespace::{Failure, StoreError, View, Writer};
 use serde::{Deserialize, Serialize};
-use types::{Action, Lin, PolicyId, Principal, Record, SiteId, SnapshotId, Timestamp};
+use types::{Action, Change, Lin, Operation, Outcome, PolicyId, Principal, Record, SiteId, SnapshotId, Timestamp};
 use wire::{AlertCode, v1};
-
-use super::changes::Dismissal;
 
 /// The most directories, and the most writers, that the alert names.
 const NAMED_MAX: usize = 8;
+/// The dismissals that are remembered.
+const DISMISSALS_MAX: usize = 64;
 
 /// What the detector has found. There is one such record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
     /// The attack, until an administrator dismisses its alert.
     pub incident: Option<Incident>,
-    pub dismissed: Dismissal,
+    /// Oldest first.
+    pub dismissals: Vec<Dismissal>,
     /// The policies whose last backup had encrypted files.
     pub onsets: BTreeMap<PolicyId, Onset>,
 }
 
 impl Record for Findings {
     const KIND: &'static str = "ransomware findings";
+}
+
+/// An incident that an administrator has dismissed. Its files may have been encrypted on purpose, or rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dismissal {
+    /// The last snapshot before the incident.
+    pub clean: SnapshotId,
+    /// The snapshot of the state that the administrator accepted. No older one is compared again. It may not exist.
+    pub accepted: SnapshotId,
+}
+
+impl Dismissal {
+    /// Starts the name of the accepted snapshot.
+    pub const PREFIX: &'static str = "after-ransomware-";
+
+    /// Returns whether a snapshot was taken during the incident.
+    pub fn covers(&self, snapshot: SnapshotId) -> bool {
+        self.clean < snapshot && snapshot < self.accepted
+    }
 }
 
 /// Consecutive backups with encrypted files. It stands in for their snapshots, which are deleted.
@@ -137,15 +157,24 @@ fn most_frequent<K>(
     Ok(if others > 0 { format!("{named} and {others} more") } else { named })
 }
 
-/// Ends the alert about a suspected attack, if there is one. The snapshot stays locked and the backups stay held.
+/// Ends the alert about a suspected attack, if there is one, and takes the snapshot from which detection starts again. The
+/// clean snapshot stays locked and the backups stay held.
 pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Result<(), StateError> {
-    let view = state.latest().await?;
-    let dismissed = Dismissal { revision: view.revision(), time: view.state_time() };
+    let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?.incident, view.revision()));
+    let (Some(Incident { clean, .. }), revision) = state.read(read).await? else { return Ok(()) };
+    let name = format!("{}{revision}", Dismissal::PREFIX);
+    let accepted = match state.propose(Operation::Change(Change::CreateSnapshot { name })).await {
+        Ok(Outcome::Snapshot(snapshot)) => snapshot.id,
+        // For example, there are too many snapshots. Detection resumes with the next one.
+        Ok(_) | Err(StateError::Rejected(_)) => SnapshotId(revision.0 + 1),
+        Err(error) => return Err(error),
+    };
     let by = By::user(principal, Action::DismissAlert, AlertCode::RansomwareSuspected.name());
     let dismiss = |findings: &mut Findings| {
-        if findings.incident.is_some() {
-            *findings = Findings { dismissed, ..Findings::default() };
-        }
+        findings.incident = None;
+        findings.onsets.clear();
+        findings.dismissals.push(Dismissal { clean, accepted });
+        findings.dismissals.drain(..findings.dismissals.len().saturating_sub(DISMISSALS_MAX));
     };
     state.update(Findings::NAME, by, dismiss).await
 }

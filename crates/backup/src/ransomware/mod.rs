@@ -18,13 +18,13 @@ use repo::{BackupInfo, Manifest};
 use runtime::Clock;
 use tracing::warn;
 use types::{
-    Action, AuditEvent, ClusterId, Epoch, Job, Operation, OperationError, Site, SiteId, Snapshot, SnapshotId,
+    Action, AuditEvent, Change, ClusterId, Epoch, Job, Operation, OperationError, Site, SiteId, Snapshot, SnapshotId,
     SnapshotState,
 };
 
 use self::analysis::{Analyst, baselines};
-use self::changes::{Dismissal, Replacement};
-use self::incident::{Evidence, Incident, Onset};
+use self::changes::Replacement;
+use self::incident::{Dismissal, Evidence, Incident, Onset};
 pub use self::incident::{Findings, dismiss};
 use crate::BackupContext;
 use crate::prune::Edit;
@@ -47,7 +47,7 @@ const BACKUP_DELAY_MAX: Duration = Duration::from_mins(1);
 pub fn spawn(maintainer: Maintainer, runner: &TaskRunner) {
     let Some(interval) = maintainer.options.ransomware_interval else { return };
     let context = maintainer.context.clone();
-    let analyst = Analyst::new(Arc::clone(&context.blocks), Dismissal::default());
+    let analyst = Analyst::new(Arc::clone(&context.blocks));
     runner.spawn("ransomware detection", DetectionTask { context, analyst, interval });
     runner.spawn("ransomware holds", HoldTask { maintainer, interval });
 }
@@ -67,7 +67,13 @@ impl Task for DetectionTask {
         }
         let started = clock.now();
         let scene = self.context.state.read_local(Scene::of).await?;
-        self.analyst.dismissed = scene.findings.dismissed;
+        if let Some(snapshot) = scene.spare {
+            match self.context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
+                // It may be in use.
+                Ok(_) | Err(StateError::Rejected(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         let mut worst: Option<(usize, Vec<Replacement>)> = None;
         for (index, base) in baselines(&scene.snapshots, 1) {
             let victims = self.analyst.encrypted(&scene.view, base.id, None, FILES_MIN).await?;
@@ -91,8 +97,10 @@ impl Task for DetectionTask {
 struct Scene {
     view: View,
     findings: Findings,
-    /// Those within the window, and the bases of policies; oldest first.
+    /// Those within the window, and the bases of policies, since the last dismissal; oldest first.
     snapshots: Vec<Snapshot>,
+    /// The snapshot of a dismissal, once it is neither compared nor locked.
+    spare: Option<SnapshotId>,
 }
 
 impl Scene {
@@ -104,8 +112,19 @@ impl Scene {
         let now = view.time_excluding_jumps(WINDOW);
         let first = snapshots.iter().rfind(|snapshot| snapshot.created.plus(WINDOW) < now).map(|snapshot| snapshot.id);
         let bases = view.base_snapshots()?;
-        snapshots.retain(|snapshot| Some(snapshot.id) >= first || bases.contains(&snapshot.id));
-        Ok(Self { findings: Findings::of(&view)?, snapshots, view })
+        let findings = Findings::of(&view)?;
+        let accepted = findings.dismissals.last().map(|dismissal| dismissal.accepted);
+        let (snapshots, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|snapshot| {
+            let is_recent = Some(snapshot.id) >= first || bases.contains(&snapshot.id);
+            is_recent && Some(snapshot.id) >= accepted
+        });
+        let is_spare = |snapshot: &&Snapshot| {
+            snapshot.name.starts_with(Dismissal::PREFIX)
+                && snapshot.locked_until.is_none()
+                && findings.dismissals.iter().any(|dismissal| dismissal.accepted == snapshot.id)
+        };
+        let spare = others.iter().find(is_spare).map(|snapshot| snapshot.id);
+        Ok(Self { view, findings, snapshots, spare })
     }
 
     /// Opens an incident, or adds to its evidence. `victims` were encrypted since the snapshot at index `base`, and
@@ -154,7 +173,7 @@ impl Scene {
             }
         };
         let record = |findings: &mut Findings| {
-            if findings.dismissed == self.findings.dismissed {
+            if findings.dismissals == self.findings.dismissals {
                 let open = findings.incident.get_or_insert_with(|| incident.clone());
                 if evidence.files > open.evidence.files {
                     open.evidence = evidence.clone();
@@ -178,13 +197,15 @@ pub async fn examine_backup(context: &BackupContext, job: &Job) {
 async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result<(), StateError> {
     let read = |view: View| Ok::<_, StoreError>((view.policies()?, Scene::of(view)?));
     let (policies, scene) = context.state.read(read).await?;
-    let Some(index) = scene.snapshots.iter().position(|snapshot| snapshot.id == base) else { return Ok(()) };
+    // A dismissal replaces an older base.
+    let found = scene.snapshots.iter().enumerate().find(|(_, snapshot)| (base..job.snapshot).contains(&snapshot.id));
+    let Some((index, &Snapshot { id: base, .. })) = found else { return Ok(()) };
     let previous = scene.findings.onsets.get(&job.policy).copied();
     // The job of another site, or an earlier coordinator, has done this.
     if previous.is_some_and(|onset| onset.latest >= job.snapshot) {
         return Ok(());
     }
-    let mut analyst = Analyst::new(Arc::clone(&context.blocks), scene.findings.dismissed);
+    let mut analyst = Analyst::new(Arc::clone(&context.blocks));
     let victims = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
     // The job that recorded it may have failed, so that its files are among these.
     let continued = previous.filter(|onset| onset.clean < base);
@@ -214,20 +235,31 @@ pub fn hold_in_manifest(
     site: SiteId,
     manifest: &mut Manifest,
 ) -> Result<(), StoreError> {
-    if let Some(incident) = Findings::of(view)?.incident.filter(|incident| !incident.sites.contains(&site)) {
-        let clean = last_clean_backups(&manifest.backups, cluster, incident.clean);
+    let Findings { incident, dismissals, .. } = Findings::of(view)?;
+    if let Some(incident) = incident.filter(|incident| !incident.sites.contains(&site)) {
+        let clean = last_clean_backups(&manifest.backups, cluster, incident.clean, &dismissals);
         manifest.backups.iter_mut().for_each(|backup| backup.held |= clean.contains(&backup.epoch));
         clean.into_iter().for_each(|backup| manifest.undelete(backup));
     }
     Ok(())
 }
 
-/// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers complete ones.
-fn last_clean_backups(oldest_first: &[BackupInfo], cluster: ClusterId, clean: SnapshotId) -> Vec<Epoch> {
+/// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers those that were not made
+/// during an earlier incident, and then complete ones.
+fn last_clean_backups(
+    oldest_first: &[BackupInfo],
+    cluster: ClusterId,
+    clean: SnapshotId,
+    earlier: &[Dismissal],
+) -> Vec<Epoch> {
     let is_clean =
         |backup: &&BackupInfo| backup.origin.is_none_or(|origin| origin.cluster != cluster || origin.snapshot <= clean);
     let mut backups: Vec<_> = oldest_first.iter().filter(is_clean).collect();
-    backups.sort_by_key(|backup| backup.unreadable.is_empty());
+    let is_suspect = |backup: &BackupInfo| {
+        let origin = backup.origin.filter(|origin| origin.cluster == cluster);
+        origin.is_some_and(|origin| earlier.iter().any(|dismissal| dismissal.covers(origin.snapshot)))
+    };
+    backups.sort_by_key(|backup| (!is_suspect(backup), backup.unreadable.is_empty()));
     let newest: BTreeMap<_, _> = backups.into_iter().map(|backup| (&backup.policy, backup.epoch)).collect();
     newest.into_values().collect()
 }
@@ -245,10 +277,10 @@ impl Task for HoldTask {
         if !state.is_leader() {
             return Ok(self.interval);
         }
-        let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?.incident, view.sites()?));
-        if let (Some(incident), sites) = state.read_local(read).await? {
+        let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?, view.sites()?));
+        if let (Findings { incident: Some(incident), dismissals, .. }, sites) = state.read_local(read).await? {
             let pending = sites.iter().filter(|site| !site.is_read_only() && !incident.sites.contains(&site.id));
-            let holds: Vec<_> = pending.map(|site| Box::pin(self.hold(site, incident.clean))).collect();
+            let holds: Vec<_> = pending.map(|site| Box::pin(self.hold(site, incident.clean, &dismissals))).collect();
             for error in futures::future::join_all(holds).await.into_iter().filter_map(Result::err) {
                 warn!(%error, "failed to hold the last clean backup");
             }
@@ -258,12 +290,12 @@ impl Task for HoldTask {
 }
 
 impl HoldTask {
-    async fn hold(&self, site: &Site, clean: SnapshotId) -> Result<(), MaintenanceError> {
+    async fn hold(&self, site: &Site, clean: SnapshotId, earlier: &[Dismissal]) -> Result<(), MaintenanceError> {
         let context = &self.maintainer.context;
         let head = Box::pin(ClaimedSite::open(&self.maintainer, site.id)).await?.head().await?.0;
         let backups = head.map(|head| head.manifest.backups).unwrap_or_default();
         let mut held = Vec::new();
-        for epoch in last_clean_backups(&backups, context.cluster, clean) {
+        for epoch in last_clean_backups(&backups, context.cluster, clean, earlier) {
             if backups.iter().any(|backup| backup.epoch == epoch && !backup.held) {
                 Box::pin(self.maintainer.edit(site.id, epoch, Edit::Hold)).await?;
             }

@@ -48,7 +48,10 @@ impl Schedules for AdminService {
         }
         // An etag for a later version would let the update replace settings that it was not compared with.
         if matches!(principal, Principal::Operator(_)) && (modified > current.modified || keeps_less(&new, &current)) {
-            return Err(admin_only("change when a schedule runs, or lower its retention or its lock period").into());
+            return Err(admin_only(
+                "change when a schedule runs, lower its retention or its lock period, or pause one that locks",
+            )
+            .into());
         }
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
@@ -57,7 +60,11 @@ impl Schedules for AdminService {
 
     async fn delete(&self, request: Request<v1::DeleteScheduleRequest>) -> RpcResult<v1::DeleteScheduleResponse> {
         let principal = principal(&request)?;
-        let delete = ScheduleOperation::Delete { name: request.into_inner().name };
+        let name = request.into_inner().name;
+        if matches!(principal, Principal::Operator(_)) && self.find_schedule(&name).await?.lock_for.is_some() {
+            return Err(admin_only("delete a schedule that locks its snapshots").into());
+        }
+        let delete = ScheduleOperation::Delete { name };
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(delete)).await?;
         Ok(Response::new(v1::DeleteScheduleResponse {}))
     }
@@ -93,6 +100,7 @@ fn keeps_less(new: &SnapshotSchedule, old: &SnapshotSchedule) -> bool {
     new.schedule.expression != old.schedule.expression
         || new.schedule.timezone != old.schedule.timezone
         || new.lock_for < old.lock_for
+        || old.lock_for.is_some() && new.schedule.paused && !old.schedule.paused
         || !keeps_all(new) && (keeps_all(old) || lowers_a_count)
 }
 
