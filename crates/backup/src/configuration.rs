@@ -12,8 +12,8 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, ClusterId, Export, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota, Record as _,
-    RecoverySettings, RepositoryId, Revision, SnapshotSchedule, Target, User,
+    Account, ClusterId, Export, FloatingAddress, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota,
+    Record as _, RecoverySettings, RepositoryId, Revision, SnapshotSchedule, Target, User,
 };
 
 use crate::BackupContext;
@@ -44,6 +44,7 @@ enum Recovery {
 const RECORD_KINDS: &[(&str, Recovery)] = &[
     (User::KIND, Recovery::Copied),
     (Export::KIND, Recovery::Copied),
+    (FloatingAddress::KIND, Recovery::Copied),
     (RecoverySettings::KIND, Recovery::Copied),
     (NOTIFICATION, Recovery::Copied),
     (NotificationSecret::KIND, Recovery::Copied),
@@ -60,6 +61,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (Labels::KIND, Recovery::Rebuilt),
     (PlacementRule::KIND, Recovery::Rebuilt),
     ("former cluster", Recovery::Rebuilt),
+    ("address host", Recovery::Dropped),
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
     ("closed session", Recovery::Dropped),

@@ -1,29 +1,35 @@
 //! File access inside a node, for protocols whose clients cannot store blocks themselves: NFS and the `Files` service.
 //!
 //! A [`Gateway`] is one [`Vfs`] that all such clients share. It reaches the cluster through the node's own admin socket, and
-//! opens its session on first use. It adds two things to the `Vfs`:
+//! opens its session on first use. It adds three things to the `Vfs`:
 //!
 //! - **Authorization** of every operation for its caller; see [`Access`].
 //! - **Stateless I/O.** Clients neither open nor close files, so attributes are always revalidated, and a write verifier
 //!   tells them when buffered writes may have been lost.
+//! - **Fencing.** When a floating address leaves the node, the `Vfs` is replaced and its buffered writes are lost; see
+//!   [`AddressLease`].
 
 mod access;
+mod fence;
 mod open_files;
 
-use std::net::SocketAddr;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, ClientError, Options};
 use cluster::{ClusterError, ReplicatedState};
+use control::CancelOnDrop;
+use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use rustix::io::Errno;
-use tokio::sync::OnceCell;
 use types::{Credentials, Export, Subject};
 use vfs::{Error, Result, Vfs};
 use wire::{Failure, Requester};
 
 pub use self::access::Access;
+pub use self::fence::{AddressLease, session_label, sessions_of};
 use self::open_files::OpenFiles;
 
 /// How long a read of the replicated state is retried. It outlasts a leader election.
@@ -37,13 +43,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Gateway {
     state: ReplicatedState,
     options: Options,
-    files: OnceCell<Arc<OpenFiles>>,
+    files: tokio::sync::Mutex<Option<Arc<OpenFiles>>>,
+    leases: Mutex<HashMap<IpAddr, AddressLease>>,
 }
 
 impl Gateway {
     /// Creates a gateway that will connect with `options`.
     pub fn new(state: ReplicatedState, options: Options) -> Self {
-        Self { state, options, files: OnceCell::new() }
+        Self { state, options, files: tokio::sync::Mutex::default(), leases: Mutex::default() }
     }
 
     /// Returns the gateway's task group.
@@ -80,12 +87,29 @@ impl Gateway {
     }
 
     async fn access_as(&self, caller: Option<(Subject, Requester)>) -> Result<Access> {
-        let files = self.files.get_or_try_init(|| Box::pin(self.connect())).await;
-        let files = files.map_err(|error| {
+        let files = self.files().await?;
+        // In this order: the session is then one that a move of the caller's address fences.
+        AddressLease::confirm_current().await?;
+        Ok(Access::new(self.state.clone(), files, caller))
+    }
+
+    /// Returns the files of the current session. A new session has a new write verifier, so clients repeat the writes that the
+    /// former one had buffered.
+    async fn files(&self) -> Result<Arc<OpenFiles>> {
+        let mut current = self.files.lock().await;
+        if let Some(files) = current.as_ref() {
+            let session = files.vfs.session_id();
+            if !self.state.peek(|view| fence::is_unusable(&view, session)).map_err(errno)? {
+                return Ok(Arc::clone(files));
+            }
+            tracing::info!(%session, "the gateway's session has ended or been fenced; opening another");
+            *current = None;
+        }
+        let files = Box::pin(self.connect()).await.map_err(|error| {
             tracing::warn!(%error, "cannot open the gateway's session");
             Errno::AGAIN
         })?;
-        Ok(Access::new(self.state.clone(), Arc::clone(files), caller))
+        Ok(Arc::clone(current.insert(files)))
     }
 
     /// Returns whether some export admits an NFS client. This needs no quorum unless the answer is no.
@@ -98,7 +122,8 @@ impl Gateway {
 
     /// Commits buffered writes and closes the session.
     pub async fn shutdown(&self) -> Result<()> {
-        match self.files.get() {
+        let files = self.files.lock().await.clone();
+        match files {
             Some(files) => files.vfs.shutdown().await,
             None => Ok(()),
         }
@@ -110,12 +135,15 @@ impl Gateway {
     }
 
     async fn connect(&self) -> Result<Arc<OpenFiles>, ClientError> {
-        let Options { clock, seed, tasks, .. } = &self.options;
-        let client = Client::connect(self.options.clone()).await?;
-        let vfs = Vfs::new(client, format!("gateway of node {}", self.state.node), None, clock.clone(), tasks.clone())
-            .await?;
-        let files = Arc::new(OpenFiles::new(vfs, clock.clone(), seed.u64()));
-        tasks.spawn("idle files", OnError::Log, Arc::clone(&files).close_idle_periodically(tasks.shutdown()));
+        let Options { clock, seed, .. } = &self.options;
+        let tasks = self.tasks().child("session");
+        let stop = CancelOnDrop(tasks.shutdown());
+        let client = Client::connect(Options { tasks: tasks.clone(), ..self.options.clone() }).await?;
+        let vfs = Vfs::new(client, session_label(self.state.node), None, clock.clone(), tasks.clone()).await?;
+        vfs.forbid_new_sessions();
+        let files = Arc::new(OpenFiles::new(vfs, clock.clone(), seed.u64(), stop));
+        let closing = OpenFiles::close_idle_periodically(Arc::downgrade(&files), clock.clone(), tasks.shutdown());
+        tasks.spawn("idle files", OnError::Log, closing);
         Ok(files)
     }
 

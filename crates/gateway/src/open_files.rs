@@ -4,9 +4,10 @@
 //! or commit gets the error. Other clients may have lost data too, so the verifier changes, which makes them write it again.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use control::CancelOnDrop;
 use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
@@ -21,10 +22,12 @@ pub struct OpenFiles {
     pub vfs: Arc<Vfs>,
     clock: Clock,
     table: Mutex<Table>,
+    /// Stops the tasks of `vfs` once it has been replaced and its last request has finished.
+    _tasks: CancelOnDrop,
 }
 
 struct Table {
-    /// Random at startup, and incremented whenever buffered writes are discarded.
+    /// Random for each session, and incremented whenever buffered writes are discarded.
     verifier: u64,
     /// Each file with the time of its last use.
     files: HashMap<Node, (Arc<OpenFile>, Instant)>,
@@ -36,8 +39,8 @@ struct OpenFile {
 }
 
 impl OpenFiles {
-    pub fn new(vfs: Arc<Vfs>, clock: Clock, verifier: u64) -> Self {
-        Self { vfs, clock, table: Mutex::new(Table { verifier, files: HashMap::new() }) }
+    pub fn new(vfs: Arc<Vfs>, clock: Clock, verifier: u64, tasks: CancelOnDrop) -> Self {
+        Self { vfs, clock, table: Mutex::new(Table { verifier, files: HashMap::new() }), _tasks: tasks }
     }
 
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
@@ -116,9 +119,11 @@ impl OpenFiles {
         }
     }
 
-    pub async fn close_idle_periodically(self: Arc<Self>, shutdown: Shutdown) {
-        while shutdown.unless_cancelled(self.clock.sleep(IDLE_TIMEOUT)).await.is_some() {
-            self.close_idle(IDLE_TIMEOUT).await;
+    pub async fn close_idle_periodically(files: Weak<Self>, clock: Clock, shutdown: Shutdown) {
+        while shutdown.unless_cancelled(clock.sleep(IDLE_TIMEOUT)).await.is_some()
+            && let Some(files) = files.upgrade()
+        {
+            files.close_idle(IDLE_TIMEOUT).await;
         }
     }
 }

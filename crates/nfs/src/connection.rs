@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use gateway::AddressLease;
 use nfs3_types::rpc::{accept_stat_data, fragment_header};
 use runtime::limits::{Connections, PeerAddress, PerKey, Slot};
 use runtime::{ByteBudget, OnError, Shutdown, Tasks};
@@ -43,6 +44,8 @@ struct Connection {
     /// In use once a client that an export admits has made a call.
     slot: Slot,
     address_budget: Arc<ByteBudget>,
+    /// Set if the client has connected to a floating address.
+    lease: Option<AddressLease>,
 }
 
 /// Serves connections in `tasks` until it is shut down.
@@ -61,6 +64,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
                 continue;
             }
         };
+        let Ok(Ok(lease)) = stream.local_addr().map(|local| server.gateway.lease_at(local.ip())) else { continue };
         let address = PeerAddress::from(peer.ip());
         let Some(slot) = connections.admit(address) else { continue };
         // Only latency suffers if this fails.
@@ -74,11 +78,13 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
             closed: shutdown.child(),
             slot,
             address_budget: address_budgets.get(address, || ByteBudget::new(ADDRESS_BUDGET_BYTES)),
+            lease,
         });
         let budget = budget.clone();
         let calls = tasks.clone();
         tasks.spawn("connection", OnError::Log, async move {
             let receiving = connection.slot.unless_evicted(connection.receive(reader, &budget, &calls));
+            let receiving = AddressLease::unless_ended(connection.lease.as_ref(), Box::pin(receiving));
             let result = connection.closed.unless_cancelled(receiving).await;
             tracing::debug!(%peer, ?result, "NFS connection closed");
         });
@@ -121,7 +127,8 @@ impl Connection {
             let connection = Arc::clone(self);
             tasks.spawn("call", OnError::Log, async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
-                connection.send(header, connection.server.execute(connection.client, request).await).await;
+                let executing = connection.server.execute(connection.client, request);
+                connection.send(header, AddressLease::scope(connection.lease.clone(), executing).await).await;
                 drop((slot, share));
             });
         }

@@ -42,6 +42,7 @@ impl Alerts {
             alerts.extend(backup::alerts(&view, now).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);
+            alerts.extend(address::alerts(&view)?);
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
             notify::alerts(&view, &mut alerts)?;
             Ok::<_, ClusterError>(alerts)

@@ -24,6 +24,8 @@ pub struct Confinement {
     pub networks: Vec<Network>,
     /// Whether they may choose the endpoint, proxy or CA for credentials that they have not supplied.
     pub lend_credentials: bool,
+    /// The networks in which they may create floating addresses.
+    pub addresses: Vec<Network>,
 }
 
 impl Confinement {
@@ -34,6 +36,14 @@ impl Confinement {
 
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
         !net::is_host_local(address) || self.networks.iter().any(|network| network.contains(address.to_canonical()))
+    }
+
+    /// Checks a new floating address. The nodes would take it from any machine that has it, such as a router.
+    pub(crate) fn check_floating(&self, address: IpAddr) -> Result<(), Failure> {
+        if self.addresses.iter().any(|network| network.contains(address)) {
+            return Ok(());
+        }
+        Err(confined(&format!("make the nodes take the address {address}: list it in confinement.addresses")))
     }
 
     /// Checks a site that the caller describes in full.

@@ -247,6 +247,10 @@ actions! {
     DismissAlert = "alert.dismiss",
     /// A rotation of the certificate authority was started.
     RotateAuthority = "cluster.rotate_ca",
+    /// A floating address was created.
+    CreateAddress = "address.create",
+    /// A floating address was deleted.
+    DeleteAddress = "address.delete",
 }
 
 /// An action and the resource that it targets.

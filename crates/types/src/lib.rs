@@ -38,6 +38,7 @@ pub use backup::schedule::{
     ScheduledRun, ScheduledTask, SnapshotSchedule,
 };
 pub use backup::site::{Site, SiteSettings, SiteState};
+pub use cluster::address::{FloatingAddress, InvalidAddress};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};
 pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};

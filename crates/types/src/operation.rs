@@ -160,6 +160,14 @@ pub enum Operation {
         /// How long from now; at most [`Snapshot::LOCK_MAX`] takes effect.
         period: std::time::Duration,
     },
+    /// Applies `update` and, unless that is rejected, fences sessions: their requests are rejected from now on, but they keep
+    /// their locks and open handles until they are closed (docs/protocols.md#floating-addresses). Returns [`Outcome::Done`].
+    FenceSessions {
+        /// The sessions. Those that have ended are ignored.
+        sessions: Vec<SessionId>,
+        /// The records to write, without an audit event.
+        update: crate::RecordUpdate,
+    },
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

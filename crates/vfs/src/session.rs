@@ -19,13 +19,20 @@ pub struct Sessions {
     current: Mutex<Session>,
     clock: Clock,
     closing: AtomicBool,
+    is_replaceable: AtomicBool,
 }
 
 impl Sessions {
     pub async fn open(client: &Client, label: String, clock: Clock) -> Result<Self, ClientError> {
         let session = client.open_session(&label).await?;
         client.read_as(session.id());
-        Ok(Self { current: Mutex::new(session), label, clock, closing: AtomicBool::new(false) })
+        Ok(Self {
+            current: Mutex::new(session),
+            label,
+            clock,
+            closing: AtomicBool::new(false),
+            is_replaceable: AtomicBool::new(true),
+        })
     }
 
     pub fn id(&self) -> SessionId {
@@ -55,6 +62,9 @@ impl Sessions {
     }
 
     async fn replace(&self, expired: &Session) -> Result<Session> {
+        if !self.is_replaceable.load(Ordering::SeqCst) {
+            self.begin_close();
+        }
         self.ensure_open()?;
         let new = expired.client().open_session(&self.label).await?;
         let mut current = self.current.lock();
@@ -82,6 +92,17 @@ impl Sessions {
 }
 
 impl Vfs {
+    /// Returns the current session.
+    pub fn session_id(&self) -> SessionId {
+        self.sessions.id()
+    }
+
+    /// Makes changes and write-back fail with `ENOTCONN` once the current session has ended or been fenced. By default they
+    /// continue in a new session, which would defeat a fence.
+    pub fn forbid_new_sessions(&self) {
+        self.sessions.is_replaceable.store(false, Ordering::SeqCst);
+    }
+
     /// Runs a synchronous operation, once the changes that precede it have been committed.
     pub(crate) async fn after_log<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
     where

@@ -125,6 +125,9 @@ alert_codes! {
     VolumeUnreconciled = "volume_unreconciled", Error,
         "Some blocks may have fewer replicas than is known.",
         "Wait: the node checks 10,000 blocks per second, and fetches those that are missing.";
+    AddressUnassigned = "address_unassigned", Error,
+        "Clients that use the address wait until a node has it.",
+        "See `holdfast address show SUBJECT`, and remove the obstacle on a node: see docs/addresses.md.";
     ClockJumped = "clock_jumped", Error,
         "New backups, snapshots and files may have wrong dates, and expiry is delayed.",
         "Correct the clocks, or run `holdfast cluster accept-time` if they are right: see docs/runbooks.md.";

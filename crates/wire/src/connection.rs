@@ -55,6 +55,7 @@ clients! {
     restores: v1::restores_client::RestoresClient,
     policies: v1::policies_client::PoliciesClient,
     schedules: v1::schedules_client::SchedulesClient,
+    addresses: v1::addresses_client::AddressesClient,
     alerts: v1::alerts_client::AlertsClient,
     notifications: v1::notifications_client::NotificationsClient,
     pools: v1::pools_client::PoolsClient,

@@ -101,6 +101,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule show yearly", &["keep_last", "name", "schedule"]),
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
+    (1, "address list", &[]),
     (1, "notify create ops --webhook WEBHOOK", &["kind", "name", "server"]),
     (1, "notify list", &["failure", "kind", "name"]),
     (1, "notify show ops", &["failure", "kind", "name"]),
@@ -266,6 +267,8 @@ fn every_command_succeeds_and_prints_json() {
     ran.insert("repo mount".to_owned());
     // It needs an empty cluster; see `recovery.rs`.
     ran.insert("cluster recover".to_owned());
+    // They need network interfaces; see `addresses/`.
+    ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
     // It needs several sites; see `copies.rs`.
     ran.insert("site rebuild".to_owned());
     // `mount` does not return, and has its own tests.

@@ -23,7 +23,7 @@ use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
-use self::sharing::{billing, export, share, user};
+use self::sharing::{address, billing, export, share, user};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;
@@ -79,7 +79,7 @@ pub enum Command {
     /// The link works once. The browser then acts as you, until it signs out or for 12 hours.
     #[command(after_help = examples(&["holdfast console", "holdfast console --role viewer"]))]
     Console(console::Arguments),
-    /// Create or update sites, policies, snapshot schedules, exports, users, quotas and notifications from a file
+    /// Create or update sites, policies, snapshot schedules, exports, addresses, users, quotas and notifications from a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
     /// Create, join or recover a cluster
@@ -118,6 +118,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast export create home /home --nfs --clients 192.0.2.0/24"]))]
     Export(export::Command),
+    /// Manage floating addresses: IP addresses for NFS clients that move to another node when theirs fails
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast address create 192.0.2.50/24 --interface eth0"]))]
+    Address(address::Command),
     /// Publish files and directories by link, and manage their sponsor slots
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
@@ -222,6 +226,7 @@ impl Command {
             }
             Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
+            Self::Address(command) => Box::pin(address::run(command, invocation)).await,
             Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
@@ -321,7 +326,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 148, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 152, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();

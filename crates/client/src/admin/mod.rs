@@ -1,6 +1,7 @@
 //! Administrative RPCs: membership, snapshots, sites, policies, jobs, schedules, quotas and the audit log.
 
 pub(crate) mod access;
+mod addresses;
 mod alerts;
 pub(crate) mod audit;
 mod billing;

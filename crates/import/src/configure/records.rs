@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
-use types::{Condition, Export, Record, RecordUpdate, RecordWrite, User};
+use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, User};
 
 use super::Configurer;
 use crate::ImportError;
@@ -37,8 +37,10 @@ impl Configurer<'_> {
         if !keeps_links && links > 0 {
             self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
         }
+        let addresses = self.choose_addresses(saved);
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             User::KIND => false,
+            FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
             SHARE_LINK | SHARE_FIGURES => keeps_links,
             _ => true,
@@ -84,6 +86,24 @@ impl Configurer<'_> {
             self.job.warn(format!("notification {name:?} was not restored: {reason}"));
         }
         Ok(names)
+    }
+
+    /// Returns the names of the floating addresses to restore.
+    fn choose_addresses<'a>(&mut self, saved: &'a Configuration) -> BTreeSet<&'a str> {
+        let mut names = BTreeSet::new();
+        for (name, address) in saved_records::<FloatingAddress>(saved) {
+            let reason = match FloatingAddress::new(&address.to_string(), &address.interface) {
+                _ if !self.job.scope.adopts() => "a rehearsal must not take it from the live cluster",
+                _ if self.job.scope.has_new_authority() => UNTRUSTED,
+                Ok(valid) if valid.ip.to_string() == name => {
+                    names.insert(name);
+                    continue;
+                }
+                _ => "it is invalid",
+            };
+            self.job.warn(format!("address {address} was not restored: {reason}"));
+        }
+        names
     }
 
     async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), ImportError> {

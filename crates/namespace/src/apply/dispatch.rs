@@ -62,6 +62,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Records(update) => {
             update.writes.iter().try_for_each(|write| record::write(tx, write)).map(|()| Outcome::Done)
         }
+        Operation::FenceSessions { sessions, update } => {
+            update.writes.iter().try_for_each(|write| record::write(tx, write))?;
+            sessions.iter().try_for_each(|session| tx.fence_session(*session)).map(|()| Outcome::Done)
+        }
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
         Operation::Audit(_) | Operation::Observed { .. } => Ok(Outcome::Done),

@@ -54,6 +54,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Audit(event) | Operation::Observed { event, .. } => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
+        | Operation::FenceSessions { .. }
         | Operation::RaiseBlockMark { .. }
         | Operation::Change(_)
         | Operation::ChangeAs { .. }

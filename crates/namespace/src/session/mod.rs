@@ -94,9 +94,23 @@ impl Transaction<'_> {
         self.close_some_handles(id)
     }
 
+    /// Rejects a session's requests and renewals from now on. Its locks and handles remain.
+    pub fn fence_session(&mut self, id: SessionId) -> Result<(), Failure> {
+        self.budget.charge(1);
+        if let Some(row) = self.live_session(id)? {
+            self.put::<Sessions>(&id, &SessionRow { is_fenced: true, ..row });
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::session`], for the session that makes a request.
+    fn unfenced_session(&self, id: SessionId) -> Result<SessionRow, Failure> {
+        Ok(self.live_session(id)?.filter(|row| !row.is_fenced).ok_or(OperationError::NoSession { session: id })?)
+    }
+
     /// Records that all of a session's blocks below `mark` are published or abandoned.
     pub fn raise_block_mark(&mut self, id: SessionId, mark: u64) -> Result<(), Failure> {
-        let mut row = self.session(id)?;
+        let mut row = self.unfenced_session(id)?;
         row.raise_block_mark(mark);
         row.renewed = self.progress.ticks;
         self.put::<Sessions>(&id, &row);
@@ -112,7 +126,7 @@ impl Transaction<'_> {
 
     /// Renews the lease and returns the cached result if the request is a retry. Otherwise advances the low-water mark.
     pub fn admit(&mut self, key: RequestKey) -> Result<Option<OperationResult>, Failure> {
-        let mut row = self.session(key.session)?;
+        let mut row = self.unfenced_session(key.session)?;
         if row.renewed != self.progress.ticks {
             row.renewed = self.progress.ticks;
             self.put::<Sessions>(&key.session, &row);
@@ -219,6 +233,7 @@ impl SessionRow {
             owner: None,
             leases: SessionLeases::default(),
             is_quota_exempt: false,
+            is_fenced: false,
         }
     }
 

@@ -42,6 +42,8 @@ pub struct SessionState {
     pub used: Timestamp,
     /// Whether the lease has expired. Expiry is final, so the session can be closed.
     pub has_expired: bool,
+    /// Whether it has been fenced, which is final too; see [`types::Operation::FenceSessions`].
+    pub is_fenced: bool,
     /// Who opened the session.
     pub owner: Option<types::Principal>,
 }
@@ -49,8 +51,8 @@ pub struct SessionState {
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
         let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, .. } = row;
-        Self { id, label, low_water, block_mark, locks, opened, log: leases.next, used, has_expired, owner }
+        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, is_fenced, .. } = row;
+        Self { id, label, low_water, block_mark, locks, opened, log: leases.next, used, has_expired, is_fenced, owner }
     }
 }
 

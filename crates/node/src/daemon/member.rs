@@ -60,6 +60,8 @@ pub struct Member {
     pub gateway: Arc<Gateway>,
     /// The task group of the NFS server and of the listener for share links.
     pub file_servers: Tasks,
+    /// The network interfaces, for floating addresses.
+    pub machine: address::Machine,
 
     pub peers: Peers,
     pub survey: Survey,
@@ -112,6 +114,16 @@ impl Member {
     /// Returns a handle to the billing records.
     pub fn billing(&self) -> billing::Billing {
         billing::Billing { state: self.shared_state(), survey: self.survey.clone() }
+    }
+
+    /// Returns a handle to the floating addresses.
+    pub fn addresses(&self) -> address::Addresses {
+        address::Addresses {
+            state: self.state.clone(),
+            peers: self.peers.clone(),
+            machine: self.machine.clone(),
+            clock: self.platform.clock.clone(),
+        }
     }
 
     /// Returns a handle to the notifications.

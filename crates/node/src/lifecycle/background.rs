@@ -95,6 +95,15 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
 }
 
+/// Starts the tasks that move floating addresses. The node hosts them while `is_serving` is true.
+pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver<bool>) {
+    let Member { state, gateway, machine, .. } = member;
+    let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+    runner
+        .spawn("address holder", address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving));
+    runner.spawn("address controller", address::Controller::new(state.clone()));
+}
+
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
     let interval = std::time::Duration::from_secs(member.config.alerts.interval_seconds.into());

@@ -107,6 +107,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         activity,
         revocations,
         file_servers: gateway.tasks().child("file servers"),
+        machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
         gateway,
         identity,
         platform: daemon.platform.clone(),
@@ -163,6 +164,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, &daemon.dir, daemon.work.clone());
+    background::spawn_addresses(member, daemon.serving.subscribe());
     crate::audit::spawn(daemon, member);
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;

@@ -1,7 +1,8 @@
 //! Orderly shutdown, in these steps under one deadline:
 //!
-//! 1. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests, signal the background
-//!    tasks, and drain the requests in flight while Raft keeps running. Commit what is pending for the audit log.
+//! 1. Release the floating addresses. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests,
+//!    signal the background tasks, and drain the requests in flight while Raft keeps running. Commit what is pending for the
+//!    audit log.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.
@@ -22,6 +23,8 @@ use crate::daemon::{Daemon, Member};
 
 /// For all steps together; well below systemd's default of 90 seconds.
 const DEADLINE: Duration = Duration::from_secs(28);
+/// Enough for two commits.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Enough for a commit.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +44,7 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     let member = daemon.started_member().cloned();
     daemon.serving.send_replace(false);
     if let Some(member) = &member {
+        release_addresses(member).await;
         super::file_access::stop(member).await;
     }
     daemon.requests.close();
@@ -62,6 +66,13 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     }
     progress.record(daemon.platform.tasks.close(progress.remaining()).await);
     progress.first_failure.map_or(Ok(()), Err)
+}
+
+async fn release_addresses(member: &Member) {
+    let clock = &member.platform.clock;
+    if clock.timeout(RELEASE_TIMEOUT, address::released(&member.state, clock)).await.is_err() {
+        tracing::info!("the floating addresses will move only when their lease has expired");
+    }
 }
 
 async fn flush_observations(daemon: &Daemon, member: &Member) {

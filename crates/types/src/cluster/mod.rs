@@ -1,5 +1,6 @@
 //! The cluster model: topology, replica bookkeeping and state consistency checks.
 
+pub(crate) mod address;
 pub(crate) mod consistency;
 pub(crate) mod distance;
 pub(crate) mod labels;

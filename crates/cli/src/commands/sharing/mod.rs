@@ -1,5 +1,6 @@
 //! Commands that give others access, and charge for it.
 
+pub mod address;
 pub mod billing;
 pub mod export;
 pub mod share;

@@ -356,6 +356,9 @@ pub struct SessionRow {
     /// Whether its changes may exceed quotas.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub is_quota_exempt: bool,
+    /// Whether its requests are rejected.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub is_fenced: bool,
 }
 
 /// A result cached for retries.

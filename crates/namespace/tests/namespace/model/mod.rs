@@ -208,6 +208,7 @@ impl Model {
             | Operation::Observed { .. }
             | Operation::Schedule(_)
             | Operation::Records(_)
+            | Operation::FenceSessions { .. }
             | Operation::Import(_)
             | Operation::Relocate(_)
             | Operation::ChangeAs { .. }

@@ -330,3 +330,23 @@ fn span(range: LockRange) -> std::ops::Range<usize> {
 fn bytes_of(model: &mut Bytes, whose: (Lin, SessionId, u64)) -> &mut Vec<Option<LockMode>> {
     model.entry(whose).or_insert_with(|| vec![None; BYTES as usize])
 }
+
+#[test]
+fn fenced_session_changes_nothing_but_keeps_its_locks() {
+    let (mut clients, session) = Clients::new();
+    let lin = clients.fixture.file(Lin::ROOT, "file");
+    let fence = |condition| Operation::FenceSessions {
+        sessions: vec![SessionId(12345), session],
+        update: types::RecordUpdate::default().delete::<types::Export>("missing", condition),
+    };
+    clients.fixture.run(fence(types::Condition::Present)).unwrap_err();
+    clients.lock(session, lin, exclusive(1, range(0, 10))).unwrap();
+
+    clients.fixture.run(fence(types::Condition::Absent)).unwrap();
+    let rejected = Err(OperationError::NoSession { session });
+    assert_eq!(clients.lock(session, lin, exclusive(1, range(20, 30))), rejected);
+    assert_eq!(clients.fixture.run(Operation::RaiseBlockMark { session, mark: 3 }), rejected);
+    assert_eq!(clients.locks(lin).len(), 1);
+    clients.fixture.run(Operation::CloseSession { session }).unwrap();
+    assert_eq!(clients.locks(lin), []);
+}

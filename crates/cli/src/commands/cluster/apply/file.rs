@@ -29,6 +29,8 @@ pub struct Declarations {
     pub policy: BTreeMap<Name, PolicyEntry>,
     pub snapshot_schedule: BTreeMap<Name, Spanned<SchedulePatch>>,
     pub export: BTreeMap<String, Spanned<ExportEntry>>,
+    /// By the address with its prefix length.
+    pub address: BTreeMap<String, Spanned<AddressEntry>>,
     pub user: BTreeMap<String, Spanned<UserEntry>>,
     /// By the path of the directory.
     pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
@@ -52,6 +54,13 @@ pub struct ExportEntry {
     pub nfs: bool,
     #[serde(default)]
     pub insecure: bool,
+}
+
+/// `[address."ADDRESS/LENGTH"]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddressEntry {
+    pub interface: String,
 }
 
 /// `[user.NAME]`

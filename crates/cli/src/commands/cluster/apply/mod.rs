@@ -4,6 +4,7 @@
 //! site writes to its bucket; but each is idempotent, so an interrupted run is completed by running it again.
 
 mod access;
+mod addresses;
 mod diff;
 mod file;
 mod notifications;
@@ -33,8 +34,8 @@ use crate::ui::passphrase::PassphraseSource;
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
 
 pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `quota set` and
-the `create` commands of `policy`, `snapshot schedule`, `export`, `user`
-and `notify`:
+the `create` commands of `policy`, `snapshot schedule`, `export`, `address`,
+`user` and `notify`:
   [site.cloud]
   url = "s3://bucket/prefix"
   kit = "cloud.kit"
@@ -50,6 +51,9 @@ and `notify`:
 
   [export.home]
   path = "/home"
+
+  [address."192.0.2.50/24"]
+  interface = "eth0"
 
   [user.laptop]
   role = "client"
@@ -86,6 +90,7 @@ enum Desired {
     SnapshotSchedule(SnapshotSchedule),
     CreateExport(v1::CreateExportRequest),
     UpdateExport(v1::UpdateExportRequest),
+    Address(v1::CreateAddressRequest),
     CreateUser(user::Create),
     UpdateUser(v1::UpdateUserRequest),
     Quota(Account, Limits),
@@ -120,9 +125,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let users = Box::pin(access::plan_users(&source, &declared, &client, format)).await?;
     let quotas = Box::pin(quotas::plan(&source, &declared, &client)).await?;
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
+    let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
     // A quota precedes the export that it limits, and an export its users.
-    let steps: Steps = [backups, quotas, exports, users, notifications].into_iter().flatten().collect();
+    let steps: Steps = [backups, quotas, exports, addresses, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -313,6 +319,7 @@ async fn execute(
         (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
         (Desired::CreateExport(request), _) => drop(client.create_export(request).await?),
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
+        (Desired::Address(request), _) => drop(client.create_address(request).await?),
         (Desired::CreateUser(arguments), _) => user::create(arguments, client, invocation).await?,
         (Desired::UpdateUser(request), _) => drop(client.update_user(request).await?),
         (Desired::Quota(account, limits), _) => drop(client.set_quota(account, limits).await?),

@@ -121,6 +121,9 @@ async fn set_mode(
     } else {
         client.set_node_mode(request).await?;
     }
+    if mode == NodeMode::Maintenance || (mode == NodeMode::Draining && wait) {
+        crate::commands::sharing::address::wait_until_moved(&client, &name, invocation.output.format()).await?;
+    }
     let is_removal = mode == NodeMode::Removing;
     if is_removal {
         // The context may know no other node than the one that is leaving.

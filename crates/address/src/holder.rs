@@ -1,0 +1,197 @@
+//! The task on every node that renews its lease, and adds and removes its addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{ClusterError, ReplicatedState};
+use control::Task;
+use gateway::{AddressLease, Gateway};
+use runtime::{Clock, blocking};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use types::{ErrorKind, FloatingAddress};
+use wire::Failure;
+
+use crate::host::{self, Holding, Host, Obstacle, Table};
+use crate::kernel::{Interfaces, Machine};
+use crate::{IDLE_INTERVAL, LEASE, POLL_INTERVAL, RENEWAL_INTERVAL};
+
+/// An address is announced with this many renewals, in case a frame is lost.
+const ANNOUNCEMENTS: u32 = 3;
+/// By how much an address may outlive its lease in the kernel, besides the kernel's own delay.
+const LATENESS_MAX: Duration = Duration::from_millis(250);
+/// How long a node declines an address that the kernel has refused.
+const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+
+/// Keeps this node's interfaces in line with its record.
+pub struct Holder {
+    state: ReplicatedState,
+    gateway: Arc<Gateway>,
+    machine: Machine,
+    is_serving: watch::Receiver<bool>,
+    /// The addresses that this process has added, with the number of announcements that are still to be sent.
+    added: BTreeMap<FloatingAddress, u32>,
+    failures: BTreeMap<FloatingAddress, (Instant, Obstacle)>,
+    /// When the last successful renewal was sent.
+    renewed: Option<Instant>,
+}
+
+impl Holder {
+    /// Creates the task. It releases all addresses while `is_serving` is false.
+    pub const fn new(
+        state: ReplicatedState,
+        gateway: Arc<Gateway>,
+        machine: Machine,
+        is_serving: watch::Receiver<bool>,
+    ) -> Self {
+        Self { state, gateway, machine, is_serving, added: BTreeMap::new(), failures: BTreeMap::new(), renewed: None }
+    }
+
+    /// Returns what this node's record should be.
+    async fn examine(&self, table: &Table, before: &Host, interfaces: &Arc<Interfaces>) -> Host {
+        let floating: BTreeSet<IpAddr> = self.possibly_present(before).iter().map(|address| address.ip).collect();
+        let mut reports = Vec::new();
+        for stored in &table.addresses {
+            let failure = self.failures.get(&stored.value).map(|(_, obstacle)| obstacle.clone());
+            reports.push((
+                stored.value.clone(),
+                if *self.is_serving.borrow() { failure } else { Some(Obstacle::Stopped) },
+            ));
+        }
+        let machine = self.machine.clone();
+        let interfaces = Arc::clone(interfaces);
+        let check = move |(address, known): (FloatingAddress, Option<Obstacle>)| {
+            let obstacle = known.or_else(|| machine.obstacle(&interfaces, &address, &floating));
+            (address, obstacle)
+        };
+        let reports = blocking(move || reports.into_iter().map(check).collect()).await;
+        let mut host = Host { renewals: before.renewals, held: Vec::new(), reports };
+        let kept = before.held.iter().filter(|holding| !holding.is_recalled && host.can_host(&holding.address));
+        let current =
+            |holding: &Holding| Holding { is_up: self.added.contains_key(&holding.address), ..holding.clone() };
+        host.held = kept.map(current).collect();
+        host
+    }
+
+    /// Includes the addresses that an earlier process may have left.
+    fn possibly_present(&self, host: &Host) -> BTreeSet<FloatingAddress> {
+        host.held.iter().map(|holding| &holding.address).chain(self.added.keys()).cloned().collect()
+    }
+
+    async fn remove(&mut self, address: FloatingAddress, interfaces: &Arc<Interfaces>) -> Result<(), ClusterError> {
+        let interfaces = Arc::clone(interfaces);
+        let removed = address.clone();
+        let result = blocking(move || interfaces.remove(&removed)).await;
+        self.gateway.end_lease(address.ip);
+        result.map_err(|error| network_error(&format!("remove {address}"), &error))?;
+        if self.added.remove(&address).is_some() {
+            tracing::info!(%address, "released a floating address");
+        }
+        Ok(())
+    }
+
+    /// Adds or extends an address for the rest of a lease.
+    async fn add(&mut self, address: &FloatingAddress, until: Instant, interfaces: &Arc<Interfaces>) -> io::Result<()> {
+        let lease = self.gateway.extend_lease(address.ip, until);
+        if !self.added.contains_key(address) {
+            tracing::info!(%address, "taking a floating address");
+        }
+        let announcements = self.added.entry(address.clone()).or_insert(ANNOUNCEMENTS);
+        if !interfaces.has(address.ip) {
+            *announcements = ANNOUNCEMENTS;
+        }
+        let announces = *announcements > 0;
+        *announcements = announcements.saturating_sub(1);
+        let machine = self.machine.clone();
+        let interfaces = Arc::clone(interfaces);
+        let address = address.clone();
+        blocking(move || {
+            let seconds = lease.remaining().as_secs();
+            if seconds == 0 {
+                return Ok(());
+            }
+            interfaces.add(&address, seconds as u32)?;
+            // The kernel counts from the system call, before which this thread may have been paused.
+            if lease.remaining() + LATENESS_MAX < Duration::from_secs(seconds) {
+                return Interfaces::list()?.remove(&address);
+            }
+            if announces && let Err(error) = machine.announce(&interfaces, &address) {
+                tracing::warn!(%address, %error, "cannot announce a floating address");
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Task for Holder {
+    type Error = ClusterError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let node = self.state.node;
+        let table = Table::read_local(&self.state).await?;
+        let before = table.host(node);
+        if table.addresses.is_empty() && before.reports.is_empty() && self.possibly_present(&before).is_empty() {
+            return Ok(IDLE_INTERVAL);
+        }
+        self.failures.retain(|_, (at, _)| clock.now() < *at + FAILURE_PAUSE);
+        let interfaces =
+            blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
+        let interfaces = Arc::new(interfaces);
+        let mut host = self.examine(&table, &before, &interfaces).await;
+        for address in self.possibly_present(&before) {
+            if host.held.iter().all(|holding| holding.address != address) {
+                self.remove(address, &interfaces).await?;
+            }
+        }
+
+        let sent = AddressLease::now(clock);
+        let is_candidate = host.reports.iter().any(|(_, obstacle)| obstacle.is_none());
+        let is_due = self.renewed.is_none_or(|renewed| sent >= renewed + RENEWAL_INTERVAL);
+        if host == before && host.held.iter().all(|holding| holding.is_up) && !(is_candidate && is_due) {
+            return Ok(POLL_INTERVAL);
+        }
+        host.renewals += 1;
+        let update = table.update(node, &host);
+        let committing = async {
+            match host.held.len() < before.held.len() {
+                true => host::free(&self.state, node, update).await,
+                false => self.state.propose(update.into()).await.map(drop),
+            }
+        };
+        // A later answer would be of no use.
+        let Ok(result) = clock.timeout(LEASE, Box::pin(committing)).await else { return Ok(POLL_INTERVAL) };
+        result?;
+        self.renewed = Some(sent);
+        for Holding { address, .. } in host.held {
+            if let Err(error) = self.add(&address, sent + LEASE, &interfaces).await {
+                tracing::warn!(%address, %error, "cannot add a floating address");
+                self.failures.insert(address, (clock.now(), Obstacle::Failed(error.to_string())));
+            }
+        }
+        Ok(POLL_INTERVAL)
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        // Other tasks report an unavailable cluster, and this one retries too often to do so.
+        if host::is_conflict(error) || matches!(error, ClusterError::Consensus(_)) {
+            return POLL_INTERVAL;
+        }
+        tracing::warn!(%error, "cannot renew the floating addresses");
+        IDLE_INTERVAL
+    }
+}
+
+fn network_error(action: &str, error: &io::Error) -> Failure {
+    Failure::new(ErrorKind::Internal, "network", format!("cannot {action}: {error}"))
+}
+
+/// Waits until this node holds no address, which its [`Holder`] sees to once the node has stopped serving.
+pub async fn released(state: &ReplicatedState, clock: &Clock) {
+    while Table::read_local(state).await.is_ok_and(|table| !table.host(state.node).held.is_empty()) {
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,118 @@
+//! The replicated record of each node.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use cluster::ClusterError;
+use namespace::{StoreError, View};
+use serde::{Deserialize, Serialize};
+use types::{Condition, FloatingAddress, NodeId, Record, RecordUpdate, Stored};
+
+/// A node's addresses and lease. The node and the leader both write it, always conditionally.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Host {
+    /// Incremented by each of the node's own writes.
+    pub renewals: u64,
+    /// The addresses that may be on its interfaces. No other node has them.
+    pub held: Vec<Holding>,
+    /// For each address that the node has examined, why it cannot host it.
+    pub reports: Vec<(FloatingAddress, Option<Obstacle>)>,
+}
+
+impl Record for Host {
+    const KIND: &'static str = "address host";
+}
+
+/// An address that has been assigned to a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holding {
+    pub address: FloatingAddress,
+    /// Whether the node has added it to its interface.
+    pub is_up: bool,
+    /// Whether the leader has asked the node to release it.
+    pub is_recalled: bool,
+}
+
+/// Why a node cannot host an address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+pub enum Obstacle {
+    /// It keeps every other node from hosting the address too.
+    #[display("has the address as its own: choose an unused one")]
+    InUse,
+    #[display("has no interface {_0}")]
+    NoInterface(String),
+    #[display("has no link on {_0}")]
+    NoLink(String),
+    #[display("has no address of its own in that subnet on {_0}: check the prefix length and the interface")]
+    NoSubnet(String),
+    #[display("does not serve NFS at that address: set nfs.listen to \"{_0}\" in its configuration, and restart it")]
+    NotServed(String),
+    #[display(
+        "lacks {_0}: add it to AmbientCapabilities and CapabilityBoundingSet of holdfastd.service, and restart it"
+    )]
+    NoCapability(String),
+    #[display("cannot configure its network: {_0}")]
+    Failed(String),
+    #[display("is stopped")]
+    Stopped,
+}
+
+impl Host {
+    /// Returns `None` if the node has not examined the address yet.
+    pub fn report(&self, address: &FloatingAddress) -> Option<&Option<Obstacle>> {
+        self.reports.iter().find(|(reported, _)| reported == address).map(|(_, obstacle)| obstacle)
+    }
+
+    pub fn can_host(&self, address: &FloatingAddress) -> bool {
+        self.report(address) == Some(&None)
+    }
+
+    pub fn holds(&self, ip: IpAddr) -> bool {
+        self.held.iter().any(|holding| holding.address.ip == ip)
+    }
+}
+
+/// All addresses and hosts at one revision.
+pub struct Table {
+    pub addresses: Vec<Stored<FloatingAddress>>,
+    pub hosts: BTreeMap<NodeId, Stored<Host>>,
+}
+
+impl Table {
+    pub fn read(view: &View) -> Result<Self, StoreError> {
+        let with_id = |stored: Stored<Host>| Some((NodeId(stored.name.parse().ok()?), stored));
+        Ok(Self { addresses: view.records()?, hosts: view.records()?.into_iter().filter_map(with_id).collect() })
+    }
+
+    pub async fn read_local(state: &cluster::ReplicatedState) -> Result<Self, ClusterError> {
+        state.read_local(|view| Self::read(&view)).await
+    }
+
+    pub fn host(&self, node: NodeId) -> Host {
+        self.hosts.get(&node).map(|stored| stored.value.clone()).unwrap_or_default()
+    }
+
+    /// Returns the node that has an address on its interface.
+    pub fn serving(&self, address: &FloatingAddress) -> Option<NodeId> {
+        let serves = |host: &Host| host.held.iter().any(|holding| holding.address == *address && holding.is_up);
+        self.hosts.iter().find(|(_, host)| serves(&host.value)).map(|(node, _)| *node)
+    }
+
+    /// Returns an update that replaces a node's record, unless that has changed since it was read.
+    pub fn update(&self, node: NodeId, host: &Host) -> RecordUpdate {
+        RecordUpdate::default().put(&node.to_string(), host, Condition::as_read(self.hosts.get(&node)))
+    }
+}
+
+/// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
+/// addresses must have ended, or must have lapsed if the update applies.
+pub async fn free(state: &cluster::ReplicatedState, node: NodeId, update: RecordUpdate) -> Result<(), ClusterError> {
+    let sessions = state.read(move |view| gateway::sessions_of(&view, node)).await?;
+    state.propose(types::Operation::FenceSessions { sessions, update }).await.map(drop)
+}
+
+/// Returns whether an update has failed only because another came first.
+pub const fn is_conflict(error: &ClusterError) -> bool {
+    matches!(error, ClusterError::Operation(types::OperationError::ConditionFailed { .. }))
+}

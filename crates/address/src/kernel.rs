@@ -1,0 +1,195 @@
+//! This machine's network interfaces. Everything here blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::{Arc, OnceLock};
+
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{LinkAddr, MsgFlags};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use types::FloatingAddress;
+
+use crate::announce;
+use crate::host::Obstacle;
+
+// From rtnetlink(7), netlink(7) and linux/if_addr.h.
+const RTM_NEWADDR: u16 = 20;
+const RTM_DELADDR: u16 = 21;
+const NLM_F_REQUEST_ACK: u16 = 0x1 | 0x4;
+const NLM_F_REPLACE_CREATE: u16 = 0x100 | 0x400;
+const NLMSG_HEADER_BYTES: usize = 16;
+const IFA_ADDRESS: u16 = 1;
+const IFA_LOCAL: u16 = 2;
+const IFA_CACHEINFO: u16 = 6;
+const IFA_FLAGS: u16 = 8;
+const IFA_F_NODAD: u32 = 0x2;
+const IFA_F_NOPREFIXROUTE: u32 = 0x200;
+const ARPHRD_ETHER: u16 = 1;
+
+/// What this node can do with addresses. Clones share a socket.
+#[derive(Clone)]
+pub struct Machine {
+    nfs: Option<SocketAddr>,
+    /// Opened on first use, and kept, because closing a packet socket is slow. It receives nothing.
+    packets: Arc<OnceLock<OwnedFd>>,
+}
+
+/// The machine's interfaces at one time, by name.
+pub struct Interfaces(BTreeMap<String, Interface>);
+
+#[derive(Default)]
+struct Interface {
+    link: Option<LinkAddr>,
+    is_running: bool,
+    /// With their prefix lengths.
+    addresses: Vec<(IpAddr, u32)>,
+}
+
+impl Interfaces {
+    pub fn list() -> io::Result<Self> {
+        let mut interfaces = BTreeMap::<String, Interface>::new();
+        for entry in nix::ifaddrs::getifaddrs()? {
+            // An IPv4 address may have a label such as `eth0:1` in place of the name.
+            let name = entry.interface_name.split(':').next().unwrap_or_default();
+            let interface = interfaces.entry(name.to_owned()).or_default();
+            interface.is_running = entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING);
+            let Some(address) = entry.address else { continue };
+            let mask = entry.netmask.unwrap_or(address);
+            if let (Some(ip), Some(mask)) = (address.as_sockaddr_in(), mask.as_sockaddr_in()) {
+                interface.addresses.push((ip.ip().into(), mask.ip().to_bits().count_ones()));
+            } else if let (Some(ip), Some(mask)) = (address.as_sockaddr_in6(), mask.as_sockaddr_in6()) {
+                interface.addresses.push((ip.ip().into(), mask.ip().to_bits().count_ones()));
+            } else if let Some(link) = address.as_link_addr() {
+                interface.link = Some(*link);
+            }
+        }
+        Ok(Self(interfaces))
+    }
+
+    pub fn has(&self, ip: IpAddr) -> bool {
+        self.0.values().flat_map(|interface| &interface.addresses).any(|(present, _)| *present == ip)
+    }
+
+    fn link(&self, address: &FloatingAddress) -> io::Result<LinkAddr> {
+        Ok(self.0.get(&address.interface).and_then(|interface| interface.link).ok_or(Errno::NODEV)?)
+    }
+
+    /// Adds an address, or sets its remaining lifetime.
+    pub fn add(&self, address: &FloatingAddress, seconds: u32) -> io::Result<()> {
+        // A preferred lifetime of zero keeps it from becoming the source of the node's own connections.
+        let lifetimes = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
+        // Without the second flag, the subnet's route would expire together with the address.
+        let flags = if address.ip.is_ipv6() { IFA_F_NODAD | IFA_F_NOPREFIXROUTE } else { 0 };
+        let attributes = [attribute(IFA_CACHEINFO, &lifetimes), attribute(IFA_FLAGS, &flags.to_ne_bytes())].concat();
+        let message = [describe(address, self.link(address)?.ifindex()), attributes].concat();
+        Ok(request(RTM_NEWADDR, NLM_F_REPLACE_CREATE, &message)?)
+    }
+
+    /// Removes an address, if it is present.
+    pub fn remove(&self, address: &FloatingAddress) -> io::Result<()> {
+        if !self.has(address.ip) {
+            return Ok(());
+        }
+        match request(RTM_DELADDR, 0, &describe(address, self.link(address)?.ifindex())) {
+            Err(Errno::ADDRNOTAVAIL | Errno::NODEV) => Ok(()),
+            result => Ok(result?),
+        }
+    }
+}
+
+impl Machine {
+    /// `nfs` is the address on which the node's NFS server listens, if it has one.
+    pub fn new(nfs: Option<SocketAddr>) -> Self {
+        Self { nfs, packets: Arc::default() }
+    }
+
+    /// Returns why this node cannot host an address. `floating` are the addresses that it may have added itself.
+    pub(crate) fn obstacle(
+        &self,
+        interfaces: &Interfaces,
+        address: &FloatingAddress,
+        floating: &BTreeSet<IpAddr>,
+    ) -> Option<Obstacle> {
+        let name = address.interface.clone();
+        if interfaces.has(address.ip) && !floating.contains(&address.ip) {
+            return Some(Obstacle::InUse);
+        }
+        let Some(interface) = interfaces.0.get(&name) else { return Some(Obstacle::NoInterface(name)) };
+        if !interface.is_running {
+            return Some(Obstacle::NoLink(name));
+        }
+        // The node is then on the right network, and the address changes none of its routes. An IPv6 address from DHCP has no prefix.
+        let is_neighbor = |&(own, length): &(IpAddr, u32)| {
+            let is_same_length = own.is_ipv6() || length == u32::from(address.prefix_length);
+            address.is_in_subnet(own) && is_same_length && !floating.contains(&own)
+        };
+        if !interface.addresses.iter().any(is_neighbor) {
+            return Some(Obstacle::NoSubnet(name));
+        }
+        if !self.nfs.is_some_and(|nfs| nfs.ip().is_unspecified() && (nfs.is_ipv6() || address.ip.is_ipv4())) {
+            let wildcard = if address.ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
+            return Some(Obstacle::NotServed(format!("{wildcard}:{}", self.nfs.map_or(2049, |nfs| nfs.port()))));
+        }
+        // No interface has the index 0, so this only tests the permission.
+        if request(RTM_DELADDR, 0, &describe(address, 0)) == Err(Errno::PERM) {
+            return Some(Obstacle::NoCapability("CAP_NET_ADMIN".to_owned()));
+        }
+        match self.packets() {
+            Ok(_) => None,
+            Err(Errno::PERM) => Some(Obstacle::NoCapability("CAP_NET_RAW".to_owned())),
+            Err(errno) => Some(Obstacle::Failed(format!("{errno}; RestrictAddressFamilies must allow AF_PACKET"))),
+        }
+    }
+
+    /// Updates the neighbors' caches, on interfaces that have Ethernet addresses.
+    pub(crate) fn announce(&self, interfaces: &Interfaces, address: &FloatingAddress) -> io::Result<()> {
+        let link = interfaces.link(address)?;
+        let Some(mac) = link.addr().filter(|_| link.hatype() == ARPHRD_ETHER) else { return Ok(()) };
+        let frame = announce::frame(mac, address.ip);
+        nix::sys::socket::sendto(self.packets()?.as_raw_fd(), &frame, &link, MsgFlags::MSG_DONTWAIT)?;
+        Ok(())
+    }
+
+    fn packets(&self) -> Result<&OwnedFd, Errno> {
+        if let Some(socket) = self.packets.get() {
+            return Ok(socket);
+        }
+        let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+        Ok(self.packets.get_or_init(|| socket))
+    }
+}
+
+/// Encodes a `struct ifaddrmsg` and the attributes that identify an address.
+fn describe(address: &FloatingAddress, interface: usize) -> Vec<u8> {
+    let (family, octets) = match address.ip {
+        IpAddr::V4(ip) => (AddressFamily::INET, ip.octets().to_vec()),
+        IpAddr::V6(ip) => (AddressFamily::INET6, ip.octets().to_vec()),
+    };
+    let header = [[family.as_raw() as u8, address.prefix_length, 0, 0], (interface as u32).to_ne_bytes()].concat();
+    [header, attribute(IFA_LOCAL, &octets), attribute(IFA_ADDRESS, &octets)].concat()
+}
+
+/// The length of `value` must be a multiple of four.
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    [(4 + value.len() as u16).to_ne_bytes().as_slice(), &kind.to_ne_bytes(), value].concat()
+}
+
+/// Sends a request to rtnetlink, which has answered by the time that the send returns.
+fn request(kind: u16, flags: u16, body: &[u8]) -> Result<(), Errno> {
+    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let length = ((NLMSG_HEADER_BYTES + body.len()) as u32).to_ne_bytes();
+    let flags = (flags | NLM_F_REQUEST_ACK).to_ne_bytes();
+    let message = [length.as_slice(), &kind.to_ne_bytes(), &flags, &[0; 8], body].concat();
+    rustix::net::send(&socket, &message, SendFlags::empty())?;
+    // The header, and the negated error number with which a `struct nlmsgerr` begins.
+    let mut reply = [0; NLMSG_HEADER_BYTES + 4];
+    let (received, _) = rustix::net::recv(&socket, &mut reply, RecvFlags::DONTWAIT)?;
+    match reply.last_chunk().filter(|_| received == reply.len()).map(|code| i32::from_ne_bytes(*code)) {
+        Some(0) => Ok(()),
+        Some(code @ -4095..0) => Err(Errno::from_raw_os_error(-code)),
+        _ => Err(Errno::PROTO),
+    }
+}

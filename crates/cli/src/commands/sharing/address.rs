@@ -1,0 +1,129 @@
+//! `holdfast address`: IP addresses that move to another node when theirs fails.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use clap::Subcommand;
+use client::Client;
+use runtime::Clock;
+use serde_json::{Value, json};
+use wire::v1;
+
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, warn};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Several times as long as a failover.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Floating address commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create an address that the cluster keeps on one healthy node
+    #[command(after_help = examples(&[
+        "holdfast address create 192.0.2.50/24 --interface eth0",
+        "holdfast address create 2001:db8::50/64 --interface eth0",
+    ]))]
+    Create {
+        /// Unused IP address in the nodes' subnet, with that subnet's prefix length
+        address: String,
+        /// Network interface of the nodes in that subnet
+        #[arg(long, value_name = "NAME")]
+        interface: String,
+    },
+    /// List floating addresses and the nodes that have them
+    #[command(after_help = examples(&["holdfast address list"]))]
+    List,
+    /// Show an address, and why a node cannot host it
+    #[command(after_help = examples(&["holdfast address show 192.0.2.50"]))]
+    Show {
+        /// IP address
+        address: String,
+    },
+    /// Delete an address; clients that use it lose access
+    #[command(after_help = examples(&["holdfast address delete 192.0.2.50"]))]
+    Delete {
+        /// IP address
+        address: String,
+    },
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    match command {
+        Command::Create { address, interface } => {
+            let request = v1::CreateAddressRequest { address, interface, validate_only: false };
+            let created = client.create_address(request).await?;
+            for host in created.hosts.iter().filter(|host| !host.obstacle.is_empty()) {
+                warn(
+                    output.format(),
+                    &format!("the address cannot move to node {}, which {}", host.node, host.obstacle),
+                );
+            }
+            let text = match created.node.as_str() {
+                "" => format!("Created address {}; no node has it yet.", created.address),
+                node => format!("Created address {} on node {node}.", created.address),
+            };
+            output.summary(text, &value(&created))
+        }
+        Command::List => {
+            let rows: Vec<_> = client.floating_addresses().await?.iter().map(|of| (cells(of), value(of))).collect();
+            output.table(&["ADDRESS", "INTERFACE", "NODE", "STANDBY"], &rows)
+        }
+        Command::Show { address } => {
+            let found = client.floating_addresses().await?.into_iter().find(|of| ip(&of.address) == ip(&address));
+            output.record(&value(&found.ok_or(CliError::NotFound { what: "address", name: address })?))
+        }
+        Command::Delete { address } => {
+            client.delete_address(v1::DeleteAddressRequest { address: address.clone() }).await?;
+            output.summary(format!("Deleted address {address}."), &json!({ "address": address }))
+        }
+    }
+}
+
+/// Waits until the addresses of a node that has been taken out of service are on others, and warns of those that are not.
+pub async fn wait_until_moved(client: &Client, node: &str, format: Format) -> Result<(), CliError> {
+    let clock = Clock::real();
+    let deadline = clock.now() + MOVE_TIMEOUT;
+    loop {
+        let addresses = client.floating_addresses().await?;
+        let is_moving = |of: &v1::Address| (of.node == node || of.node.is_empty()) && !standby(of).is_empty();
+        if !addresses.iter().any(is_moving) || clock.now() >= deadline {
+            for v1::Address { address, .. } in addresses.iter().filter(|of| of.node == node || of.node.is_empty()) {
+                warn(format, &format!("no other node has taken {address}: see `holdfast address show {address}`"));
+            }
+            return Ok(());
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Parses an address with or without its prefix length.
+pub fn ip(address: &str) -> Option<IpAddr> {
+    address.split('/').next()?.parse().ok()
+}
+
+/// Returns the other nodes that could take an address.
+fn standby(of: &v1::Address) -> Vec<&str> {
+    let able = of.hosts.iter().filter(|host| host.obstacle.is_empty() && host.node != of.node);
+    able.map(|host| host.node.as_str()).collect()
+}
+
+fn cells(of: &v1::Address) -> Vec<String> {
+    let or_none = |nodes: String| if nodes.is_empty() { "none".to_owned() } else { nodes };
+    vec![of.address.clone(), of.interface.clone(), or_none(of.node.clone()), or_none(standby(of).join(", "))]
+}
+
+fn value(of: &v1::Address) -> Value {
+    let hindered = of.hosts.iter().filter(|host| !host.obstacle.is_empty());
+    json!({
+        "address": of.address,
+        "interface": of.interface,
+        "node": Some(&of.node).filter(|node| !node.is_empty()),
+        "standby": standby(of),
+        "obstacles": hindered.map(|host| format!("{} {}", host.node, host.obstacle)).collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,135 @@
+//! The gateway's part in moving a floating address (docs/protocols.md#floating-addresses).
+//!
+//! The move fences the sessions that the gateway has at that time. A call that has arrived at the address must not reach a later
+//! session either, so it runs in the scope of an [`AddressLease`], which is checked after the call has got its session.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use namespace::{StoreError, View};
+use parking_lot::Mutex;
+use runtime::{Clock, Shutdown};
+use rustix::io::Errno;
+use tokio::time::Instant;
+use types::{FloatingAddress, NodeId, SessionId};
+use vfs::Result;
+
+use crate::{Gateway, RETRY_DELAY, RETRY_TIMEOUT};
+
+/// Sessions read at a time.
+const PAGE: usize = 1024;
+
+tokio::task_local! {
+    static CURRENT: Option<AddressLease>;
+}
+
+/// This node's right to serve at a floating address. It lapses unless it is extended, and ends for good when the node gives up or
+/// loses the address. Clones share it.
+#[derive(Clone)]
+pub struct AddressLease {
+    /// Includes the time for which the machine has been suspended.
+    until: Arc<Mutex<Option<Instant>>>,
+    ended: Shutdown,
+    clock: Clock,
+}
+
+impl AddressLease {
+    fn new(clock: Clock) -> Self {
+        Self { until: Arc::default(), ended: Shutdown::default(), clock }
+    }
+
+    /// Returns the time on the clock that measures leases.
+    pub fn now(clock: &Clock) -> Instant {
+        clock.now() + clock.suspended()
+    }
+
+    /// Returns how long the lease remains valid.
+    pub fn remaining(&self) -> Duration {
+        let until = self.until.lock().filter(|_| !self.ended.is_cancelled());
+        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Self::now(&self.clock)))
+    }
+
+    /// Runs `work` until it finishes, or until the lease, if there is one, ends.
+    pub async fn unless_ended<T>(lease: Option<&Self>, work: impl Future<Output = T>) -> Option<T> {
+        match lease {
+            Some(lease) => lease.ended.unless_cancelled(work).await,
+            None => Some(work.await),
+        }
+    }
+
+    /// Runs a call that has arrived on a connection with this lease.
+    pub fn scope<F: Future>(lease: Option<Self>, call: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(lease, call)
+    }
+
+    /// Fails with `EAGAIN` unless the current call's lease, if it has one, is valid. Waits out a lapse, as after an election.
+    pub(crate) async fn confirm_current() -> Result<()> {
+        let Ok(Some(lease)) = CURRENT.try_with(Clone::clone) else { return Ok(()) };
+        let deadline = lease.clock.now() + RETRY_TIMEOUT;
+        while lease.remaining().is_zero() {
+            if lease.ended.is_cancelled() || lease.clock.now() >= deadline {
+                return Err(Errno::AGAIN.into());
+            }
+            lease.clock.sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+}
+
+impl Gateway {
+    /// Starts or extends the lease on an address, until a time from [`AddressLease::now`].
+    pub fn extend_lease(&self, ip: IpAddr, until: Instant) -> AddressLease {
+        let mut leases = self.leases.lock();
+        let lease = leases.entry(ip).or_insert_with(|| AddressLease::new(self.options.clock.clone()));
+        *lease.until.lock() = Some(until);
+        lease.clone()
+    }
+
+    /// Ends the lease on an address, if there is one, which closes the connections to it.
+    pub fn end_lease(&self, ip: IpAddr) {
+        if let Some(lease) = self.leases.lock().remove(&ip) {
+            lease.ended.cancel();
+        }
+    }
+
+    /// Returns the lease for a connection that has been accepted at `local`, or `None` if that is the node's own address. Fails
+    /// with `EADDRNOTAVAIL` for a floating address without a lease, since the connection may have waited through a move.
+    pub fn lease_at(&self, local: IpAddr) -> Result<Option<AddressLease>> {
+        let ip = local.to_canonical();
+        if let Some(lease) = self.leases.lock().get(&ip) {
+            return Ok(Some(lease.clone()));
+        }
+        match self.state.peek(|view| view.record::<FloatingAddress>(&ip.to_string())).map_err(crate::errno)? {
+            Some(_) => Err(Errno::ADDRNOTAVAIL.into()),
+            None => Ok(None),
+        }
+    }
+}
+
+/// Returns the label of a node's gateway session. Any other session that commits the changes of the gateway's clients must have
+/// this label too, followed by `: ` and any text, so that it is fenced.
+pub fn session_label(node: NodeId) -> String {
+    format!("gateway of node {node}")
+}
+
+/// Returns the sessions of a node's gateway that can still make changes.
+pub fn sessions_of(view: &View, node: NodeId) -> Result<Vec<SessionId>, StoreError> {
+    let label = session_label(node);
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let page = view.sessions(after, PAGE)?;
+        let Some(last) = page.last() else { return Ok(found) };
+        after = Some(last.id);
+        let live = page.iter().filter(|session| !session.is_fenced && !session.has_expired);
+        found.extend(live.filter(|session| session.label.split(": ").next() == Some(&label)).map(|session| session.id));
+    }
+}
+
+/// Returns whether a session is known to have ended or been fenced.
+pub(crate) fn is_unusable(view: &View, session: SessionId) -> Result<bool, StoreError> {
+    // A session's ID is the revision that opened it, which this node may not have applied yet.
+    let is_applied = session.0 <= view.revision().0;
+    Ok(is_applied && view.session(session)?.is_none_or(|session| session.is_fenced || session.has_expired))
+}
