@@ -13,7 +13,7 @@ use types::{Action, Condition, ErrorKind, FloatingAddress, Node, Principal, Reco
 use wire::{AlertCode, Failure, peer, v1};
 
 use crate::POLL_INTERVAL;
-use crate::host::{Obstacle, Table};
+use crate::host::{Connections, Obstacle, Table};
 use crate::kernel::{Interfaces, Machine};
 
 /// Every node reports on every address with each renewal.
@@ -62,6 +62,7 @@ impl Addresses {
             address: address.to_string(),
             interface: address.interface.clone(),
             node: String::new(),
+            connections: 0,
             hosts,
         })
     }
@@ -93,6 +94,7 @@ impl Addresses {
     pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<(), ClusterError> {
         let name = ip.to_string();
         let update = RecordUpdate::default().delete::<FloatingAddress>(&name, Condition::Present);
+        let update = update.delete::<Connections>(&name, Condition::Any);
         self.state.propose_for(principal, update.audited(Action::DeleteAddress, name).into()).await?;
         self.wait_until(|table| !table.hosts.values().any(|host| host.value.holds(ip))).await
     }
@@ -166,6 +168,7 @@ fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::
         interface: address.interface.clone(),
         node: serving.map(|node| node.name.clone()).unwrap_or_default(),
         hosts: nodes.iter().map(host).collect(),
+        connections: Connections::read(view, address.ip)?.0.len() as u32,
     })
 }
 

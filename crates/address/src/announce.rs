@@ -1,7 +1,8 @@
-//! The Ethernet frames that tell neighbors where an address is now.
+//! The packets that tell neighbors and clients that an address has moved.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+const TCP: u8 = 6;
 const ICMPV6: u8 = 58;
 
 /// Returns the frame that announces `ip` at the hardware address `mac`.
@@ -32,6 +33,22 @@ fn unsolicited_advertisement(mac: [u8; 6], ip: Ipv6Addr) -> Vec<u8> {
     let body = [[0x20, 0, 0, 0].as_slice(), &ip.octets(), &[2, 1], &mac].concat();
     let sum = checksum(&[addresses.as_slice(), &[0, LENGTH, 0, ICMPV6], &type_and_code, &body].concat());
     [ethernet.as_slice(), &header, &addresses, &type_and_code, &sum.to_be_bytes(), &body].concat()
+}
+
+/// Returns a TCP segment with a wrong sequence number, known as a tickle ACK. The client answers with the right one, and this
+/// machine, which does not know the connection, resets it. A client that is waiting for a reply has nothing to retransmit, and would
+/// otherwise notice the move only after its RPC timeout of a minute. A live connection is not affected.
+pub fn tickle(server: SocketAddr, client: SocketAddr) -> Vec<u8> {
+    const LENGTH: u8 = 20;
+    let octets = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    let ports = [server.port(), client.port()].map(u16::to_be_bytes).concat();
+    // Both sequence numbers, the header's length in words, the ACK flag, and the window.
+    let header = [ports.as_slice(), &[0; 8], &[(LENGTH / 4) << 4, 0x10, 4, 0]].concat();
+    let sum = checksum(&[octets(server).as_slice(), &octets(client), &[0, TCP, 0, LENGTH], &header].concat());
+    [header.as_slice(), &sum.to_be_bytes(), &[0, 0]].concat()
 }
 
 /// RFC 1071, for an even number of bytes.

@@ -1,5 +1,6 @@
 //! The task on every node that renews its lease, and adds and removes its addresses.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -12,15 +13,15 @@ use gateway::{AddressLease, Gateway};
 use runtime::{Clock, blocking};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use types::{ErrorKind, FloatingAddress};
+use types::{Condition, ErrorKind, FloatingAddress};
 use wire::Failure;
 
-use crate::host::{self, Holding, Host, Obstacle, Table};
-use crate::kernel::{Interfaces, Machine};
+use crate::host::{self, Connections, Holding, Host, Obstacle, Table};
+use crate::kernel::{self, Interfaces, Machine};
 use crate::{IDLE_INTERVAL, LEASE, POLL_INTERVAL, RENEWAL_INTERVAL};
 
 /// An address is announced with this many renewals, in case a frame is lost.
-const ANNOUNCEMENTS: u32 = 3;
+const ANNOUNCEMENTS: u32 = 4;
 /// By how much an address may outlive its lease in the kernel, besides the kernel's own delay.
 const LATENESS_MAX: Duration = Duration::from_millis(250);
 /// How long a node declines an address that the kernel has refused.
@@ -32,11 +33,20 @@ pub struct Holder {
     gateway: Arc<Gateway>,
     machine: Machine,
     is_serving: watch::Receiver<bool>,
-    /// The addresses that this process has added, with the number of announcements that are still to be sent.
-    added: BTreeMap<FloatingAddress, u32>,
+    /// The addresses that this process has added.
+    added: BTreeMap<FloatingAddress, Added>,
     failures: BTreeMap<FloatingAddress, (Instant, Obstacle)>,
     /// When the last successful renewal was sent.
     renewed: Option<Instant>,
+}
+
+struct Added {
+    /// How many are still to be sent.
+    announcements: u32,
+    /// Those of the former holder, until the last announcement.
+    inherited: Connections,
+    /// As in the replicated state.
+    recorded: Connections,
 }
 
 impl Holder {
@@ -93,18 +103,37 @@ impl Holder {
         Ok(())
     }
 
+    /// Returns the connections of the held addresses, where they differ from those on record.
+    fn changed_connections(&self) -> Vec<(FloatingAddress, Connections)> {
+        let changed = |(address, added): (&FloatingAddress, &Added)| {
+            let mut current = self.gateway.connections_to(address.ip);
+            current.extend(&added.inherited.0);
+            (current != added.recorded.0).then(|| (address.clone(), Connections(current)))
+        };
+        self.added.iter().filter_map(changed).collect()
+    }
+
     /// Adds or extends an address for the rest of a lease.
     async fn add(&mut self, address: &FloatingAddress, until: Instant, interfaces: &Arc<Interfaces>) -> io::Result<()> {
-        let lease = self.gateway.extend_lease(address.ip, until);
-        if !self.added.contains_key(address) {
-            tracing::info!(%address, "taking a floating address");
+        let ip = address.ip;
+        let added = match self.added.entry(address.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                tracing::info!(%address, "taking a floating address");
+                let recorded = self.state.read_local(move |view| Connections::read(&view, ip)).await;
+                let recorded = recorded.map_err(io::Error::other)?;
+                entry.insert(Added { announcements: ANNOUNCEMENTS, inherited: recorded.clone(), recorded })
+            }
+        };
+        if !interfaces.has(ip) {
+            added.announcements = ANNOUNCEMENTS;
         }
-        let announcements = self.added.entry(address.clone()).or_insert(ANNOUNCEMENTS);
-        if !interfaces.has(address.ip) {
-            *announcements = ANNOUNCEMENTS;
+        if added.announcements == 0 {
+            added.inherited = Connections::default();
         }
-        let announces = *announcements > 0;
-        *announcements = announcements.saturating_sub(1);
+        let to_reset = (added.announcements > 0).then(|| added.inherited.clone());
+        added.announcements = added.announcements.saturating_sub(1);
+        let lease = self.gateway.extend_lease(ip, until);
         let machine = self.machine.clone();
         let interfaces = Arc::clone(interfaces);
         let address = address.clone();
@@ -118,7 +147,10 @@ impl Holder {
             if lease.remaining() + LATENESS_MAX < Duration::from_secs(seconds) {
                 return Interfaces::list()?.remove(&address);
             }
-            if announces && let Err(error) = machine.announce(&interfaces, &address) {
+            if let Some(connections) = to_reset
+                && let Err(error) =
+                    machine.announce(&interfaces, &address).and(kernel::reset_connections(ip, &connections))
+            {
                 tracing::warn!(%address, %error, "cannot announce a floating address");
             }
             Ok(())
@@ -151,11 +183,16 @@ impl Task for Holder {
         let sent = AddressLease::now(clock);
         let is_candidate = host.reports.iter().any(|(_, obstacle)| obstacle.is_none());
         let is_due = self.renewed.is_none_or(|renewed| sent >= renewed + RENEWAL_INTERVAL);
-        if host == before && host.held.iter().all(|holding| holding.is_up) && !(is_candidate && is_due) {
+        let connections = self.changed_connections();
+        let has_news = host != before || !connections.is_empty() || host.held.iter().any(|holding| !holding.is_up);
+        if !(has_news || (is_candidate && is_due)) {
             return Ok(POLL_INTERVAL);
         }
         host.renewals += 1;
-        let update = table.update(node, &host);
+        let mut update = table.update(node, &host);
+        for (address, connections) in &connections {
+            update = update.put(&address.ip.to_string(), connections, Condition::Any);
+        }
         let committing = async {
             match host.held.len() < before.held.len() {
                 true => host::free(&self.state, node, update).await,
@@ -166,6 +203,9 @@ impl Task for Holder {
         let Ok(result) = clock.timeout(LEASE, Box::pin(committing)).await else { return Ok(POLL_INTERVAL) };
         result?;
         self.renewed = Some(sent);
+        for (address, connections) in connections {
+            self.added.entry(address).and_modify(|added| added.recorded = connections);
+        }
         for Holding { address, .. } in host.held {
             if let Err(error) = self.add(&address, sent + LEASE, &interfaces).await {
                 tracing::warn!(%address, %error, "cannot add a floating address");

@@ -1,9 +1,10 @@
-//! The replicated record of each node.
+//! The replicated records of each node, and of the connections to each address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cluster::ClusterError;
+use gateway::AddressConnection;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{Condition, FloatingAddress, NodeId, Record, RecordUpdate, Stored};
@@ -22,6 +23,20 @@ pub struct Host {
 
 impl Record for Host {
     const KIND: &'static str = "address host";
+}
+
+/// The connections to an address, which its next holder resets. The record is named after the IP address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connections(pub BTreeSet<AddressConnection>);
+
+impl Record for Connections {
+    const KIND: &'static str = "address connections";
+}
+
+impl Connections {
+    pub fn read(view: &View, ip: IpAddr) -> Result<Self, StoreError> {
+        Ok(view.record(&ip.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
 }
 
 /// An address that has been assigned to a node.

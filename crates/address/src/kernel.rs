@@ -13,7 +13,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use types::FloatingAddress;
 
 use crate::announce;
-use crate::host::Obstacle;
+use crate::host::{Connections, Obstacle};
 
 // From rtnetlink(7), netlink(7) and linux/if_addr.h.
 const RTM_NEWADDR: u16 = 20;
@@ -28,6 +28,8 @@ const IFA_FLAGS: u16 = 8;
 const IFA_F_NODAD: u32 = 0x2;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 const ARPHRD_ETHER: u16 = 1;
+/// Enough for a segment to each connection that a node admits.
+const RESET_BUFFER_BYTES: usize = 4 << 20;
 
 /// What this node can do with addresses. Clones share a socket.
 #[derive(Clone)]
@@ -160,6 +162,27 @@ impl Machine {
         let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
         Ok(self.packets.get_or_init(|| socket))
     }
+}
+
+/// Makes the clients of an address's former holder reconnect; see [`announce::tickle`].
+pub fn reset_connections(ip: IpAddr, connections: &Connections) -> io::Result<()> {
+    if connections.0.is_empty() {
+        return Ok(());
+    }
+    let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let protocol = Some(rustix::net::ipproto::TCP);
+    let socket = rustix::net::socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+    rustix::net::bind(&socket, &SocketAddr::new(ip, 0))?;
+    // Segments count against the buffer while their client's hardware address is being resolved.
+    rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, RESET_BUFFER_BYTES)
+        .or_else(|_| rustix::net::sockopt::set_socket_send_buffer_size(&socket, RESET_BUFFER_BYTES))?;
+    let mut result = Ok(());
+    for &(port, client) in &connections.0 {
+        let segment = announce::tickle(SocketAddr::new(ip, port), client);
+        let sent = rustix::net::sendto(&socket, &segment, SendFlags::DONTWAIT, &SocketAddr::new(client.ip(), 0));
+        result = result.and(sent.map(drop));
+    }
+    Ok(result?)
 }
 
 /// Encodes a `struct ifaddrmsg` and the attributes that identify an address.

@@ -61,6 +61,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (Labels::KIND, Recovery::Rebuilt),
     (PlacementRule::KIND, Recovery::Rebuilt),
     ("former cluster", Recovery::Rebuilt),
+    ("address connections", Recovery::Dropped),
     ("address host", Recovery::Dropped),
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),

@@ -3,8 +3,9 @@
 //! The move fences the sessions that the gateway has at that time. A call that has arrived at the address must not reach a later
 //! session either, so it runs in the scope of an [`AddressLease`], which is checked after the call has got its session.
 
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use namespace::{StoreError, View};
@@ -24,6 +25,9 @@ tokio::task_local! {
     static CURRENT: Option<AddressLease>;
 }
 
+/// A TCP connection to a floating address: the server's port, and the client.
+pub type AddressConnection = (u16, SocketAddr);
+
 /// This node's right to serve at a floating address. It lapses unless it is extended, and ends for good when the node gives up or
 /// loses the address. Clones share it.
 #[derive(Clone)]
@@ -32,11 +36,28 @@ pub struct AddressLease {
     until: Arc<Mutex<Option<Instant>>>,
     ended: Shutdown,
     clock: Clock,
+    connections: Arc<Mutex<Vec<Weak<AddressConnection>>>>,
+    /// Keeps a connection in `connections` for as long as it has this clone.
+    _connection: Option<Arc<AddressConnection>>,
 }
 
 impl AddressLease {
     fn new(clock: Clock) -> Self {
-        Self { until: Arc::default(), ended: Shutdown::default(), clock }
+        Self {
+            until: Arc::default(),
+            ended: Shutdown::default(),
+            clock,
+            connections: Arc::default(),
+            _connection: None,
+        }
+    }
+
+    fn for_connection(&self, connection: AddressConnection) -> Self {
+        let connection = Arc::new(connection);
+        let mut connections = self.connections.lock();
+        connections.retain(|other| other.strong_count() > 0);
+        connections.push(Arc::downgrade(&connection));
+        Self { _connection: Some(connection), ..self.clone() }
     }
 
     /// Returns the time on the clock that measures leases.
@@ -86,6 +107,12 @@ impl Gateway {
         lease.clone()
     }
 
+    /// Returns the open connections to an address.
+    pub fn connections_to(&self, ip: IpAddr) -> BTreeSet<AddressConnection> {
+        let Some(lease) = self.leases.lock().get(&ip).cloned() else { return BTreeSet::new() };
+        lease.connections.lock().iter().filter_map(|connection| Some(*connection.upgrade()?)).collect()
+    }
+
     /// Ends the lease on an address, if there is one, which closes the connections to it.
     pub fn end_lease(&self, ip: IpAddr) {
         if let Some(lease) = self.leases.lock().remove(&ip) {
@@ -95,10 +122,11 @@ impl Gateway {
 
     /// Returns the lease for a connection that has been accepted at `local`, or `None` if that is the node's own address. Fails
     /// with `EADDRNOTAVAIL` for a floating address without a lease, since the connection may have waited through a move.
-    pub fn lease_at(&self, local: IpAddr) -> Result<Option<AddressLease>> {
-        let ip = local.to_canonical();
+    pub fn lease_at(&self, local: SocketAddr, peer: SocketAddr) -> Result<Option<AddressLease>> {
+        let ip = local.ip().to_canonical();
         if let Some(lease) = self.leases.lock().get(&ip) {
-            return Ok(Some(lease.clone()));
+            let client = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            return Ok(Some(lease.for_connection((local.port(), client))));
         }
         match self.state.peek(|view| view.record::<FloatingAddress>(&ip.to_string())).map_err(crate::errno)? {
             Some(_) => Err(Errno::ADDRNOTAVAIL.into()),

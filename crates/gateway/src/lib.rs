@@ -29,7 +29,7 @@ use vfs::{Error, Result, Vfs};
 use wire::{Failure, Requester};
 
 pub use self::access::Access;
-pub use self::fence::{AddressLease, session_label, sessions_of};
+pub use self::fence::{AddressConnection, AddressLease, session_label, sessions_of};
 use self::open_files::OpenFiles;
 
 /// How long a read of the replicated state is retried. It outlasts a leader election.

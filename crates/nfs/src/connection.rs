@@ -64,7 +64,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
                 continue;
             }
         };
-        let Ok(Ok(lease)) = stream.local_addr().map(|local| server.gateway.lease_at(local.ip())) else { continue };
+        let Ok(Ok(lease)) = stream.local_addr().map(|local| server.gateway.lease_at(local, peer)) else { continue };
         let address = PeerAddress::from(peer.ip());
         let Some(slot) = connections.admit(address) else { continue };
         // Only latency suffers if this fails.

@@ -3,15 +3,17 @@
 mod lan;
 
 use std::fs;
+use std::io::{ErrorKind, Read as _};
 use std::time::Duration;
 
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{self, NFS_PROGRAM};
 use rustix::process::Signal;
 use serde_json::Value;
-use testkit::cluster::{Cluster, eventually, wait_for};
+use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
 use self::lan::{Lan, NFS, connect, has_address, ip, is_isolated, mac};
+use crate::nfs::client::Client;
 use crate::support::{PROMPT_ALERTS, Webhook};
 
 const V4: &str = "192.0.2.50";
@@ -50,6 +52,7 @@ fn addresses_are_spread_and_move_before_maintenance_and_stops() {
     drop(client);
     for address in [V4, V6] {
         assert_eq!(connect(address).read(&file).unwrap(), b"data");
+        wait_for_connections(&cli, address, 0);
         let old = lan.wait_for_holder(address);
         cli.ok(&format!("node maintenance n{old} --wait"));
         let new = lan.holder(address).unwrap();
@@ -63,10 +66,14 @@ fn addresses_are_spread_and_move_before_maintenance_and_stops() {
     }
 
     let stopped = lan.wait_for_holder(V4);
+    wait_for_connections(&cli, V4, 0);
+    let idle = connect(V4);
+    wait_for_connections(&cli, V4, 1);
     assert!(lan.cluster.node(stopped).terminate(Duration::from_mins(1)).unwrap().unwrap().success());
     assert_ne!(lan.holder(V4), Some(stopped));
     assert!(!lan.cluster.node(stopped).log().contains("only when their lease has expired"));
     let cli = lan.cluster.cli(lan.wait_for_move(&[V4, V6], stopped));
+    assert_is_reset(&idle);
     cli.all_ok(&["address delete 192.0.2.50", "address delete 2001:db8::50/64"]);
     assert_eq!([lan.holder(V4), lan.holder(V6)], [None, None]);
     assert_eq!(cli.rows("address list"), [] as [Value; 0]);
@@ -81,14 +88,15 @@ fn paused_node_loses_its_address_and_cannot_commit_stale_writes() {
         return;
     }
     let mut lan = Lan::new();
-    lan.cluster.cli(1).ok(CREATE_V4);
-    let old = lan.wait_for_holder(V4);
-    let client = connect(V4);
+    lan.cluster.cli(1).ok(CREATE_V6);
+    let old = lan.wait_for_holder(V6);
+    let client = connect(V6);
     let file = client.create(&client.mount("/home").unwrap(), "file", 0o644).unwrap();
+    wait_for_connections(&lan.cluster.cli(1), V6, 1);
     let verifier = client.write(&file, 0, b"old", UNSTABLE).unwrap();
     lan.cluster.node(old).signal(Signal::STOP).unwrap();
     // One write is buffered now. Others wait in an open connection, and in one that has not been accepted.
-    let waiting = connect(V4);
+    let waiting = connect(V6);
     for (client, offset) in [(&client, 3), (&waiting, 6)] {
         let write =
             nfs3::WRITE3args { file: file.clone(), offset, count: 3, stable: FILE_SYNC, data: b"old"[..].into() };
@@ -98,8 +106,9 @@ fn paused_node_loses_its_address_and_cannot_commit_stale_writes() {
         );
     }
 
-    lan.wait_for_move(&[V4], old);
-    assert_ne!(connect(V4).write(&file, 0, b"newnewnew", FILE_SYNC).unwrap(), verifier);
+    lan.wait_for_move(&[V6], old);
+    assert_is_reset(&client);
+    assert_ne!(connect(V6).write(&file, 0, b"newnewnew", FILE_SYNC).unwrap(), verifier);
     lan.cluster.node(old).signal(Signal::CONT).unwrap();
     eventually("the node to notice", || lan.cluster.node(old).log().contains("released a floating address"));
     let direct = connect(&format!("192.0.2.{old}"));
@@ -108,7 +117,7 @@ fn paused_node_loses_its_address_and_cannot_commit_stale_writes() {
     direct.write(&file, 9, b"!", FILE_SYNC).unwrap();
     // This commits whatever the node can still commit.
     lan.cluster.node(old).terminate(Duration::from_mins(1)).unwrap();
-    assert_eq!(String::from_utf8(connect(V4).read(&file).unwrap()).unwrap(), "newnewnew!");
+    assert_eq!(String::from_utf8(connect(V6).read(&file).unwrap()).unwrap(), "newnewnew!");
     assert_ne!(next_verifier, verifier);
 }
 
@@ -205,4 +214,15 @@ fn restart(cluster: &mut Cluster, wrapper: &str) {
     cluster.node(1).run_through(wrapper);
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
+}
+
+fn wait_for_connections(cli: &Cli, address: &str, count: u32) {
+    eventually("the connections to be recorded", || {
+        cli.json(&format!("address show {address}"))["connections"] == count
+    });
+}
+
+/// Asserts that a client that sends nothing learns of a move.
+fn assert_is_reset(client: &Client) {
+    assert_eq!((&client.stream).read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
 }

@@ -124,6 +124,7 @@ fn value(of: &v1::Address) -> Value {
         "interface": of.interface,
         "node": Some(&of.node).filter(|node| !node.is_empty()),
         "standby": standby(of),
+        "connections": of.connections,
         "obstacles": hindered.map(|host| format!("{} {}", host.node, host.obstacle)).collect::<Vec<_>>(),
     })
 }
