@@ -62,7 +62,7 @@ pub fn batch() -> Batch {
         Operation::RewindTime { actual: TIME },
         Operation::LockSnapshot { snapshot: BEFORE, period: std::time::Duration::from_secs(1) },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
-        Operation::FenceSessions { sessions: vec![SESSION], update: RecordUpdate::default() },
+        Operation::FenceSessions { sessions: vec![SessionId(1000)], update: RecordUpdate::default() },
         Operation::Relocate(vec![relocation()]),
         Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),

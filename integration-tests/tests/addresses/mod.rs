@@ -43,8 +43,8 @@ fn addresses_are_spread_and_move_before_maintenance_and_stops() {
     fs::write(lan.cluster.path("file.toml"), "[address.\"2001:DB8::50/64\"]\ninterface = \"eth0\"\n").unwrap();
     assert!(cli.ok("apply -f DIR/file.toml").contains("1 created"));
     assert!(cli.ok("apply -f DIR/file.toml").contains("No changes"));
-    assert_ne!(lan.wait_for_holder(V4), lan.wait_for_holder(V6));
-    eprintln!("{}{}", cli.ok("address list"), cli.ok("address show 192.0.2.50"));
+    eventually("the addresses to be spread", || lan.wait_for_holder(V4) != lan.wait_for_holder(V6));
+    assert!(cli.rows("address list").iter().all(|address| address["interface"] == "eth0"));
 
     let client = connect(V4);
     let file = client.create(&client.mount("/home").unwrap(), "file", 0o644).unwrap();
