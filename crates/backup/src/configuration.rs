@@ -190,9 +190,9 @@ fn needs_quoting(document: &Value) -> bool {
 /// A quota without its usage.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedQuota {
-    /// The user or directory.
+    /// The user, group or directory.
     pub account: Account,
-    /// The directory's path, escaped if not UTF-8. `None` for user quotas and overlong paths.
+    /// The directory's path, escaped if not UTF-8. `None` for other quotas and overlong paths.
     pub path: Option<String>,
     /// The limits.
     pub limits: Limits,
@@ -390,7 +390,7 @@ impl SavedQuota {
     fn of(view: &View, quota: &Quota) -> Result<Self, Failure> {
         let path = match quota.account {
             Account::Directory(lin) => view.directory_path(lin)?,
-            Account::User(_) => None,
+            Account::User(_) | Account::Group(_) => None,
         };
         let to_text =
             |path: bytes::Bytes| String::from_utf8(path.to_vec()).unwrap_or_else(|_| path.escape_ascii().to_string());

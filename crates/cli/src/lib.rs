@@ -9,6 +9,7 @@
 //! - `config`: the configuration file and its contexts.
 //! - `app`, `invocation`, `signals`: process setup, the state of the running command, and shutdown.
 
+mod accounts;
 mod app;
 mod commands;
 mod config;

@@ -11,6 +11,7 @@
 
 mod access;
 mod fence;
+mod managed_gids;
 mod open_files;
 
 use std::collections::HashMap;
@@ -30,6 +31,7 @@ use wire::{Failure, Requester};
 
 pub use self::access::Access;
 pub use self::fence::{AddressConnection, AddressLease, session_label, sessions_of};
+use self::managed_gids::ManagedGids;
 use self::open_files::OpenFiles;
 
 /// How long a read of the replicated state is retried. It outlasts a leader election.
@@ -45,12 +47,15 @@ pub struct Gateway {
     options: Options,
     files: tokio::sync::Mutex<Option<Arc<OpenFiles>>>,
     leases: Mutex<HashMap<IpAddr, AddressLease>>,
+    managed_gids: Option<ManagedGids>,
 }
 
 impl Gateway {
-    /// Creates a gateway that will connect with `options`.
-    pub fn new(state: ReplicatedState, options: Options) -> Self {
-        Self { state, options, files: tokio::sync::Mutex::default(), leases: Mutex::default() }
+    /// Creates a gateway that will connect with `options`. With `manage_gids`, this host's NSS supplies the supplementary
+    /// groups of NFS callers.
+    pub fn new(state: ReplicatedState, options: Options, manage_gids: bool) -> Self {
+        let managed_gids = manage_gids.then(|| ManagedGids::new(options.clock.clone()));
+        Self { state, options, files: tokio::sync::Mutex::default(), leases: Mutex::default(), managed_gids }
     }
 
     /// Returns the gateway's task group.
@@ -75,8 +80,22 @@ impl Gateway {
         Ok(self.read(move |view| Ok(view.record::<Export>(&name)?)).await?.map(|stored| stored.value))
     }
 
-    /// Starts a request through an export that has just been read. The caller has checked that the client may use it.
-    pub async fn access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
+    /// Starts an NFS request with `AUTH_SYS` credentials, through an export that has just been read. The caller has checked
+    /// that the client may use it.
+    ///
+    /// # Errors
+    /// `EAGAIN` if the user's groups cannot be looked up; `EACCES` if they are too many.
+    pub async fn access(&self, export: &Export, mut credentials: Credentials) -> Result<Access> {
+        if let Some(managed_gids) = &self.managed_gids {
+            // A squashed root must not get the groups of root.
+            let uid = export.subject(credentials.clone()).credentials.uid;
+            credentials.groups = managed_gids.of(uid).await?;
+        }
+        self.api_access(export, credentials).await
+    }
+
+    /// Like [`Self::access`], for a client of the API, whose groups are never replaced.
+    pub async fn api_access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
         let subject = export.subject(credentials.clone());
         self.access_as(Some((subject, Requester { export: export.name.clone(), credentials }))).await
     }

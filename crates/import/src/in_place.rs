@@ -11,7 +11,7 @@ use control::optional;
 use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, ErrorKind, FileKind, Lin, QuotaState};
+use types::{Account, Attributes, ErrorKind, FileKind, FileOwner, Lin, QuotaState};
 use wire::{Failure, v1};
 
 /// Paths that are listed; all are counted.
@@ -97,13 +97,13 @@ struct Usage {
 
 impl Growth {
     /// Charges a new inode to its owner and to the directory quotas above it. `size` is its `st_size`.
-    pub fn add(&mut self, kind: FileKind, uid: u32, size: u64, quotas: &[Account]) {
-        self.charge(kind, uid, size, quotas, 1);
+    pub fn add(&mut self, kind: FileKind, owner: FileOwner, size: u64, quotas: &[Account]) {
+        self.charge(kind, owner, size, quotas, 1);
     }
 
     /// Credits an inode, regardless of its other names.
     pub fn subtract(&mut self, inode: &Attributes, quotas: &[Account]) {
-        self.charge(inode.kind, inode.uid, inode.size, quotas, -1);
+        self.charge(inode.kind, inode.owner(), inode.size, quotas, -1);
     }
 
     /// Credits an inode once it has lost all its names.
@@ -118,9 +118,9 @@ impl Growth {
         self.subtract(inode, quotas);
     }
 
-    fn charge(&mut self, kind: FileKind, uid: u32, size: u64, quotas: &[Account], sign: i128) {
+    fn charge(&mut self, kind: FileKind, owner: FileOwner, size: u64, quotas: &[Account], sign: i128) {
         let bytes = if kind == FileKind::File { size } else { 0 };
-        for account in quotas.iter().copied().chain([Account::User(uid)]) {
+        for account in quotas.iter().copied().chain([Account::User(owner.uid), Account::Group(owner.gid)]) {
             let usage = self.accounts.entry(account).or_default();
             usage.bytes += sign * i128::from(bytes);
             usage.inodes += sign;
@@ -143,7 +143,7 @@ impl Growth {
                         let path = live.directory_path(lin)?.unwrap_or_default();
                         String::from_utf8_lossy(&path).replace(char::is_control, "?")
                     }
-                    Account::User(_) => account.to_string(),
+                    Account::User(_) | Account::Group(_) => account.to_string(),
                 };
                 let message = format!(
                     "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \

@@ -73,7 +73,7 @@ pub use fs::name::{
     XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,
 };
 pub use fs::path::{RelativePath, path_components, paths_overlap};
-pub use fs::quota::{Account, Limits, Quota, QuotaOperation, QuotaState, Resource};
+pub use fs::quota::{Account, FileOwner, Limits, Quota, QuotaOperation, QuotaState, Resource};
 pub use fs::range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
 pub use fs::snapshot::{Snapshot, SnapshotState};
 pub use id::{

@@ -9,8 +9,8 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
 use types::{
-    Acl, AttributeChanges, Attributes, Change, Credentials, Device, FileKind, Lin, Revision, SPARSE_SIZE_MIN,
-    without_set_id,
+    Acl, AttributeChanges, Attributes, Change, Credentials, Device, FileKind, FileOwner, Lin, Revision,
+    SPARSE_SIZE_MIN, without_set_id,
 };
 
 use crate::cache::Stamp;
@@ -226,8 +226,8 @@ impl Vfs {
             let acl = self.access_acl(Node::head(lin)).await.ok()?;
             who.prepare_attributes(&current, acl.as_ref(), &mut changes, self.now()).ok()?;
         }
-        if let Some(uid) = changes.uid.filter(|uid| *uid != current.uid)
-            && !self.reserve(lin, uid, Usage { bytes: current.size.into(), inodes: 1 }).await
+        let owner = FileOwner { uid: changes.uid.unwrap_or(current.uid), gid: changes.gid.unwrap_or(current.gid) };
+        if owner != current.owner() && !self.reserve(lin, owner, Usage { bytes: current.size.into(), inodes: 1 }).await
         {
             return None;
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use types::{Headroom, Lin};
+use types::{FileOwner, Headroom, Lin};
 
 use crate::Vfs;
 
@@ -38,7 +38,7 @@ impl Usage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Account {
     lin: Lin,
-    uid: u32,
+    owner: FileOwner,
 }
 
 struct Allowance {
@@ -69,21 +69,21 @@ impl Allowances {
     }
 
     /// Forgets the allowance of a file that no lease covers, so that an open sees new quotas.
-    pub fn forget_file(&self, lin: Lin, uid: u32) {
-        self.0.lock().allowances.remove(&Account { lin, uid });
+    pub fn forget_file(&self, lin: Lin, owner: FileOwner) {
+        self.0.lock().allowances.remove(&Account { lin, owner });
     }
 }
 
 impl Vfs {
-    fn account(&self, lin: Lin, uid: u32) -> Account {
+    fn account(&self, lin: Lin, owner: FileOwner) -> Account {
         let local = self.local.lock();
         let directory = local.tree.covering(lin).filter(|directory| directory.mode == types::LeaseMode::Exclusive);
-        Account { lin: directory.map_or(lin, |directory| directory.origin), uid }
+        Account { lin: directory.map_or(lin, |directory| directory.origin), owner }
     }
 
-    /// Accepts a change to an inode of `uid`, or in a directory for `uid`, if it is known to fit.
-    pub(crate) fn try_reserve(&self, lin: Lin, uid: u32, usage: Usage) -> bool {
-        let account = self.account(lin, uid);
+    /// Accepts a change to an inode of `owner`, or in a directory for `owner`, if it is known to fit.
+    pub(crate) fn try_reserve(&self, lin: Lin, owner: FileOwner, usage: Usage) -> bool {
+        let account = self.account(lin, owner);
         let mut state = self.headroom.0.lock();
         let total = state.accepted.plus(usage);
         let fits = state.allowances.get(&account).is_some_and(|Allowance { limit, expires }| {
@@ -98,31 +98,31 @@ impl Vfs {
     }
 
     /// Like [`Self::try_reserve`], but asks the cluster if necessary.
-    pub(crate) async fn reserve(self: &Arc<Self>, lin: Lin, uid: u32, usage: Usage) -> bool {
-        if self.try_reserve(lin, uid, usage) {
+    pub(crate) async fn reserve(self: &Arc<Self>, lin: Lin, owner: FileOwner, usage: Usage) -> bool {
+        if self.try_reserve(lin, owner, usage) {
             return true;
         }
         let accepted = self.headroom.0.lock().accepted;
         let is_clean = self.dirty_bytes.load(Ordering::SeqCst) == 0 && self.local.lock().log.is_clean();
         if !is_clean {
-            if Box::pin(self.refresh(lin, uid)).await && self.try_reserve(lin, uid, usage) {
+            if Box::pin(self.refresh(lin, owner)).await && self.try_reserve(lin, owner, usage) {
                 return true;
             }
             // A failure is reported to the files concerned.
             let _ = Box::pin(self.flush_all()).await;
         }
         self.headroom.0.lock().committed = accepted;
-        Box::pin(self.refresh(lin, uid)).await && self.try_reserve(lin, uid, usage)
+        Box::pin(self.refresh(lin, owner)).await && self.try_reserve(lin, owner, usage)
     }
 
     /// Asks the cluster for a new allowance, and returns whether it answered.
-    async fn refresh(&self, lin: Lin, uid: u32) -> bool {
-        let account = self.account(lin, uid);
+    async fn refresh(&self, lin: Lin, owner: FileOwner) -> bool {
+        let account = self.account(lin, owner);
         let (committed, generation) = {
             let state = self.headroom.0.lock();
             (state.committed, state.generation)
         };
-        let Ok(Headroom { bytes, inodes }) = self.client.headroom(account.lin, uid).await else {
+        let Ok(Headroom { bytes, inodes }) = self.client.headroom(account.lin, owner).await else {
             // Another client may have removed the origin, after moving the directory out of it.
             self.local.lock().tree.reset_origin_of(lin);
             return false;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 use types::{
-    Acl, Attributes, Change, Content, Create, Device, FileKind, LeaseMode, Lin, Name, NewInode, Permissions, Removal,
-    Rename, RenameMode, Timestamp,
+    Acl, Attributes, Change, Content, Create, Device, FileKind, FileOwner, LeaseMode, Lin, Name, NewInode, Permissions,
+    Removal, Rename, RenameMode, Timestamp,
 };
 
 use crate::attributes::{Details, SET_GID};
@@ -232,8 +232,8 @@ impl Vfs {
             who.prepare_inode(&directory, &mut create.inode).ok()?;
         }
         let usage = Usage { bytes: create.inode.target.len() as u128, inodes: 1 };
-        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, create.inode.uid, usage).await
-        {
+        let owner = FileOwner { uid: create.inode.uid, gid: create.inode.gid };
+        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, owner, usage).await {
             return None;
         }
         let inode = create.inode.clone();
@@ -318,7 +318,7 @@ impl Vfs {
         self.load_entry(parent, name).await.ok()?;
         let is_owner = self.credentials().is_none_or(|who| who.owns(&file));
         // Not a quota but the metadata's own disk may be full.
-        let fits = self.reserve(parent, file.uid, Usage { bytes: 0, inodes: 1 }).await;
+        let fits = self.reserve(parent, file.owner(), Usage { bytes: 0, inodes: 1 }).await;
         (is_owner && fits && self.may_change_entry(&directory, None).await).then(|| self.log_change(change))?.map(drop)
     }
 

@@ -76,14 +76,18 @@ impl v1::ShareState {
 }
 
 impl v1::AuditRecord {
-    /// Describes who acted, such as `admin ada`. `node_name` resolves the ID of a node.
-    pub fn principal_name(&self, node_name: impl FnOnce(u64) -> String) -> String {
+    /// Describes who acted, such as `admin ada`. `user_name` resolves a UID, and `node_name` the ID of a node.
+    pub fn principal_name(
+        &self,
+        user_name: impl FnOnce(u32) -> String,
+        node_name: impl FnOnce(u64) -> String,
+    ) -> String {
         let name = match self.principal.as_ref().and_then(|principal| principal.principal.as_ref()) {
             Some(Principal::Admin(name)) => format!("admin {name}"),
             Some(Principal::Operator(name)) => format!("operator {name}"),
             Some(Principal::Viewer(name)) => format!("viewer {name}"),
             Some(Principal::Client(name)) => format!("client {name}"),
-            Some(Principal::User(uid)) => format!("user {uid}"),
+            Some(Principal::User(uid)) => format!("user {}", user_name(*uid)),
             Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
             Some(Principal::Node(node)) => format!("node {}", node_name(*node)),
             Some(Principal::Anonymous(_)) => "anonymous".to_owned(),

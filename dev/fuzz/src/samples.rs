@@ -48,6 +48,7 @@ pub fn batch() -> Batch {
         Operation::Quota(QuotaOperation::Set { account: Account::User(8), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Remove { account: Account::User(8) }),
         Operation::Quota(QuotaOperation::Set { account: Account::User(7), limits: Limits::default() }),
+        Operation::Quota(QuotaOperation::Set { account: Account::Group(7), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Set { account: Account::Directory(DIRECTORY), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Count { entries_max: 1 }),
         Operation::Quota(QuotaOperation::Exempt { session: SESSION }),

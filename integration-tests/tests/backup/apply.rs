@@ -183,7 +183,7 @@ fn apply_declares_exports_users_quotas_and_notifications() {
     rejects("[\"home\"]", "[\"hone\"]", "backup.toml:4:1: user laptop: unknown export");
     rejects("\"client\"", "\"viewer\"", "user laptop: only a client");
     rejects("quota.\"/home\"", "quota.\"/nowhere\"", "quota /nowhere:");
-    rejects("1000", "ada", "user_quota ada: expected a numeric");
+    rejects("1000", "no-such-user", "user_quota no-such-user: this host has no user");
     rejects("\"url\"", "\"missing\"", "notification chat:");
     rejects("\"url\"", "\"passphrase\"", "invalid URL");
     rejects("webhook_file", "webhook", "backup.toml:16:1: unknown field");

@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod leases;
+mod names;
 mod paths;
 mod sessions;
 mod sharing;

@@ -35,6 +35,36 @@ fn write_beyond_a_quota_fails_at_once() {
 }
 
 #[test]
+fn change_beyond_a_group_quota_fails_at_once() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        shell('mkdir -p a/top/team; chgrp 5000 a/top/team; chmod g+s a/top/team')
+        shell('holdfast quota set --group 5000 --bytes 1KiB --inodes 4')
+        eventually(lambda: b'counting' not in shell('holdfast quota list'))
+        # The room that another group has in the same directories must not count.
+        shell('mkdir a/top/new a/top/new/team; chgrp 5000 a/top/new/team; chmod g+s a/top/new/team')
+        write('a/top/new/own', bytes(5000))
+        fails(errno.EDQUOT, os.chown, 'a/top/new/own', -1, 5000)
+        file = os.open('a/top/new/team/file', os.O_WRONLY | os.O_CREAT)
+        fails(errno.EDQUOT, os.write, file, bytes(2000))
+        fails(errno.EDQUOT, os.setxattr, file, 'user.large', bytes(6000))
+        os.write(file, bytes(1000))
+        os.fsync(file)
+        os.unlink('a/top/new/team/file')
+        other = os.open('a/top/new/team/other', os.O_WRONLY | os.O_CREAT)
+        fails(errno.EDQUOT, os.write, other, bytes(1000))
+        fails(errno.EDQUOT, os.mkdir, 'a/top/new/team/fifth')
+        os.close(file)
+        eventually(lambda: b'\"bytes_used\":0' in shell('holdfast --json quota list'))
+        os.write(other, bytes(1000))
+        os.close(other)
+        fsync('a/top/new')
+        ",
+    );
+}
+
+#[test]
 fn write_back_error_reaches_fsync_and_close() {
     let Some(fixture) = Fixture::new(1, &["a"]) else { return };
     fixture.shell(

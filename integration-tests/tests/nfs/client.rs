@@ -17,6 +17,7 @@ static NEXT_XID: AtomicU32 = AtomicU32::new(1);
 pub struct Client {
     pub stream: TcpStream,
     uid: u32,
+    groups: Vec<u32>,
 }
 
 impl Client {
@@ -28,12 +29,17 @@ impl Client {
     pub fn over(stream: TcpStream, uid: u32) -> Self {
         stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         stream.set_nodelay(true).unwrap();
-        Self { stream, uid }
+        Self { stream, uid, groups: Vec::new() }
+    }
+
+    pub fn with_groups(self, groups: &[u32]) -> Self {
+        Self { groups: groups.to_vec(), ..self }
     }
 
     /// Encodes a call of a program, version and procedure, without a record mark.
     pub fn record(&self, [prog, vers, proc]: [u32; 3], arguments: &impl Pack) -> Vec<u8> {
-        let cred = opaque_auth::auth_unix(&auth_unix { uid: self.uid, gid: self.uid, ..auth_unix::default() });
+        let gids = self.groups.clone();
+        let cred = opaque_auth::auth_unix(&auth_unix { uid: self.uid, gid: self.uid, gids, ..auth_unix::default() });
         let body = msg_body::CALL(call_body { rpcvers: 2, prog, vers, proc, cred, verf: opaque_auth::default() });
         let mut record = Vec::new();
         rpc_msg { xid: NEXT_XID.fetch_add(1, Ordering::Relaxed), body }.pack(&mut record).unwrap();

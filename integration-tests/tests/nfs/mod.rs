@@ -2,6 +2,7 @@
 
 mod access;
 pub mod client;
+mod groups;
 mod nodes;
 mod protocol;
 mod recovery;

@@ -30,6 +30,7 @@ fn populate(old: &Cli) {
         "quota set /home --bytes 1TiB",
         "export create homes /home --clients 192.0.2.0/24 --read-only",
         "quota set --user 4242 --inodes 7",
+        "quota set --group 0 --bytes 1TiB",
         "backup run old",
         "backup run home",
         "fs rm /srv/data/deleted",

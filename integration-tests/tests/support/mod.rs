@@ -1,5 +1,6 @@
 //! Helpers that tests of several areas use. The cluster fixture and the CLI's helpers are in `testkit::cluster`.
 
+pub mod accounts;
 mod clocks;
 mod lease_holder;
 mod lossy_disk;

@@ -146,7 +146,7 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
     Placement(placement::Command),
-    /// Manage user and directory quotas
+    /// Manage user, group and directory quotas
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
     Quota(quota::Command),

@@ -6,6 +6,8 @@ pub use policy::{exact_duration, parse_bytes, parse_duration};
 use serde_json::{Value, json};
 use types::{Attributes, Device, FileKind, Timestamp};
 
+use crate::accounts::{group_name, user_name};
+
 /// Formats a time as RFC 3339 in UTC, truncated to the second.
 pub fn time(time: Timestamp) -> String {
     exact_time(Timestamp { nanoseconds: 0, ..time })
@@ -129,7 +131,9 @@ pub fn mode(attributes: &Attributes) -> String {
 pub fn long(attributes: &Attributes, device: Option<Device>) -> String {
     let Attributes { nlink, uid, gid, mtime, .. } = attributes;
     let size = device.map_or_else(|| attributes.size.to_string(), |device| device.to_string());
-    format!("{} {nlink:>3} {uid:>5} {gid:>5} {size:>12} {} ", mode(attributes), time(*mtime))
+    let user = user_name(*uid);
+    let group = group_name(*gid);
+    format!("{} {nlink:>3} {user:8} {group:8} {size:>12} {} ", mode(attributes), time(*mtime))
 }
 
 /// Returns file attributes as JSON.

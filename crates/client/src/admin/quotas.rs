@@ -1,4 +1,4 @@
-//! User and directory quotas.
+//! User, group and directory quotas.
 
 use bytes::Bytes;
 use types::{Account, Limits, Quota};
@@ -11,7 +11,7 @@ use crate::{Client, ClientError};
 pub struct NamedQuota {
     /// The quota.
     pub quota: Quota,
-    /// The directory's path; empty for a user quota, or if the path exceeds `PATH_MAX`.
+    /// The directory's path; empty for a user or group quota, or if the path exceeds `PATH_MAX`.
     pub path: Bytes,
 }
 
@@ -36,7 +36,7 @@ impl Client {
         named(action, call!(self, action, quotas.get(request)).await?)
     }
 
-    /// Lists directory quotas by LIN, then user quotas by UID.
+    /// Lists directory quotas by LIN, then group quotas by GID, then user quotas by UID.
     pub async fn quotas(&self) -> Result<Vec<NamedQuota>, ClientError> {
         let action = "list the quotas";
         let quotas = all_pages!(self, action, quotas.list(ListQuotasRequest).quotas).quotas;

@@ -3,7 +3,7 @@
 //! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
 //! another client's lease, while that client waits for this one's log.
 
-use types::{Change, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
+use types::{Change, FileOwner, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
 use wire::{Connection, InvalidMessage, code, v1};
 
 use crate::error::check_count;
@@ -93,13 +93,13 @@ impl Client {
         *self.router().reading_session.lock() = Some(session);
     }
 
-    /// Returns what the owner `uid` can still write at a file or directory, within all quotas and the pool's free space. It
+    /// Returns what an owner can still write at a file or directory, within all quotas and the pool's free space. It
     /// is zero while the node refuses new metadata, and while the usage of a new quota is being counted.
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, ClientError> {
-        let request = v1::HeadroomRequest { lin: lin.0, uid };
+    pub async fn headroom(&self, lin: Lin, owner: FileOwner) -> Result<Headroom, ClientError> {
+        let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid };
         let v1::HeadroomResponse { bytes, inodes } =
             call!(self, "get the free space", leases.headroom(request)).await?;
         Ok(Headroom { bytes, inodes })

@@ -76,14 +76,14 @@ impl Housekeeper {
         Ok(true)
     }
 
-    /// Updates the accounting below directories whose quota was set or removed.
+    /// Updates the accounting after a quota on a directory or group was set or removed.
     async fn count_quota_usage(&self) -> Result<bool, ClusterError> {
         if !self.state.read_local(|view| Ok::<_, ClusterError>(view.has_pending_recount())).await? {
             return Ok(false);
         }
         let step = QuotaOperation::Count { entries_max: ROWS_PER_STEP };
         if let Outcome::Remaining(0) = self.state.propose(Operation::Quota(step)).await? {
-            tracing::info!("finished counting directory quota usage");
+            tracing::info!("finished counting quota usage");
         }
         Ok(true)
     }

@@ -10,7 +10,7 @@ use control::optional;
 use namespace::{StoredContent, View};
 use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, FileExtent, FileKind, Lin, Name};
+use types::{Account, Attributes, FileExtent, FileKind, FileOwner, Lin, Name};
 
 use crate::in_place::{Difference, Differences, Growth, quotas_in};
 
@@ -98,7 +98,7 @@ impl Existing {
         if differs {
             self.differences.record(Difference::Modified, place.path());
             self.growth.subtract(&found, &[]);
-            self.growth.add(saved.kind, saved.uid, saved.size, &[]);
+            self.growth.add(saved.kind, FileOwner { uid: saved.uid, gid: saved.gid }, saved.size, &[]);
         }
         Ok(Some((found.lin, differs)))
     }
@@ -135,7 +135,7 @@ impl Existing {
             }
         }
         let quotas = places.first().map_or(&[][..], |place| &place.quotas);
-        self.growth.add(saved.kind, saved.uid, saved.size, quotas);
+        self.growth.add(saved.kind, FileOwner { uid: saved.uid, gid: saved.gid }, saved.size, quotas);
         Ok(())
     }
 

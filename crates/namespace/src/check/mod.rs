@@ -1,7 +1,7 @@
 //! Consistency check (fsck) of the invariants listed in FORMAT.md.
 //!
 //! The check reads every row a few times and follows its references. It uses a few megabytes of memory, plus one
-//! counter per user and per directory quota, and reports a bounded number of inconsistencies.
+//! counter per user, per group and per directory quota, and reports a bounded number of inconsistencies.
 
 mod audit;
 mod blocks;
@@ -34,9 +34,10 @@ use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
-use crate::schema::rows::Usage;
+use crate::schema::rows::{GidTracking, Usage};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
 use crate::storage::database::Rows;
+use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 /// Maximum number of inconsistencies reported.
@@ -94,6 +95,7 @@ pub fn fsck(rows: &impl Rows, cancelled: &AtomicBool) -> Result<CheckReport, Sto
 
 fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
     checker.live = live(checker.rows)?;
+    checker.gid_tracking = meta::progress(checker.rows)?.quotas.gid_tracking;
     checker.inodes()?;
     checker.accounts()?;
     checker.quota_ancestors()?;
@@ -147,6 +149,8 @@ struct Checker<'a, R> {
     rows: &'a R,
     inconsistencies: Vec<Inconsistency>,
     total: u64,
+    /// The inodes that count toward their groups.
+    gid_tracking: GidTracking,
     /// Total usage of the inodes scanned.
     usage: Usage,
     /// Usage of the inodes scanned, per account.
@@ -162,7 +166,16 @@ impl<'a, R: Rows> Checker<'a, R> {
         let usage = Usage::default();
         let sums = Sums::new();
         let dead = SetChecksum::default();
-        Self { rows, inconsistencies: Vec::new(), total: 0, usage, sums, dead, live: Vec::new() }
+        Self {
+            rows,
+            inconsistencies: Vec::new(),
+            total: 0,
+            gid_tracking: GidTracking::Off,
+            usage,
+            sums,
+            dead,
+            live: Vec::new(),
+        }
     }
 
     fn report(&mut self, family: Family, key: &[u8], reason: impl ToString) {

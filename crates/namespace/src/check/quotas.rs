@@ -9,7 +9,7 @@ use crate::error::StoreError;
 use crate::quota::ancestor_index::{QUOTA_LEVEL_MAX, quota_depth};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
-use crate::schema::rows::{AccountUsage, InodeRow, ProgressRow, QuotaCounts};
+use crate::schema::rows::{AccountUsage, GidTracking, InodeRow, ProgressRow, QuotaCounts};
 use crate::schema::tables::{Inodes, QuotaAncestors, Quotas, Recounts, Scopes, Usages};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
@@ -20,7 +20,7 @@ const WRONG_SCOPE: &str = "scope does not match the inode's location";
 const NOT_COUNTED: &str = "inode is not counted by an enforced quota above it";
 const NO_DIRECTORY: &str = "directory does not exist or is unlinked";
 
-/// Usage computed from the inodes, per user and per directory that has or had a quota.
+/// Usage computed from the inodes, per user, per tracked group, and per directory that has or had a quota.
 pub type Sums = BTreeMap<Account, AccountUsage>;
 
 impl<R: Rows> Checker<'_, R> {
@@ -28,6 +28,9 @@ impl<R: Rows> Checker<'_, R> {
     pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
         let used = inode.charge().used();
         self.add(Account::User(inode.uid), used);
+        if self.gid_tracking.includes(lin) {
+            self.add(Account::Group(inode.gid), used);
+        }
         let mut above = BTreeSet::new();
         let mut next = self.rows.row::<Scopes>(&lin)?;
         while let Some(scope) = next {
@@ -96,8 +99,12 @@ impl<R: Rows> Checker<'_, R> {
         let has_stale_scopes = counts.recounts > 0 || counts.unlinked > 0;
         for row in self.rows.rows::<Usages>(KeyRange::all()) {
             let (account, used) = row?;
-            let is_user = matches!(account, Account::User(_));
-            let is_needed = has_stale_scopes || is_user || self.rows.row::<Quotas>(&account)?.is_some();
+            let is_needed = match account {
+                Account::Directory(_) => has_stale_scopes || self.rows.row::<Quotas>(&account)?.is_some(),
+                Account::User(_) => true,
+                Account::Group(_) if counts.gid_tracking == GidTracking::Clearing => continue,
+                Account::Group(_) => counts.groups > 0,
+            };
             self.expect(is_needed, Family::Usage, &account.encode(), "usage row without a quota or a pending recount");
             let is_nonzero = used != AccountUsage::default();
             self.expect(is_nonzero, Family::Usage, &account.encode(), "usage row is zero");
@@ -127,13 +134,15 @@ impl<R: Rows> Checker<'_, R> {
 
     fn counts(&mut self, unlinked: u64) -> Result<(), StoreError> {
         let ProgressRow { revision: last, quotas: recorded, .. } = meta::progress(self.rows)?;
-        let mut found = QuotaCounts { recounting_since: recorded.recounting_since, unlinked, ..QuotaCounts::default() };
+        let QuotaCounts { recounting_since, gid_tracking, .. } = recorded;
+        let mut found = QuotaCounts { recounting_since, gid_tracking, unlinked, ..QuotaCounts::default() };
         for row in self.rows.rows::<Quotas>(KeyRange::all()) {
             let (account, quota) = row?;
             let is_set = quota.since <= last;
             self.expect(is_set, Family::Quota, &account.encode(), "quota was set at a future revision");
             match account {
                 Account::User(_) => found.users += 1,
+                Account::Group(_) => found.groups += 1,
                 Account::Directory(lin) => {
                     found.directories += 1;
                     let exists = self.is_linked_directory(lin)?;
@@ -147,6 +156,13 @@ impl<R: Rows> Checker<'_, R> {
             let exists = self.is_linked_directory(lin)?;
             self.expect(exists, Family::Recount, &lin.encode(), NO_DIRECTORY);
         }
+        let matches_quotas = match gid_tracking {
+            GidTracking::Off => found.groups == 0,
+            GidTracking::Counting { .. } | GidTracking::Complete => found.groups > 0,
+            GidTracking::Clearing => true,
+        };
+        let reason = format!("{} group quotas, but the tracking of groups is {gid_tracking:?}", found.groups);
+        self.expect(matches_quotas, Family::Meta, meta::PROGRESS_KEY, reason);
         let began = recorded.recounting_since <= last;
         self.expect(began, Family::Meta, meta::PROGRESS_KEY, "recount started at a future revision");
         let reason = format!("found {found:?}, counters say {recorded:?}");

@@ -97,7 +97,7 @@ impl Transaction<'_> {
         self.delete_version::<Inodes>(&lin)?;
         self.progress.usage.inodes = self.progress.usage.inodes.saturating_sub(1);
         self.adjust_total_bytes(inode.charged.bytes, 0);
-        self.credit_user(inode.charged.uid, inode.charged.used())?;
+        self.credit_owner(lin, inode.charged)?;
         self.leave_directories(inode)?;
         self.index_removal(lin, inode.row.changed)
     }

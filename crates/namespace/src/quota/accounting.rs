@@ -1,6 +1,7 @@
-//! Usage accounting for users and directories.
+//! Usage accounting for users, groups and directories.
 //!
-//! Usage is tracked for every user, so a new user quota takes effect immediately. A directory has a usage row only
+//! Usage is tracked for every user, so a new user quota takes effect immediately. For groups, see [`super::groups`].
+//! A directory has a usage row only
 //! while it has a quota, or while inodes still have it as their scope after the quota's removal. Operations accumulate their
 //! charges in the transaction; [`super::enforcement`] checks and writes them when the operation completes.
 
@@ -21,24 +22,34 @@ impl Transaction<'_> {
         }
     }
 
-    pub fn charge_user(&mut self, uid: u32, amount: AccountUsage) -> Result<(), StoreError> {
-        let pending = self.pending(Account::User(uid))?;
+    pub fn charge_account(&mut self, account: Account, amount: AccountUsage) -> Result<(), StoreError> {
+        let pending = self.pending(account)?;
         pending.now = pending.now.plus(amount);
         Ok(())
     }
 
-    pub fn credit_user(&mut self, uid: u32, amount: AccountUsage) -> Result<(), StoreError> {
-        let pending = self.pending(Account::User(uid))?;
+    fn credit_account(&mut self, account: Account, amount: AccountUsage) -> Result<(), StoreError> {
+        let pending = self.pending(account)?;
         pending.now = pending.now.minus(amount);
         Ok(())
     }
 
+    /// Charges an inode to its user and its group.
+    pub fn charge_owner(&mut self, lin: Lin, charge: Charge) -> Result<(), StoreError> {
+        self.owner_accounts(lin, charge).try_for_each(|account| self.charge_account(account, charge.used()))
+    }
+
+    pub fn credit_owner(&mut self, lin: Lin, charge: Charge) -> Result<(), StoreError> {
+        self.owner_accounts(lin, charge).try_for_each(|account| self.credit_account(account, charge.used()))
+    }
+
+    fn owner_accounts(&self, lin: Lin, charge: Charge) -> impl Iterator<Item = Account> + use<> {
+        let group = self.progress.quotas.gid_tracking.includes(lin).then_some(Account::Group(charge.gid));
+        std::iter::once(Account::User(charge.uid)).chain(group)
+    }
+
     pub fn charge_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
-        for &lin in directories {
-            let pending = self.pending(Account::Directory(lin))?;
-            pending.now = pending.now.plus(amount);
-        }
-        Ok(())
+        directories.iter().try_for_each(|&lin| self.charge_account(Account::Directory(lin), amount))
     }
 
     /// Charges directories without enforcing their limits on this amount.
@@ -52,20 +63,16 @@ impl Transaction<'_> {
     }
 
     pub fn credit_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
-        for &lin in directories {
-            let pending = self.pending(Account::Directory(lin))?;
-            pending.now = pending.now.minus(amount);
-        }
-        Ok(())
+        directories.iter().try_for_each(|&lin| self.credit_account(Account::Directory(lin), amount))
     }
 
-    /// Updates usage after an existing inode changed owner or size.
+    /// Updates usage after an existing inode changed owner, group or size.
     pub fn recount_inode(&mut self, lin: Lin, before: Charge, now: Charge) -> Result<(), StoreError> {
         if before == now {
             return Ok(());
         }
-        self.credit_user(before.uid, before.used())?;
-        self.charge_user(now.uid, now.used())?;
+        self.credit_owner(lin, before)?;
+        self.charge_owner(lin, now)?;
         if before.bytes != now.bytes {
             let above = self.scope_chain(self.scope(lin)?)?;
             self.credit_directories(&above, before.used())?;

@@ -56,12 +56,13 @@ impl Transaction<'_> {
         let quotas = match account {
             Account::Directory(_) => counts.directories,
             Account::User(_) => counts.users,
+            Account::Group(_) => counts.groups,
         };
         if quotas == 0 || (now.inodes <= before.inodes && now.bytes <= before.bytes) {
             return Ok(());
         }
         let Some(quota) = self.row::<Quotas>(&account)? else { return Ok(()) };
-        if matches!(account, Account::Directory(_)) && !quota.is_counted(counts) {
+        if !quota.is_enforced(account, counts) {
             return Ok(());
         }
         check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;

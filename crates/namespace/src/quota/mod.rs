@@ -1,7 +1,8 @@
-//! User and directory quotas.
+//! User, group and directory quotas.
 //!
 //! - [`enforcement`] rejects operations that exceed a limit. Start here.
 //! - [`accounting`] tracks the usage of each account.
+//! - [`groups`] starts and stops that for groups.
 //! - [`scopes`] determines which directory quotas an inode counts toward.
 //! - [`ancestor_index`] bounds how deeply directory quotas can nest.
 //!
@@ -11,6 +12,7 @@
 mod accounting;
 pub mod ancestor_index;
 pub mod enforcement;
+mod groups;
 mod scopes;
 
 use types::{Account, Limits, OperationError, Outcome, QuotaOperation, SessionId};
@@ -22,7 +24,7 @@ use crate::schema::tables::{Quotas, Sessions};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// Maximum directory entries recounted per operation.
+/// Maximum directory entries, and inodes, counted per operation.
 const COUNT_ENTRIES_MAX: u32 = 10_000;
 
 /// Applies a quota operation.
@@ -38,7 +40,8 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &QuotaOperation) -> Result<O
     Ok(outcome)
 }
 
-/// Sets a quota. A new quota on a non-empty directory is enforced only after a recount; user usage is always known.
+/// Sets a quota. A new quota on a non-empty directory, or the first on a group, is enforced only after a recount; user
+/// usage is always known.
 fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Outcome, Failure> {
     if let Some(row) = tx.row::<Quotas>(&account)? {
         tx.put::<Quotas>(&account, &QuotaRow { limits, ..row });
@@ -49,6 +52,10 @@ fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Out
         Account::User(_) => {
             tx.put::<Quotas>(&account, &row);
             tx.progress.quotas.users += 1;
+        }
+        Account::Group(_) => {
+            tx.put::<Quotas>(&account, &row);
+            tx.add_group_quota();
         }
         Account::Directory(lin) => {
             let directory = tx.linked_directory(lin)?;
@@ -69,6 +76,10 @@ fn remove(tx: &mut Transaction<'_>, account: Account) -> Result<Outcome, Failure
             tx.delete::<Quotas>(&account);
             tx.progress.quotas.users = tx.progress.quotas.users.saturating_sub(1);
         }
+        Account::Group(_) => {
+            tx.delete::<Quotas>(&account);
+            tx.remove_group_quota();
+        }
         Account::Directory(lin) => {
             tx.end_quota(lin)?;
             if tx.directory(lin)?.row.size > 0 {
@@ -80,8 +91,10 @@ fn remove(tx: &mut Transaction<'_>, account: Account) -> Result<Outcome, Failure
 }
 
 fn count(tx: &mut Transaction<'_>, entries_max: u32) -> Result<Outcome, Failure> {
-    tx.recount_entries(entries_max.clamp(1, COUNT_ENTRIES_MAX) as usize)?;
-    Ok(Outcome::Remaining(u64::from(tx.progress.quotas.recounts > 0)))
+    let limit = entries_max.clamp(1, COUNT_ENTRIES_MAX) as usize;
+    tx.recount_entries(limit)?;
+    tx.count_groups(limit)?;
+    Ok(Outcome::Remaining(u64::from(tx.progress.quotas.is_counting())))
 }
 
 fn exempt(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failure> {

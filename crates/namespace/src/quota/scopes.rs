@@ -75,7 +75,7 @@ impl Transaction<'_> {
 
     /// Charges a new inode to its owner and its scope chain.
     pub fn enter_scope(&mut self, lin: Lin, charge: Charge, scope: Option<Lin>) -> Result<(), StoreError> {
-        self.charge_user(charge.uid, charge.used())?;
+        self.charge_owner(lin, charge)?;
         let Some(scope) = scope else { return Ok(()) };
         self.put::<Scopes>(&lin, &scope);
         let above = self.scope_chain(Some(scope))?;

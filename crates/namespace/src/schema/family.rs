@@ -68,9 +68,9 @@ pub enum Family {
     Open = 30,
     /// LIN, kind, session, owner, offset → lock.
     Lock = 31,
-    /// Directory and user quotas.
+    /// Directory, group and user quotas.
     Quota = 32,
-    /// Usage per user and per directory quota.
+    /// Usage per user, per directory quota, and per group while any group has a quota.
     Usage = 33,
     /// LIN, content → the total length of its tails in the head, including orphans.
     TailLength = 38,

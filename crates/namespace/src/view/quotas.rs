@@ -1,13 +1,13 @@
 //! Quota queries.
 
-use types::{Account, Headroom, Lin, Quota, QuotaState};
+use types::{Account, FileOwner, Headroom, Lin, Quota, QuotaState};
 
 use super::View;
 use crate::error::{Failure, StoreError};
 use crate::quota::enforcement::saturated;
 use crate::quota::no_quota;
 use crate::schema::keys::KeyRange;
-use crate::schema::rows::{AccountUsage, QuotaRow, inodes_max};
+use crate::schema::rows::{AccountUsage, GidTracking, QuotaRow, inodes_max};
 use crate::schema::tables::{Quotas, Scopes, Usages};
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
@@ -20,7 +20,7 @@ impl View {
         Ok(self.find_quota(account)?.ok_or_else(|| no_quota(account))?)
     }
 
-    /// Returns up to `limit` quotas after `after`: directories first, then users, each in id order.
+    /// Returns up to `limit` quotas after `after`: directories first, then groups, then users, each in id order.
     pub fn quotas(&self, after: Option<Account>, limit: usize) -> Result<Vec<Quota>, StoreError> {
         let range = after.map_or_else(KeyRange::all, |account| KeyRange::all().after(&account));
         let rows = self.rows.rows::<Quotas>(range).take(limit);
@@ -40,12 +40,13 @@ impl View {
         Ok(limiting.filter(|quota| quota.limits.bytes.is_some()).min_by_key(Quota::free_bytes))
     }
 
-    /// Returns what the quotas leave for the owner `uid` at a file or in a directory. One whose usage is still being counted
+    /// Returns what the quotas leave for an owner at a file or in a directory. One whose usage is still being counted
     /// leaves nothing, since it may turn out to be exhausted.
-    pub fn quota_headroom(&self, lin: Lin, uid: u32) -> Result<Headroom, Failure> {
+    pub fn quota_headroom(&self, lin: Lin, owner: FileOwner) -> Result<Headroom, Failure> {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let mut quotas = self.quotas_over(lin)?;
-        quotas.extend(self.find_quota(Account::User(uid))?);
+        quotas.extend(self.find_quota(Account::User(owner.uid))?);
+        quotas.extend(self.find_quota(Account::Group(owner.gid))?);
         if quotas.iter().any(|quota| quota.state == QuotaState::Counting) {
             return Ok(Headroom::default());
         }
@@ -73,12 +74,14 @@ impl View {
 
     /// Returns whether a quota recount is in progress.
     pub fn has_pending_recount(&self) -> bool {
-        self.progress.quotas.recounts > 0
+        self.progress.quotas.is_counting()
     }
 
     fn with_usage(&self, account: Account, row: QuotaRow) -> Result<Quota, StoreError> {
-        let used = self.used(account)?;
-        let is_enforced = matches!(account, Account::User(_)) || row.is_counted(self.progress.quotas);
+        let counts = self.progress.quotas;
+        let is_stale = matches!(account, Account::Group(_)) && counts.gid_tracking == GidTracking::Clearing;
+        let used = if is_stale { AccountUsage::default() } else { self.used(account)? };
+        let is_enforced = row.is_enforced(account, counts);
         Ok(Quota {
             account,
             limits: row.limits,

@@ -182,7 +182,7 @@ fn message(host: &str, record: &v1::AuditRecord) -> String {
     let v1::AuditRecord { revision, node, action, resource, error, count, .. } = record;
     let time = record.at.and_then(|at| jiff::Timestamp::new(at.seconds, at.nanos).ok());
     let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.6}"));
-    let principal = record.principal_name(|node| node.to_string());
+    let principal = record.principal_name(|uid| uid.to_string(), |node| node.to_string());
     let (priority, result) = match error {
         None => (PRIORITY_ALLOWED, "ok".to_owned()),
         Some(error) => (PRIORITY_REJECTED, format!("rejected reason=\"{}\"", error.message.as_bytes().escape_ascii())),

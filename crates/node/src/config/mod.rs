@@ -138,6 +138,9 @@ pub struct LabelsConfig {
 pub struct NfsConfig {
     /// The TCP address to bind, for both NFS and MOUNT.
     pub listen: SocketAddr,
+    /// Whether a caller's supplementary groups come from this host's NSS instead of the call.
+    #[serde(default)]
+    pub manage_gids: bool,
 }
 
 /// The Prometheus endpoint. Like NFS, it admits clients by their address.

@@ -160,7 +160,7 @@ impl Comparison {
     pub fn check_quotas(&mut self) -> Result<(), ClusterError> {
         for (lin, (inode, quotas)) in std::mem::take(&mut self.added_links) {
             if !self.kept.contains_key(&lin) {
-                self.growth.add(inode.kind, inode.uid, inode.size, &quotas);
+                self.growth.add(inode.kind, inode.owner(), inode.size, &quotas);
             }
         }
         self.growth.check(&self.live, "rollback")
@@ -230,7 +230,7 @@ impl Comparison {
         if differs {
             self.differences.record(Difference::Modified, &directory.path);
             self.growth.subtract(&live, &[]);
-            self.growth.add(saved.kind, saved.uid, saved.size, &[]);
+            self.growth.add(saved.kind, saved.owner(), saved.size, &[]);
         }
         if differs || directory.is_touched {
             self.steps.updates.push((source, copy, directory.path));
@@ -321,7 +321,7 @@ impl Comparison {
     fn transfer(&mut self, inode: &Attributes, from: &[Account], to: &[Account]) {
         if from != to {
             self.growth.subtract(inode, from);
-            self.growth.add(inode.kind, inode.uid, inode.size, to);
+            self.growth.add(inode.kind, inode.owner(), inode.size, to);
         }
     }
 
@@ -364,7 +364,7 @@ impl Comparison {
         if !is_directory(&inode) && inode.nlink > 1 {
             self.added_links.insert(inode.lin, (inode, parent.quotas.clone()));
         } else {
-            self.growth.add(inode.kind, inode.uid, inode.size, &parent.quotas);
+            self.growth.add(inode.kind, inode.owner(), inode.size, &parent.quotas);
         }
         Ok(())
     }

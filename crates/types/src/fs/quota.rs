@@ -1,10 +1,10 @@
-//! User and directory quotas.
+//! User, group and directory quotas.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Lin;
+use crate::{Attributes, Lin};
 
 /// An entity whose usage is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
@@ -15,6 +15,25 @@ pub enum Account {
     /// Everything owned by a UID.
     #[display("user {_0}")]
     User(u32),
+    /// Everything whose group is a GID.
+    #[display("group {_0}")]
+    Group(u32),
+}
+
+/// The user and the group that an inode is charged to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct FileOwner {
+    /// The user ID.
+    pub uid: u32,
+    /// The group ID.
+    pub gid: u32,
+}
+
+impl Attributes {
+    /// Returns the inode's user and group.
+    pub const fn owner(&self) -> FileOwner {
+        FileOwner { uid: self.uid, gid: self.gid }
+    }
 }
 
 /// A resource that a quota limits.
@@ -83,12 +102,12 @@ impl Quota {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum QuotaOperation {
-    /// Creates a quota or changes its limits. A new quota on a non-empty directory is enforced only once the existing
-    /// usage has been counted. Returns [`Outcome::Done`](crate::Outcome::Done).
+    /// Creates a quota or changes its limits. A new quota on a non-empty directory, and the first one on a group, are
+    /// enforced only once the existing usage has been counted. Returns [`Outcome::Done`](crate::Outcome::Done).
     Set { account: Account, limits: Limits },
     /// Removes a quota. Returns [`Outcome::Done`](crate::Outcome::Done).
     Remove { account: Account },
-    /// Counts a batch of entries below directories whose quota was set or removed. Returns
+    /// Counts a batch of entries below directories whose quota was set or removed, and of inodes for group quotas. Returns
     /// [`Outcome::Remaining`](crate::Outcome::Remaining), which is 0 once counting is complete.
     Count {
         /// The batch size, at most 10,000.

@@ -189,7 +189,7 @@ impl Vfs {
         let range = state.range_of(mode, data.len(), inode.size).ok()?;
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
-            && self.try_reserve(file.lin, inode.uid, state.usage_of(&range, inode.size));
+            && self.try_reserve(file.lin, inode.owner(), state.usage_of(&range, inode.size));
         can_proceed.then(|| self.buffer_write(handle, &mut state, mode, range.start, data))
     }
 
@@ -212,7 +212,7 @@ impl Vfs {
             let usage = state.usage_of(&range, inode.size);
             (range, usage)
         };
-        if self.reserve(file.lin, inode.uid, usage).await {
+        if self.reserve(file.lin, inode.owner(), usage).await {
             // Another writer may have come first meanwhile.
             loop {
                 {

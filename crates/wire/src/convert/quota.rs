@@ -12,6 +12,7 @@ impl From<Account> for v1::Account {
         let kind = match account {
             Account::Directory(lin) => Kind::Directory(lin.0),
             Account::User(uid) => Kind::User(uid),
+            Account::Group(gid) => Kind::Group(gid),
         };
         Self { account: Some(kind) }
     }
@@ -24,6 +25,7 @@ impl TryFrom<v1::Account> for Account {
         Ok(match required("account", account.account)? {
             Kind::Directory(lin) => Self::Directory(Lin(lin)),
             Kind::User(uid) => Self::User(uid),
+            Kind::Group(gid) => Self::Group(gid),
         })
     }
 }

@@ -128,7 +128,7 @@ fn client_changes_round_trip() {
 
 #[test]
 fn quotas_round_trip() {
-    for account in [Account::Directory(Lin(u64::MAX)), Account::User(u32::MAX)] {
+    for account in [Account::Directory(Lin(u64::MAX)), Account::User(u32::MAX), Account::Group(7)] {
         assert_eq!(Account::try_from(v1::Account::from(account)), Ok(account));
         let limits = Limits { bytes: Some(0), inodes: None };
         for state in [QuotaState::Counting, QuotaState::Enforced] {

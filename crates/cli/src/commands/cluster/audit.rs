@@ -7,6 +7,7 @@ use types::Timestamp;
 use wire::v1;
 use wire::v1::principal::Principal;
 
+use crate::accounts::user_name;
 use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -60,7 +61,7 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     vec![
         record.revision.to_string(),
         text::time_of(record.at).map_or_else(|| "-".to_owned(), text::time),
-        escape(&record.principal_name(|node| names.name(node))),
+        escape(&record.principal_name(user_name, |node| names.name(node))),
         names.name(record.node),
         record.action.clone(),
         escape(&record.resource),
@@ -134,7 +135,7 @@ mod tests {
         let value = value(&record);
         assert_eq!((&value["principal"]["admin"], &value["error"]["code"]), (&json!("ada"), &json!("in_use")));
         let accepted = v1::AuditRecord { error: None, principal: principal_of(Principal::User(0)), ..record };
-        assert_eq!(self::cells(&accepted, &names)[2], "user 0");
+        assert_eq!(self::cells(&accepted, &names)[2], "user root");
         assert!(self::value(&accepted)["error"].is_null());
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast quota`: manages user and directory quotas.
+//! `holdfast quota`: manages user, group and directory quotas.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -9,9 +9,11 @@ use client::{Client, FilePath, LastLink, NamedQuota, printable};
 use serde_json::{Value, json};
 use types::{Account, Limits, Quota, QuotaState};
 
+use crate::accounts;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::Format;
 use crate::ui::text;
 
 /// Quota commands.
@@ -23,7 +25,8 @@ pub enum Command {
     /// counted.
     #[command(after_help = examples(&[
         "holdfast quota set /photos --bytes 200GiB --inodes 1000000",
-        "holdfast quota set --user 1000 --bytes 5GiB",
+        "holdfast quota set --user ada --bytes 5GiB",
+        "holdfast quota set --group design --bytes 2TiB",
     ]))]
     Set {
         #[command(flatten)]
@@ -52,15 +55,18 @@ pub enum Command {
     },
 }
 
-/// The directory or user that a quota applies to.
+/// The directory, user or group that a quota applies to.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Target {
     /// Directory; the quota covers its whole subtree
     path: Option<OsString>,
-    /// Select the quota of this user, which covers all files that the user owns
-    #[arg(long, value_name = "UID")]
-    user: Option<u32>,
+    /// Select the quota of this user, by name or UID, which covers all files that the user owns
+    #[arg(long)]
+    user: Option<String>,
+    /// Select the quota of this group, by name or GID, which covers all files that have this group
+    #[arg(long)]
+    group: Option<String>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -77,19 +83,21 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return Ok(client.remove_quota(account).await?);
         }
     };
-    let rows: Vec<_> = quotas.iter().map(|quota| (cells(quota), value(quota))).collect();
+    let format = invocation.output.format();
+    let rows: Vec<_> = quotas.iter().map(|quota| (cells(quota, format), value(quota))).collect();
     invocation.output.table(&["TARGET", "BYTES USED", "BYTES LIMIT", "INODES USED", "INODES LIMIT", "STATE"], &rows)
 }
 
 impl Target {
     async fn account(&self, client: &Client) -> Result<Account, CliError> {
-        match (&self.path, self.user) {
-            (Some(path), _) => {
+        match (&self.path, &self.user, &self.group) {
+            (Some(path), ..) => {
                 let path = FilePath::new(Bytes::copy_from_slice(path.as_bytes()))?;
                 Ok(Account::Directory(client.resolve(&path, LastLink::Follow, None).await?.lin))
             }
-            (None, Some(uid)) => Ok(Account::User(uid)),
-            (None, None) => Err(CliError::usage("specify a directory or --user")),
+            (_, Some(user), _) => accounts::parse_user(user).map(Account::User).map_err(CliError::usage),
+            (.., Some(group)) => accounts::parse_group(group).map(Account::Group).map_err(CliError::usage),
+            (None, None, None) => Err(CliError::usage("specify a directory, --user or --group")),
         }
     }
 }
@@ -101,16 +109,21 @@ const fn state(state: QuotaState) -> &'static str {
     }
 }
 
-/// Returns the directory or user of a quota, for people.
-pub fn target(NamedQuota { quota, path }: &NamedQuota) -> String {
-    if path.is_empty() { quota.account.to_string() } else { printable(path) }
+/// Describes a quota's account. `path` is that of a directory, if known. JSON has IDs, and text has names.
+pub fn target(account: Account, path: &[u8], format: Format) -> String {
+    match account {
+        Account::Directory(_) if !path.is_empty() => printable(path),
+        Account::User(uid) if format != Format::Json => format!("user {}", accounts::user_name(uid)),
+        Account::Group(gid) if format != Format::Json => format!("group {}", accounts::group_name(gid)),
+        _ => account.to_string(),
+    }
 }
 
-fn cells(named: &NamedQuota) -> Vec<String> {
+fn cells(named: &NamedQuota, format: Format) -> Vec<String> {
     let Quota { limits, used_bytes, used_inodes, .. } = &named.quota;
     let or_dash = |limit: Option<String>| limit.unwrap_or_else(|| "-".to_owned());
     vec![
-        target(named),
+        target(named.quota.account, &named.path, format),
         text::bytes(*used_bytes),
         or_dash(limits.bytes.map(text::bytes)),
         used_inodes.to_string(),
@@ -129,6 +142,7 @@ fn value(NamedQuota { quota, path }: &NamedQuota) -> Value {
     });
     let target = match quota.account {
         Account::User(uid) => json!({ "user": uid }),
+        Account::Group(gid) => json!({ "group": gid }),
         Account::Directory(lin) => json!({ "path": text::name(path), "directory": lin }),
     };
     text::merged(usage, target)
@@ -144,13 +158,13 @@ mod tests {
     fn quota_shows_its_path_or_user() {
         let limits = Limits { bytes: Some(2048), inodes: None };
         let state = QuotaState::Enforced;
-        let quota = Quota { account: Account::User(7), limits, used_bytes: 1024, used_inodes: 3, state };
+        let quota = Quota { account: Account::User(0), limits, used_bytes: 1024, used_inodes: 3, state };
         let user = NamedQuota { quota, path: Bytes::new() };
-        assert_eq!(cells(&user), ["user 7", "1.00 KiB", "2.00 KiB", "3", "-", "enforced"]);
-        assert_eq!((&value(&user)["user"], &value(&user)["inodes_limit"]), (&json!(7), &Value::Null));
+        assert_eq!(cells(&user, Format::Text), ["user root", "1.00 KiB", "2.00 KiB", "3", "-", "enforced"]);
+        assert_eq!((&value(&user)["user"], &value(&user)["inodes_limit"]), (&json!(0), &Value::Null));
         let account = Account::Directory(Lin(9));
         let directory = NamedQuota { quota: Quota { account, ..quota }, path: Bytes::from_static(b"/a\n") };
-        assert!(!cells(&directory)[0].contains('\n'), "control characters are escaped");
+        assert!(!cells(&directory, Format::Text)[0].contains('\n'), "control characters are escaped");
         assert_eq!((&value(&directory)["path"], &value(&directory)["directory"]), (&json!("/a\n"), &json!(9)));
     }
 }

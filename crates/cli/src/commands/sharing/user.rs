@@ -10,6 +10,7 @@ use types::{Credentials, Timestamp, UserRole};
 use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
+use crate::accounts;
 use crate::commands::examples;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
@@ -78,8 +79,10 @@ pub struct Create {
     /// Let a client access this export; may be repeated, and the first is its default
     #[arg(long = "export", value_name = "NAME", required_if_eq("role", "client"))]
     pub exports: Vec<String>,
-    /// Run all requests of a client with these IDs, whichever its host asserts
-    #[arg(long, value_name = "UID:GID")]
+    /// Run all requests of a client as this user, whichever its host asserts
+    ///
+    /// Users and groups are names or IDs. A user alone gets the groups that it now has on this host.
+    #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]", value_parser = accounts::parse_credentials)]
     pub run_as: Option<Credentials>,
     #[command(flatten)]
     pub validity: Validity,
@@ -269,7 +272,8 @@ fn cells(user: &v1::User) -> Vec<String> {
         text::time_of(user.expires).map(text::time).unwrap_or_default()
     };
     let name = client::printable(user.name.as_bytes());
-    let run_as = user.run_as.clone().unwrap_or_default();
+    let credentials = user.run_as.as_ref().and_then(|text| text.parse().ok());
+    let run_as = credentials.as_ref().map(accounts::credential_names).unwrap_or_default();
     let ends = text::time_of(user.end_time).map(text::time).unwrap_or_default();
     let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
     [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires, ends].map(or_dash).into()

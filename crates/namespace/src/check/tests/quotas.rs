@@ -184,3 +184,15 @@ fn detects_unlinked_quota_directory_and_future_recount() {
     };
     fixture.assert_detects(ahead, Family::Meta, "recount started at a future revision");
 }
+
+#[test]
+fn detects_group_rows_that_tracking_does_not_explain() {
+    let (_dir, database, ..) = prepared();
+    let group = Account::Group(7).encode();
+    let used = encode(&AccountUsage { inodes: 1, bytes: 1 });
+    let inconsistencies = damaged(&database, Family::Usage, group.clone(), Some(used));
+    assert!(inconsistencies.contains("group 7 has recorded usage"), "{inconsistencies}");
+    let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(3) });
+    let inconsistencies = damaged(&database, Family::Quota, group, Some(quota));
+    assert!(inconsistencies.contains("1 group quotas, but the tracking of groups is Off"), "{inconsistencies}");
+}

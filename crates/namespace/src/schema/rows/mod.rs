@@ -6,7 +6,7 @@ mod lease;
 mod quota;
 
 pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
-pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
+pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ impl InodeRow {
         let target = if matches!(self.kind, FileKind::Symlink) { self.size } else { 0 };
         let further_names = if matches!(self.kind, FileKind::Directory) { 0 } else { self.nlink.saturating_sub(1) };
         let metadata = self.xattrs_length + target + further_names as u64 * NAME_CHARGE;
-        Charge { uid: self.uid, bytes: data + metadata.saturating_sub(INODE_ALLOWANCE) }
+        Charge { uid: self.uid, gid: self.gid, bytes: data + metadata.saturating_sub(INODE_ALLOWANCE) }
     }
 
     /// Returns the inode if it is a regular file.

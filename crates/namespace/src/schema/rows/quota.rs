@@ -1,7 +1,7 @@
 //! Quota and usage rows.
 
 use serde::{Deserialize, Serialize};
-use types::{Limits, Name, Revision};
+use types::{Account, Limits, Lin, Name, Revision};
 
 /// The bytes of an inode's metadata that count as the inode, and not as bytes (docs/protocols.md#quotas).
 pub const INODE_ALLOWANCE: u64 = 4096;
@@ -35,6 +35,15 @@ impl QuotaRow {
     pub const fn is_counted(&self, counts: QuotaCounts) -> bool {
         counts.recounts == 0 || self.since.0 < counts.recounting_since.0
     }
+
+    /// Returns whether this quota on `account` is enforced, which needs the account's whole usage.
+    pub const fn is_enforced(&self, account: Account, counts: QuotaCounts) -> bool {
+        match account {
+            Account::Directory(_) => self.is_counted(counts),
+            Account::User(_) => true,
+            Account::Group(_) => matches!(counts.gid_tracking, GidTracking::Complete),
+        }
+    }
 }
 
 /// Quota counters, which let operations skip lookups when there are no quotas.
@@ -51,6 +60,45 @@ pub struct QuotaCounts {
     /// Inodes without links that still have a scope.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub unlinked: u64,
+    /// Number of group quotas.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub groups: u64,
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub gid_tracking: GidTracking,
+}
+
+impl QuotaCounts {
+    /// Returns whether [`QuotaOperation::Count`](types::QuotaOperation::Count) has work to do.
+    pub const fn is_counting(&self) -> bool {
+        self.recounts > 0 || matches!(self.gid_tracking, GidTracking::Counting { .. } | GidTracking::Clearing)
+    }
+}
+
+/// Which inodes the usage rows of groups include.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GidTracking {
+    /// None. No group has a quota or a usage row.
+    #[default]
+    Off,
+    /// Those with a LIN below `next`.
+    Counting { next: Lin },
+    /// All.
+    Complete,
+    /// None. The rows are stale and being deleted.
+    Clearing,
+}
+
+impl GidTracking {
+    /// The state before the first inode is counted.
+    pub const START: Self = Self::Counting { next: Lin(0) };
+
+    pub const fn includes(self, lin: Lin) -> bool {
+        match self {
+            Self::Off | Self::Clearing => false,
+            Self::Counting { next } => lin.0 < next.0,
+            Self::Complete => true,
+        }
+    }
 }
 
 /// The usage of one account.
@@ -72,10 +120,11 @@ impl AccountUsage {
     }
 }
 
-/// What one inode is charged, and to which user.
+/// What one inode is charged, and to which user and group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charge {
     pub uid: u32,
+    pub gid: u32,
     /// The size of a regular file, plus the metadata beyond [`INODE_ALLOWANCE`].
     pub bytes: u64,
 }

@@ -167,6 +167,48 @@ fn chown_transfers_usage() {
 }
 
 #[test]
+fn group_usage_is_tracked_only_while_a_group_has_a_quota() {
+    let usage_rows = |fixture: &Fixture| {
+        fixture.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "usage").unwrap().1
+    };
+    let mut fixture = Fixture::new();
+    let group = Account::Group(new_inode(FileKind::File).gid);
+    let first = sized(&mut fixture, Lin::ROOT, "a", 600);
+    let last = sized(&mut fixture, Lin::ROOT, "b", 300);
+    assert_eq!(usage_rows(&fixture), 2, "one for each user");
+
+    set(&mut fixture, group, bytes(10));
+    assert_eq!(count(&mut fixture, 2), 1);
+    assert_eq!(fixture.view().quota(group).unwrap().state, QuotaState::Counting);
+    resize(&mut fixture, first, 700).unwrap();
+    resize(&mut fixture, last, 400).unwrap();
+    fixture.check();
+    count_all(&mut fixture);
+    assert_eq!(over(&resize(&mut fixture, last, 401)), (group, Resource::Bytes, 1100, 1, 10));
+
+    set(&mut fixture, Account::Group(7), bytes(500));
+    let chgrp = |lin| Change::SetAttributes { lin, changes: AttributeChanges { gid: Some(7), ..Default::default() } };
+    assert_eq!(over(&fixture.change(chgrp(first))).0, Account::Group(7), "a later quota needs no count");
+    fixture.change(chgrp(last)).unwrap();
+    assert_eq!(used(&fixture.view(), group), (700, 1));
+
+    remove(&mut fixture, Account::Group(7)).unwrap();
+    remove(&mut fixture, group).unwrap();
+    resize(&mut fixture, first, 5).unwrap();
+    set(&mut fixture, group, bytes(10));
+    assert_eq!(used(&fixture.view(), group), (0, 0), "stale usage is not reported");
+    fixture.check();
+    count_all(&mut fixture);
+    assert_eq!(used(&fixture.view(), group), (5, 1));
+
+    remove(&mut fixture, group).unwrap();
+    count_all(&mut fixture);
+    resize(&mut fixture, first, 900).unwrap();
+    assert_eq!(usage_rows(&fixture), 2);
+    fixture.check();
+}
+
+#[test]
 fn nested_quotas_are_all_charged() {
     let mut fixture = Fixture::new();
     let outer = fixture.directory(Lin::ROOT, "outer");

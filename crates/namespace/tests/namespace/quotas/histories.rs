@@ -36,7 +36,7 @@ fn random_quota_histories_match_model() {
     }
     println!("rejections: {rejected:?}");
     if !is_replay {
-        for what in ["bytes", "inodes", "crosses"] {
+        for what in ["bytes", "inodes", "crosses", "group"] {
             assert!(
                 rejected.get(what).is_some_and(|times| *times > 20),
                 "too few rejections for coverage: {rejected:?}"
@@ -134,7 +134,11 @@ impl History {
         let directory = self.some(|inode| inode.kind == FileKind::Directory);
         // A removed directory cannot have a quota.
         let directory = if self.model.head.is_named(directory) { directory } else { Lin::ROOT };
-        let account = if self.below(4) == 0 { Account::User(self.user()) } else { Account::Directory(directory) };
+        let account = match self.below(5) {
+            0 => Account::User(self.user()),
+            1 => Account::Group(self.user()),
+            _ => Account::Directory(directory),
+        };
         let limit = |below: u64, bound| (below > 0).then_some(bound);
         let limits =
             Limits { bytes: limit(self.below(4), self.below(600)), inodes: limit(self.below(4), self.below(14)) };
@@ -230,6 +234,7 @@ impl History {
 
     fn note(&mut self, result: &OperationResult) {
         let what = match result {
+            Err(OperationError::OverQuota { account: Account::Group(_), .. }) => "group",
             Err(OperationError::OverQuota { resource: Resource::Bytes, .. }) => "bytes",
             Err(OperationError::OverQuota { resource: Resource::Inodes, .. }) => "inodes",
             Err(OperationError::CrossesQuota { .. }) => "crosses",
@@ -313,7 +318,7 @@ impl History {
         scopes.values().any(|scopes| scopes.len() > 1)
     }
 
-    /// Computes the usage of each user and each directory quota.
+    /// Computes the usage of each user, each group and each directory quota.
     fn sums(&self) -> Sums {
         let head = &self.model.head;
         let mut sums = Sums::new();
@@ -324,6 +329,7 @@ impl History {
         };
         for inode in head.0.values() {
             add(Account::User(inode.uid), inode);
+            add(Account::Group(inode.gid), inode);
         }
         for account in self.quotas.keys() {
             if let Account::Directory(lin) = account
@@ -347,7 +353,8 @@ impl History {
             assert_eq!(owned, sums.get(&Account::User(uid)).copied().unwrap_or_default(), "user {uid}");
         }
         let reported = view.quotas(None, usize::MAX).unwrap();
-        let accounts: Vec<Account> = reported.iter().map(|quota| quota.account).collect();
+        let mut accounts: Vec<Account> = reported.iter().map(|quota| quota.account).collect();
+        accounts.sort();
         assert_eq!(accounts, self.quotas.keys().copied().collect::<Vec<_>>());
         for quota in reported.into_iter().filter(|_| is_certain) {
             let expected = sums.get(&quota.account).copied().unwrap_or_default();
@@ -392,7 +399,7 @@ impl History {
             0..=4 => {
                 let kind = [FileKind::File, FileKind::Directory][self.below(2) as usize];
                 let size = if kind == FileKind::File { self.below(200) } else { 0 };
-                let inode = NewInode { size, uid: self.user(), ..new_inode(kind) };
+                let inode = NewInode { size, uid: self.user(), gid: self.user(), ..new_inode(kind) };
                 let replace = self.below(3) == 0;
                 let open = self.below(8) == 0;
                 Change::Create(Create { replace, open, ..Create::new(parent, name, inode) })
@@ -424,7 +431,8 @@ impl History {
                 let size = (self.below(2) == 0).then(|| self.below(200));
                 let uid = Some(self.user());
                 let uid = uid.filter(|_| self.below(2) == 0);
-                let changes = AttributeChanges { size, uid, ..AttributeChanges::default() };
+                let gid = Some(self.user()).filter(|_| self.below(2) == 0);
+                let changes = AttributeChanges { size, uid, gid, ..AttributeChanges::default() };
                 Change::SetAttributes { lin: self.some(|_| true), changes }
             }
         }

@@ -212,25 +212,35 @@ fn only_unprivileged_writes_clear_set_id_bits() {
 
 #[test]
 fn headroom_is_the_least_of_all_quotas() {
+    let owner = |uid, gid| types::FileOwner { uid, gid };
     let (mut fixture, _) = Fixture::with_pool();
     let outer = fixture.directory(Lin::ROOT, "outer");
     let inner = fixture.directory(outer, "inner");
     let file = fixture.file(inner, "file");
     fixture.write(file, Content::Inline("ten bytes.".into())).unwrap();
-    assert_eq!(fixture.view().quota_headroom(file, 1).unwrap(), Headroom { bytes: u64::MAX, inodes: u64::MAX });
+    assert_eq!(
+        fixture.view().quota_headroom(file, owner(1, 9)).unwrap(),
+        Headroom { bytes: u64::MAX, inodes: u64::MAX }
+    );
     for (account, bytes, inodes) in [
         (types::Account::Directory(outer), Some(100), Some(50)),
         (types::Account::Directory(inner), Some(200), Some(5)),
         (types::Account::User(1), Some(40), None),
+        (types::Account::Group(2), Some(25), None),
     ] {
         fixture.run(Operation::Quota(QuotaOperation::Set { account, limits: Limits { bytes, inodes } })).unwrap();
     }
-    assert_eq!(fixture.view().quota_headroom(inner, 1).unwrap(), Headroom::default(), "usage is not counted yet");
+    assert_eq!(
+        fixture.view().quota_headroom(inner, owner(1, 9)).unwrap(),
+        Headroom::default(),
+        "usage is not counted yet"
+    );
     while fixture.view().has_pending_recount() {
         fixture.run(Operation::Quota(QuotaOperation::Count { entries_max: 100 })).unwrap();
     }
     for lin in [inner, file] {
-        assert_eq!(fixture.view().quota_headroom(lin, 7).unwrap(), Headroom { bytes: 90, inodes: 4 });
-        assert_eq!(fixture.view().quota_headroom(lin, 1).unwrap(), Headroom { bytes: 30, inodes: 4 });
+        assert_eq!(fixture.view().quota_headroom(lin, owner(7, 9)).unwrap(), Headroom { bytes: 90, inodes: 4 });
+        assert_eq!(fixture.view().quota_headroom(lin, owner(1, 9)).unwrap(), Headroom { bytes: 30, inodes: 4 });
+        assert_eq!(fixture.view().quota_headroom(lin, owner(1, 2)).unwrap(), Headroom { bytes: 15, inodes: 4 });
     }
 }

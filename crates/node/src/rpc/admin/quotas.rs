@@ -1,4 +1,4 @@
-//! The `Quotas` service: manages user and directory quotas.
+//! The `Quotas` service: manages user, group and directory quotas.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -65,7 +65,7 @@ impl Quotas for AdminService {
     }
 }
 
-/// An account in a page token: a LIN, or `u` and a UID.
+/// An account in a page token: a LIN, `u` and a UID, or `g` and a GID.
 #[derive(Clone, Copy)]
 struct AccountKey(Account);
 
@@ -74,6 +74,7 @@ impl fmt::Display for AccountKey {
         match self.0 {
             Account::Directory(lin) => write!(f, "{}", lin.0),
             Account::User(uid) => write!(f, "u{uid}"),
+            Account::Group(gid) => write!(f, "g{gid}"),
         }
     }
 }
@@ -82,9 +83,10 @@ impl FromStr for AccountKey {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
-        Ok(Self(match text.strip_prefix('u') {
-            Some(uid) => Account::User(uid.parse()?),
-            None => Account::Directory(text.parse()?),
+        Ok(Self(match text.split_at_checked(1) {
+            Some(("u", uid)) => Account::User(uid.parse()?),
+            Some(("g", gid)) => Account::Group(gid.parse()?),
+            _ => Account::Directory(text.parse()?),
         }))
     }
 }
@@ -97,7 +99,7 @@ fn account_of(account: Option<v1::Account>) -> Result<Account, InvalidMessage> {
 fn with_path(view: &View, quota: Quota) -> Result<v1::Quota, ClusterError> {
     let path = match quota.account {
         Account::Directory(lin) => view.directory_path(lin)?.unwrap_or_default(),
-        Account::User(_) => Bytes::new(),
+        Account::User(_) | Account::Group(_) => Bytes::new(),
     };
     Ok(v1::Quota { path, ..quota.into() })
 }

@@ -202,7 +202,7 @@ impl Caller {
         member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
         let admission = admit(member, request).await?;
         let access = match admission.export.zip(admission.subject) {
-            Some((export, subject)) => member.gateway.access(&export, subject.credentials).await,
+            Some((export, subject)) => member.gateway.api_access(&export, subject.credentials).await,
             None => member.gateway.unrestricted_access().await,
         };
         access.map_err(|error| status("/", error))

@@ -3,7 +3,9 @@
 use cluster::ClusterError;
 use namespace::{Lease, Need, View};
 use tonic::{Request, Response};
-use types::{Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject};
+use types::{
+    FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject,
+};
 use wire::v1::leases_server::Leases;
 use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 
@@ -58,10 +60,10 @@ impl Leases for LeasesService {
     async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> RpcResult<v1::HeadroomResponse> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
-        let v1::HeadroomRequest { lin, uid } = request.into_inner();
+        let v1::HeadroomRequest { lin, uid, gid } = request.into_inner();
         let read = move |view: View| {
             admission.authorize(&view, Lin(lin), Need::Attributes)?;
-            Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), uid)?)
+            Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), FileOwner { uid, gid })?)
         };
         let Headroom { bytes, inodes } = member.state.read_leased(read).await?;
         if check_space(member, member.metadata_space.check_growth()).is_err() {

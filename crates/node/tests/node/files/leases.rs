@@ -175,14 +175,17 @@ async fn snapshots_and_quotas_flush_holders_without_recalling_leases() {
     assert_eq!(names(&admin, Some(snapshot.id)).await, ["a"]);
 
     let available = admin.stat_fs(None).await.unwrap().available_bytes;
-    let unlimited = admin.headroom(Lin::ROOT, 0).await.unwrap();
+    let unlimited = admin.headroom(Lin::ROOT, types::FileOwner { uid: 0, gid: 0 }).await.unwrap();
     assert!(unlimited.inodes == u64::MAX && (available / 2..available * 2).contains(&unlimited.bytes), "{unlimited:?}");
     let limits = Limits { bytes: Some(1000), inodes: Some(10) };
     // One flush request precedes the change, and one follows it.
     let mut set = pin!(admin.set_quota(Account::User(0), limits));
     holder.acknowledge(&mut set, FLUSH, vec![create(Lin::ROOT, "b")]).await;
     assert_eq!(holder.answer(set, FLUSH, Vec::new()).await.unwrap().quota.used_inodes, 3);
-    assert_eq!(admin.headroom(Lin::ROOT, 0).await.unwrap(), Headroom { bytes: 1000, inodes: 7 });
+    assert_eq!(
+        admin.headroom(Lin::ROOT, types::FileOwner { uid: 0, gid: 0 }).await.unwrap(),
+        Headroom { bytes: 1000, inodes: 7 }
+    );
     assert_eq!(admin.leases().await.unwrap()[0].mode(), wire::v1::LeaseMode::Exclusive);
 }
 
@@ -203,7 +206,7 @@ async fn free_space_is_reported_without_asking_a_stopped_node() {
     let before = surveys().await;
     for _ in 0..50 {
         assert_eq!(client.stat_fs(None).await.unwrap().capacity_bytes, capacity);
-        assert!(client.headroom(Lin::ROOT, 0).await.unwrap().bytes > 0);
+        assert!(client.headroom(Lin::ROOT, types::FileOwner { uid: 0, gid: 0 }).await.unwrap().bytes > 0);
     }
     let surveyed = surveys().await - before;
     assert!(surveyed < 50, "{surveyed} surveys: only background tasks may make them");

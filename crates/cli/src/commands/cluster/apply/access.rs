@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::Client;
 use serde_json::json;
-use types::{Credentials, UserRole};
+use types::UserRole;
 use wire::{Numbered as _, v1};
 
 use super::diff::Diff;
@@ -150,7 +150,7 @@ pub async fn plan_users(
 /// Makes the checks that the cluster would make only after earlier entries have been applied.
 fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String> {
     let UserEntry { role, exports, run_as, certificate_lifetime, expires, output } = entry;
-    let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(|error| error.to_string())?;
+    let run_as = run_as.as_deref().map(crate::accounts::parse_credentials).transpose()?;
     if *role == UserRole::Client && exports.is_empty() {
         return Err("a client needs `exports`".to_owned());
     }

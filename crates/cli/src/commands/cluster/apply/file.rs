@@ -34,8 +34,10 @@ pub struct Declarations {
     pub user: BTreeMap<String, Spanned<UserEntry>>,
     /// By the path of the directory.
     pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
-    /// By UID.
+    /// By name or UID.
     pub user_quota: BTreeMap<String, Spanned<QuotaEntry>>,
+    /// By name or GID.
+    pub group_quota: BTreeMap<String, Spanned<QuotaEntry>>,
     pub notification: BTreeMap<String, Spanned<NotificationEntry>>,
 }
 
@@ -76,7 +78,7 @@ pub struct UserEntry {
     pub output: Option<PathBuf>,
 }
 
-/// `[quota."PATH"]` or `[user_quota.UID]`
+/// `[quota."PATH"]`, `[user_quota.USER]` or `[group_quota.GROUP]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaEntry {

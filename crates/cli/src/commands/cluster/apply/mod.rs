@@ -123,7 +123,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     let exports = Box::pin(access::plan_exports(&source, &declared, &client)).await?;
     let users = Box::pin(access::plan_users(&source, &declared, &client, format)).await?;
-    let quotas = Box::pin(quotas::plan(&source, &declared, &client)).await?;
+    let quotas = Box::pin(quotas::plan(&source, &declared, &client, format)).await?;
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;

@@ -7,21 +7,34 @@ use types::{Account, Limits};
 use super::diff::Diff;
 use super::file::{Declarations, QuotaEntry, Source};
 use super::{Desired, Steps, with_undeclared};
+use crate::accounts::{parse_group, parse_user};
+use crate::commands::files::quota::target;
 use crate::commands::protection::settings::Fields;
 use crate::commands::sharing::export;
 use crate::error::CliError;
+use crate::ui::output::Format;
 
-pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps, CliError> {
+pub async fn plan(
+    source: &Source,
+    declared: &Declarations,
+    client: &Client,
+    format: Format,
+) -> Result<Steps, CliError> {
     let mut accounts = Vec::new();
     for (path, entry) in &declared.quota {
         let invalid = |error: CliError| source.entry_error("quota", &path.0, entry, error);
         let directory = export::directory(client, &path.0).await.map_err(invalid)?;
         accounts.push((Account::Directory(directory), path.0.clone(), entry));
     }
-    for (uid, entry) in &declared.user_quota {
-        let invalid = |_| source.entry_error("user_quota", uid, entry, "expected a numeric user ID");
-        let account = Account::User(uid.parse().map_err(invalid)?);
-        accounts.push((account, account.to_string(), entry));
+    for (user, entry) in &declared.user_quota {
+        let invalid = |reason| source.entry_error("user_quota", user, entry, reason);
+        let account = Account::User(parse_user(user).map_err(invalid)?);
+        accounts.push((account, target(account, b"", format), entry));
+    }
+    for (group, entry) in &declared.group_quota {
+        let invalid = |reason| source.entry_error("group_quota", group, entry, reason);
+        let account = Account::Group(parse_group(group).map_err(invalid)?);
+        accounts.push((account, target(account, b"", format), entry));
     }
     if accounts.is_empty() {
         return Ok(Steps::new());
@@ -39,7 +52,7 @@ pub async fn plan(source: &Source, declared: &Declarations, client: &Client) -> 
         steps.push((diff, Desired::Quota(*account, limits)));
     }
     let others = existing.iter().filter(|other| accounts.iter().all(|(account, ..)| *account != other.quota.account));
-    Ok(with_undeclared(steps, "quota", others.map(crate::commands::files::quota::target)))
+    Ok(with_undeclared(steps, "quota", others.map(|other| target(other.quota.account, &other.path, format))))
 }
 
 fn fields(Limits { bytes, inodes }: Limits) -> Fields {

@@ -5,9 +5,10 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use client::{FilePath, Inode, LastLink, Parts};
 use serde_json::{Value, json};
-use types::{ErrorKind, FileKind};
+use types::{ErrorKind, FileKind, FileOwner};
 
 use super::{At, for_each_path, path};
+use crate::accounts::{group_name, user_name};
 use crate::commands::files::placement::{explanation_lines, explanation_value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -65,6 +66,12 @@ fn value(path: &FilePath, inode: &Inode) -> Value {
     text::merged(file_value(path.as_bytes(), &inode.attributes, target, inode.device), Value::from_iter(fields))
 }
 
+fn owner(FileOwner { uid, gid }: FileOwner) -> String {
+    let ids = format!("{uid}:{gid}");
+    let names = format!("{}:{}", user_name(uid), group_name(gid));
+    if names == ids { ids } else { format!("{names} ({ids})") }
+}
+
 fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {
     let attributes = &inode.attributes;
     let mut lines = vec![
@@ -73,7 +80,7 @@ fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {
         format!("inode   {}", attributes.lin),
         format!("links   {}", attributes.nlink),
         format!("mode    {:04o} ({})", attributes.mode, text::mode(attributes)),
-        format!("owner   {}:{}", attributes.uid, attributes.gid),
+        format!("owner   {}", owner(attributes.owner())),
         format!("size    {} bytes", attributes.size),
         format!("access  {}", text::exact_time(attributes.atime)),
         format!("modify  {}", text::exact_time(attributes.mtime)),

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
-use types::Rank;
+use types::{ErrorKind, Rank};
 use wire::{Numbered as _, code, v1};
 
+use crate::accounts;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -34,7 +35,7 @@ pub enum Command {
         "holdfast billing invoice --owner 1000 --month 2027-01 --format csv",
     ]))]
     Invoice {
-        /// Show only this owner, by UID or name
+        /// Show only this owner, by UID, name on invoices, or user name
         #[arg(long)]
         owner: Option<String>,
         /// Show this month [default: the current one]
@@ -120,7 +121,7 @@ pub struct Settings {
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
     interval: Option<Duration>,
     /// Name an owner on invoices; an empty name removes it. May be repeated
-    #[arg(long, value_name = "UID=NAME", value_parser = parse_name)]
+    #[arg(long, value_name = "USER=NAME", value_parser = parse_name)]
     name: Vec<(u32, String)>,
 }
 
@@ -133,7 +134,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Update(settings) => settings,
         Command::Invoice { owner, month, layout } => {
             let request = v1::InvoicesRequest { month: month.unwrap_or_default(), owner: owner.unwrap_or_default() };
-            let list = client.invoices(request).await?;
+            let list = invoices(&client, request).await?;
             warn_if_disabled(format, list.period.as_ref().is_some_and(|period| period.enabled));
             return render::invoices(output, layout_of(layout), &list);
         }
@@ -153,6 +154,17 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         check_currency(&client, currency).await?;
     }
     render::settings(output, &client.configure_billing(settings.request()).await?)
+}
+
+/// Gets invoices. An owner that is not a name on invoices may be a user of this host.
+async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::InvoiceList, CliError> {
+    let result = client.invoices(request.clone()).await;
+    if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        && let Ok(uid) = accounts::parse_user(&request.owner)
+    {
+        return Ok(client.invoices(v1::InvoicesRequest { owner: uid.to_string(), ..request }).await?);
+    }
+    Ok(result?)
 }
 
 /// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
@@ -204,6 +216,6 @@ fn parse_rank_value(input: &str) -> Result<v1::RankValue, String> {
 }
 
 fn parse_name(input: &str) -> Result<(u32, String), String> {
-    let parsed = input.split_once('=').and_then(|(uid, name)| Some((uid.parse().ok()?, name.to_owned())));
-    parsed.ok_or_else(|| "expected a UID and a name, such as 1000=ada".to_owned())
+    let (user, name) = input.split_once('=').ok_or("expected a user and a name, such as 1000=ada")?;
+    Ok((accounts::parse_user(user)?, name.to_owned()))
 }

@@ -7,6 +7,7 @@ use types::{Rank, Timestamp};
 use wire::{Numbered as _, v1};
 
 use super::Layout;
+use crate::accounts::user_name;
 use crate::error::CliError;
 use crate::ui::output::Output;
 use crate::ui::text;
@@ -18,7 +19,15 @@ const LEGEND: &str =
 
 pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<(), CliError> {
     let invoices = list.invoices.iter().map(invoice_value).collect();
-    statement(output, layout, list.period.as_ref(), &Sheet::invoices(list), ("invoices", invoices))
+    let mut list = list.clone();
+    // JSON and CSV are the same on every host.
+    for invoice in list.invoices.iter_mut().filter(|invoice| layout == Layout::Table && invoice.name.is_empty()) {
+        let name = user_name(invoice.owner);
+        if name != invoice.owner.to_string() {
+            invoice.name = name;
+        }
+    }
+    statement(output, layout, list.period.as_ref(), &Sheet::invoices(&list), ("invoices", invoices))
 }
 
 pub fn payouts(output: &mut Output, layout: Layout, list: &v1::PayoutList) -> Result<(), CliError> {

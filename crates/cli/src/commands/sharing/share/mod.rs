@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use types::{FileKind, Timestamp};
 use wire::v1;
 
+use crate::accounts::user_name;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -143,7 +144,7 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
         lines.push(format!("\n{REMOVED}"));
     }
     if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
-        lines.push(format!("slot:      {} a day, credited to user {}", slot.price, share.owner));
+        lines.push(format!("slot:      {} a day, credited to user {}", slot.price, user_name(share.owner)));
     }
     let tables = json!({ "contents": table_value(&share.contents), "regions": table_value(&share.regions) });
     output.result(lines.join("\n"), &text::merged(value(share), tables))?;

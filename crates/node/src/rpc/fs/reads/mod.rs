@@ -76,7 +76,7 @@ pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Optio
 fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
     let directory = match quota.account {
         Account::Directory(lin) => Some(lin.0),
-        Account::User(_) => None,
+        Account::User(_) | Account::Group(_) => None,
     };
     v1::StatFsResponse {
         capacity_bytes: quota.limits.bytes.unwrap_or(u64::MAX),
