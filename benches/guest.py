@@ -9,7 +9,7 @@ from pathlib import Path
 from bench import cache, run
 
 PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "cpio": "cpio", "depmod": "kmod"}
-MODULES = ["virtio_pci", "virtio_net", "nfsv3"]
+MODULES = ["virtio_pci", "virtio_net", "nfsv3", "nfsv4"]
 # In QEMU's user-mode network, this address is the host's loopback interface.
 HOST = "10.0.2.2"
 INIT = """#!/bin/busybox sh
@@ -27,7 +27,7 @@ poweroff -f
 def prepare():
     """Installs QEMU, and returns a directory with Debian's kernel and `mount.nfs`. Needs the network the first time."""
     missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
-    directory = cache() / "guest-1"
+    directory = cache() / "guest-2"
     if missing or not directory.exists():
         run(["apt-get", "update"])
         run(["apt-get", "install", "--yes", "--no-install-recommends", "libtirpc3", *missing])

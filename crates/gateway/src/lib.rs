@@ -8,8 +8,11 @@
 //!   tells them when buffered writes may have been lost.
 //! - **Fencing.** When a floating address leaves the node, the `Vfs` is replaced and its buffered writes are lost; see
 //!   [`AddressLease`].
+//!
+//! A client that does open and lock files keeps that state in a [`ClientSession`] of its own. Its I/O is stateless too.
 
 mod access;
+mod client_session;
 mod fence;
 mod managed_gids;
 mod open_files;
@@ -23,7 +26,7 @@ use client::{Client, ClientError, Options};
 use cluster::{ClusterError, ReplicatedState};
 use control::CancelOnDrop;
 use parking_lot::Mutex;
-use runtime::{OnError, Tasks};
+use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
 use types::{Credentials, Export, Subject};
 use vfs::{Error, Result, Vfs};
@@ -32,9 +35,10 @@ use wire::{Failure, Requester};
 pub use self::access::Access;
 pub use self::fence::{AddressConnection, AddressLease, session_label, sessions_of};
 use self::managed_gids::ManagedGids;
+pub use self::client_session::{ClientSession, SessionError};
 use self::open_files::OpenFiles;
 
-/// How long a read of the replicated state is retried. It outlasts a leader election.
+/// How long a request to the replicated state is retried. It outlasts a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -171,14 +175,22 @@ impl Gateway {
         &self,
         read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Clone + Send + 'static,
     ) -> Result<T> {
-        let clock = &self.options.clock;
-        let deadline = clock.now() + RETRY_TIMEOUT;
-        loop {
-            match self.state.read_leased(read.clone()).await.map_err(errno) {
-                Err(Error(Errno::AGAIN)) if clock.now() < deadline => clock.sleep(RETRY_DELAY).await,
-                result => return result,
-            }
+        retry(&self.options.clock, move || self.state.read_leased(read.clone())).await
+    }
+}
+
+/// Repeats a request while the cluster is unavailable.
+async fn retry<T, F>(clock: &Clock, mut request: impl FnMut() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T, ClusterError>>,
+{
+    let deadline = clock.now() + RETRY_TIMEOUT;
+    loop {
+        match Box::pin(request()).await.map_err(errno) {
+            Err(Error(Errno::AGAIN)) if clock.now() < deadline => {}
+            result => return result,
         }
+        clock.sleep(RETRY_DELAY).await;
     }
 }
 

@@ -1,13 +1,15 @@
 //! The procedures of NFS, MOUNT (both RFC 1813) and the portmapper (RFC 1833), with their arguments.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use nfs3_types::mount::{self, MOUNT_PROGRAM};
 use nfs3_types::nfs3::{self, NFS_PROGRAM, createhow3, mknoddata3, sattr3, sattrguard3, stable_how};
 use nfs3_types::portmap::{self, PMAP_PROG, mapping};
 use types::Removal;
 
-use crate::TRANSFER_BYTES_MAX;
 use crate::rpc::{Decoder, Rejection};
+use crate::{TRANSFER_BYTES_MAX, v4};
 
 /// The largest reply to `READDIR` or `READDIRPLUS`, in bytes.
 pub const DIRECTORY_BYTES_MAX: u32 = 128 << 10;
@@ -24,7 +26,9 @@ pub enum Call {
     },
     ListMounts,
     ListExports,
-    /// Every NFS procedure starts with the handle of a file or directory.
+    /// The only procedure of NFSv4.
+    Compound(v4::Request),
+    /// Every NFSv3 procedure starts with the handle of a file or directory.
     Nfs {
         handle: Bytes,
         procedure: Procedure,
@@ -56,9 +60,9 @@ pub enum Procedure {
 
 impl Call {
     pub fn decode(program: u32, version: u32, procedure: u32, input: &mut Decoder) -> Result<Self, Rejection> {
-        let supported = supported_version(program).ok_or(Rejection::Program)?;
-        if version != supported {
-            return Err(Rejection::ProgramVersion(supported));
+        let supported = supported_versions(program).ok_or(Rejection::Program)?;
+        if !supported.contains(&version) {
+            return Err(Rejection::ProgramVersion { low: *supported.start(), high: *supported.end() });
         }
         match program {
             _ if procedure == 0 => Ok(Self::Null),
@@ -70,8 +74,13 @@ impl Call {
             }),
             portmap::PROGRAM if procedure == PMAP_PROG::PMAPPROC_GETPORT as u32 => {
                 let mapping { prog, vers, prot, .. } = input.fixed()?;
-                Ok(Self::GetPort { is_served: supported_version(prog) == Some(vers) && prot == portmap::IPPROTO_TCP })
+                let is_supported = supported_versions(prog).is_some_and(|versions| versions.contains(&vers));
+                Ok(Self::GetPort { is_served: is_supported && prot == portmap::IPPROTO_TCP })
             }
+            nfs3::PROGRAM if version == v4::VERSION => match procedure {
+                v4::COMPOUND => Ok(Self::Compound(v4::Request::decode(input)?)),
+                _ => Err(Rejection::Procedure),
+            },
             nfs3::PROGRAM => {
                 let procedure = NFS_PROGRAM::try_from(procedure).map_err(|_| Rejection::Procedure)?;
                 Ok(Self::Nfs { handle: input.opaque()?, procedure: Procedure::decode(procedure, input)? })
@@ -81,21 +90,22 @@ impl Call {
     }
 
     /// Returns how many bytes of file or directory data the reply may carry.
-    pub const fn reply_bytes(&self) -> usize {
+    pub fn reply_bytes(&self) -> usize {
         match self {
             Self::Nfs { procedure: Procedure::Read { count, .. } | Procedure::ReadDir { count, .. }, .. } => {
                 *count as usize
             }
+            Self::Compound(compound) => compound.reply_bytes(),
             _ => 0,
         }
     }
 }
 
-const fn supported_version(program: u32) -> Option<u32> {
+const fn supported_versions(program: u32) -> Option<RangeInclusive<u32>> {
     match program {
-        nfs3::PROGRAM => Some(nfs3::VERSION),
-        mount::PROGRAM => Some(mount::VERSION),
-        portmap::PROGRAM => Some(portmap::VERSION),
+        nfs3::PROGRAM => Some(nfs3::VERSION..=v4::VERSION),
+        mount::PROGRAM => Some(mount::VERSION..=mount::VERSION),
+        portmap::PROGRAM => Some(portmap::VERSION..=portmap::VERSION),
         _ => None,
     }
 }

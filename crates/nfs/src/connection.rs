@@ -19,12 +19,12 @@ use tokio::net::TcpListener;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Semaphore;
 
-use crate::{Server, TRANSFER_BYTES_MAX, rpc};
+use crate::{Server, TRANSFER_BYTES_MAX, rpc, v4};
 
-const CALLS_PER_CONNECTION: usize = 32;
+pub const CALLS_PER_CONNECTION: usize = 32;
 /// Enough for any call or reply that carries no file or directory data.
 const SMALL_BYTES: usize = 8 << 10;
-const RECORD_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + SMALL_BYTES;
+pub const RECORD_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + SMALL_BYTES;
 /// For the large calls and replies of all connections.
 const BUDGET_BYTES: u64 = 256 << 20;
 /// For those of one address.
@@ -38,6 +38,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 struct Connection {
     server: Arc<Server>,
     client: SocketAddr,
+    /// The address that the client has connected to.
+    local: SocketAddr,
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
@@ -54,6 +56,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
     let budget = ByteBudget::new(BUDGET_BYTES);
     let shutdown = tasks.shutdown();
     let address_budgets = PerKey::default();
+    tasks.spawn("leases", OnError::Exit, v4::maintain_leases(Arc::clone(&server), tasks.clone()));
     loop {
         let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {
             None => return,
@@ -64,7 +67,8 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
                 continue;
             }
         };
-        let Ok(Ok(lease)) = stream.local_addr().map(|local| server.gateway.lease_at(local, peer)) else { continue };
+        let Ok(local) = stream.local_addr() else { continue };
+        let Ok(lease) = server.gateway.lease_at(local, peer) else { continue };
         let address = PeerAddress::from(peer.ip());
         let Some(slot) = connections.admit(address) else { continue };
         // Only latency suffers if this fails.
@@ -74,6 +78,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
         let connection = Arc::new(Connection {
             server: Arc::clone(&server),
             client: peer,
+            local,
             writer: writer.into(),
             closed: shutdown.child(),
             slot,
@@ -127,7 +132,7 @@ impl Connection {
             let connection = Arc::clone(self);
             tasks.spawn("call", OnError::Log, async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
-                let executing = connection.server.execute(connection.client, request);
+                let executing = connection.server.execute(connection.client, connection.local, request);
                 connection.send(header, AddressLease::scope(connection.lease.clone(), executing).await).await;
                 drop((slot, share));
             });

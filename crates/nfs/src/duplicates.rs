@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use runtime::Clock;
 use runtime::metrics::Counter;
-use runtime::{Clock, Metrics};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use types::Credentials;
@@ -41,8 +41,7 @@ pub fn key(client: IpAddr, xid: u32, credentials: &Credentials, encoded_call: &[
 }
 
 impl DuplicateCache {
-    pub fn new(clock: Clock, metrics: &Metrics) -> Self {
-        let hits = metrics.counter("nfs_retransmissions", "NFS calls answered from the duplicate request cache");
+    pub fn new(clock: Clock, hits: Counter) -> Self {
         Self { clock, slots: Mutex::new(FifoCache::new(ENTRIES_MAX)), hits }
     }
 

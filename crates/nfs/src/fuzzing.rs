@@ -6,7 +6,8 @@ use nfs3_types::{mount, nfs3, portmap};
 use crate::call::{Call, Procedure};
 use crate::cookie::Cookies;
 use crate::handle::Handles;
-use crate::rpc;
+use crate::rpc::{self, Decoder};
+use crate::v4;
 
 /// Decodes an RPC record, and the handle and cookie in it.
 pub fn call(bytes: &[u8]) {
@@ -34,4 +35,19 @@ pub fn call_examples() -> Vec<Vec<u8>> {
         record
     };
     nfs.chain(mount).chain([[portmap::PROGRAM, portmap::VERSION, 3]]).map(example).collect()
+}
+
+/// Decodes the arguments of an NFSv4 `COMPOUND`.
+pub fn compound(bytes: &[u8]) {
+    let Ok(request) = v4::Request::decode(&mut Decoder::new(Bytes::copy_from_slice(bytes))) else { return };
+    assert!(request.reply_bytes() <= crate::TRANSFER_BYTES_MAX as usize, "replies must be bounded");
+    assert!(request.operations.len() <= v4::OPERATIONS_MAX as usize, "operations must be bounded");
+}
+
+/// Returns two inputs for [`compound()`] for every operation: with zeros as its arguments, and with ones.
+pub fn compound_examples() -> Vec<Vec<u8>> {
+    let example = |code: u32, word: u32| {
+        [0, 2, 1, code].into_iter().chain([word; 40]).flat_map(u32::to_be_bytes).collect::<Vec<u8>>()
+    };
+    (3..=75).flat_map(|code| [example(code, 0), example(code, 1)]).collect()
 }

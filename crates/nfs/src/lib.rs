@@ -1,4 +1,4 @@
-//! An NFS version 3 server (RFC 1813) over TCP. NFS, MOUNT and the portmapper's `GETPORT` share one port.
+//! An NFS server over TCP, for versions 3 (RFC 1813), 4.1 and 4.2. NFS, MOUNT and the portmapper's `GETPORT` share one port.
 //!
 //! | module | responsibility |
 //! | --- | --- |
@@ -7,7 +7,8 @@
 //! | `refusals` | the log of clients that an export does not admit |
 //! | `duplicates` | the duplicate request cache |
 //! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
-//! | `mount`, `procedures` | the two protocols, translated into calls on a [`Gateway`] |
+//! | `mount`, `procedures` | the two protocols of version 3, translated into calls on a [`Gateway`] |
+//! | `v4` | versions 4.1 and 4.2, which share handles, cookies and the rules in `procedures` |
 //!
 //! The server has no durable state of its own. A crash loses only unstable writes, which clients then send again because
 //! the write verifier has changed.
@@ -28,6 +29,7 @@ mod mount;
 mod procedures;
 mod refusals;
 mod rpc;
+mod v4;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,6 +39,7 @@ use bytes::Bytes;
 use gateway::Gateway;
 use nfs3_types::nfs3::nfsstat3;
 use parking_lot::Mutex;
+use runtime::limits::LimitMetrics;
 use runtime::metrics::Counter;
 use runtime::{Clock, Metrics};
 use types::{Auditor, Credentials, Export};
@@ -71,6 +74,7 @@ pub struct Server {
     /// The names of exports by the ID in their handles.
     export_names: Mutex<FifoCache<u64, String>>,
     refusals: RefusalLog,
+    v4: v4::State,
     calls: Counter,
     malformed: Counter,
 }
@@ -84,13 +88,16 @@ impl Server {
         auditor: Arc<dyn Auditor>,
         clock: Clock,
         metrics: &Metrics,
+        limits: &LimitMetrics,
     ) -> Self {
+        let retransmissions = metrics.counter("nfs_retransmissions", "NFS calls answered from a reply cache");
         Self {
+            v4: v4::State::new(Arc::clone(&gateway), secret, retransmissions.clone(), limits),
             gateway,
             port,
             handles: Handles::new(secret),
             cookies: Cookies::new(secret),
-            duplicates: DuplicateCache::new(clock.clone(), metrics),
+            duplicates: DuplicateCache::new(clock.clone(), retransmissions),
             export_names: Mutex::new(FifoCache::new(EXPORT_NAMES_MAX)),
             refusals: RefusalLog::new(auditor, clock.clone()),
             calls: metrics.counter("nfs_calls", "NFS and MOUNT calls received"),
@@ -99,8 +106,8 @@ impl Server {
         }
     }
 
-    /// Executes a call, and returns its encoded results.
-    async fn execute(&self, client: SocketAddr, request: Request) -> Bytes {
+    /// Executes a call that `client` has sent to the address `local`, and returns its encoded results.
+    async fn execute(&self, client: SocketAddr, local: SocketAddr, request: Request) -> Bytes {
         let Request { xid, credentials, call, encoded_call } = request;
         match call {
             Call::Null => Bytes::new(),
@@ -108,6 +115,7 @@ impl Server {
             Call::Mount { path } => self.mount(client, credentials, &path).await,
             Call::ListMounts => mount::empty_list(),
             Call::ListExports => self.list_exports(client).await,
+            Call::Compound(compound) => Box::pin(v4::execute(self, client, local, credentials, compound)).await,
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key = (!procedure.is_idempotent())
@@ -128,11 +136,7 @@ impl Server {
     ) -> Result<Bytes> {
         let (export_id, node) = self.handles.decode(handle)?;
         let export = self.find_export(export_id).await?;
-        if let Err(refusal) = export.check_nfs(client) {
-            self.refusals.record(client, &export, refusal);
-            return Err(Status(nfsstat3::NFS3ERR_ACCES));
-        }
-        let context = Context { server: self, export_id, access: self.gateway.access(&export, credentials).await? };
+        let context = self.admit(client, credentials, &export).await?;
         let execute = Box::pin(async {
             let started = self.clock.now();
             match context.execute(node, procedure).await {
@@ -144,6 +148,15 @@ impl Server {
             Some(key) => self.duplicates.execute_once(key, execute).await,
             None => execute.await,
         }
+    }
+
+    /// Checks that an export admits a client, and turns the credentials of its call into a caller.
+    async fn admit(&self, client: SocketAddr, credentials: Credentials, export: &Export) -> Result<Context<'_>> {
+        if let Err(refusal) = export.check_nfs(client) {
+            self.refusals.record(client, export, refusal);
+            return Err(Status(nfsstat3::NFS3ERR_ACCES));
+        }
+        Ok(Context { server: self, export_id: export.id, access: self.gateway.access(export, credentials).await? })
     }
 
     async fn find_export(&self, id: u64) -> Result<Export> {

@@ -42,20 +42,11 @@ impl Server {
         }
         let exports = self.gateway.exports().await?;
         let names: Vec<_> = path_components(path).collect();
-        let containing = exports.iter().filter_map(|export| {
-            let root: Vec<_> = path_components(export.path.as_bytes()).collect();
-            Some((export, names.strip_prefix(root.as_slice())?.join(&b'/')))
-        });
-        let innermost = containing.min_by_key(|(export, rest)| (export.check_nfs(client).is_err(), rest.len()));
-        let Some((export, rest)) = innermost else {
+        let Some((export, rest)) = innermost_export(&exports, client, &names) else {
             self.refusals.record_unknown_path(client, path);
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         };
-        if let Err(refusal) = export.check_nfs(client) {
-            self.refusals.record(client, export, refusal);
-            return Err(Status(nfsstat3::NFS3ERR_ACCES));
-        }
-        let stat = self.gateway.access(export, credentials).await?.resolve(&rest).await?;
+        let stat = self.admit(client, credentials, export).await?.access.resolve(&rest).await?;
         if stat.attributes.kind != FileKind::Directory {
             return Err(Status(nfsstat3::NFS3ERR_NOTDIR));
         }
@@ -72,6 +63,19 @@ impl Server {
         let exports = self.gateway.exports().await.unwrap_or_default();
         encode(&List(exports.into_iter().filter(|export| export.check_nfs(client).is_ok()).map(describe).collect()))
     }
+}
+
+/// Returns the innermost export that contains a path, with the rest of the path. It prefers those that admit the client.
+pub fn innermost_export<'a>(
+    exports: &'a [Export],
+    client: SocketAddr,
+    names: &[&[u8]],
+) -> Option<(&'a Export, Vec<u8>)> {
+    let containing = exports.iter().filter_map(|export| {
+        let root: Vec<_> = path_components(export.path.as_bytes()).collect();
+        Some((export, names.strip_prefix(root.as_slice())?.join(&b'/')))
+    });
+    containing.min_by_key(|(export, rest)| (export.check_nfs(client).is_err(), rest.len()))
 }
 
 pub fn empty_list() -> Bytes {

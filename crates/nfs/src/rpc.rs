@@ -30,8 +30,11 @@ pub enum Rejection {
     RpcVersion,
     Credentials,
     Program,
-    /// With the supported version.
-    ProgramVersion(u32),
+    /// With the supported versions.
+    ProgramVersion {
+        low: u32,
+        high: u32,
+    },
     Procedure,
     Garbage,
 }
@@ -65,19 +68,22 @@ fn decode_authentication(input: &mut Decoder) -> Result<Credentials, Rejection> 
     match flavor {
         _ if body.0.len().max(verifier.len()) > AUTH_BYTES_MAX => Err(Rejection::Credentials),
         auth_flavor::AUTH_NULL => Ok(Credentials::NOBODY),
-        auth_flavor::AUTH_UNIX => {
-            let _stamp = body.fixed::<u32>()?;
-            let _machine_name = body.opaque()?;
-            let uid = body.fixed()?;
-            let gid = body.fixed()?;
-            let count = body.fixed::<u32>()?;
-            if count > GROUPS_MAX {
-                return Err(Rejection::Credentials);
-            }
-            Ok(Credentials { uid, gid, groups: (0..count).map(|_| body.fixed()).collect::<Result<_, _>>()? })
-        }
+        auth_flavor::AUTH_UNIX => decode_auth_sys(&mut body),
         auth_flavor::AUTH_SHORT | auth_flavor::AUTH_DES => Err(Rejection::Credentials),
     }
+}
+
+/// Decodes `authsys_parms`.
+pub fn decode_auth_sys(body: &mut Decoder) -> Result<Credentials, Rejection> {
+    let _stamp = body.fixed::<u32>()?;
+    let _machine_name = body.opaque()?;
+    let uid = body.fixed()?;
+    let gid = body.fixed()?;
+    let count = body.fixed::<u32>()?;
+    if count > GROUPS_MAX {
+        return Err(Rejection::Credentials);
+    }
+    Ok(Credentials { uid, gid, groups: (0..count).map(|_| body.fixed()).collect::<Result<_, _>>()? })
 }
 
 impl Rejection {
@@ -87,7 +93,7 @@ impl Rejection {
             Self::RpcVersion => denied(rejected_reply::rpc_mismatch(RPC_VERSION_2, RPC_VERSION_2)),
             Self::Credentials => denied(rejected_reply::auth_error(auth_stat::AUTH_BADCRED)),
             Self::Program => accepted(xid, accept_stat_data::PROG_UNAVAIL),
-            Self::ProgramVersion(only) => accepted(xid, accept_stat_data::PROG_MISMATCH { low: only, high: only }),
+            Self::ProgramVersion { low, high } => accepted(xid, accept_stat_data::PROG_MISMATCH { low, high }),
             Self::Procedure => accepted(xid, accept_stat_data::PROC_UNAVAIL),
             Self::Garbage => accepted(xid, accept_stat_data::GARBAGE_ARGS),
         }
@@ -110,6 +116,15 @@ pub fn encode(value: &impl Pack) -> Bytes {
 pub struct Decoder(Bytes);
 
 impl Decoder {
+    pub const fn new(input: Bytes) -> Self {
+        Self(input)
+    }
+
+    /// Returns the input that has not been read.
+    pub const fn rest(&self) -> &Bytes {
+        &self.0
+    }
+
     /// Reads a value that contains no variable-length data.
     pub fn fixed<T: Unpack>(&mut self) -> Result<T, Rejection> {
         T::unpack(&mut (&mut self.0).reader()).map(|(value, _)| value).map_err(|_| Rejection::Garbage)

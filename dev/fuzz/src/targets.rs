@@ -49,6 +49,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "wire-frame", run: wire_frame, examples: wire_frames },
     Target { name: "wire-record", run: wire_record, examples: wire_records },
     Target { name: "nfs-call", run: nfs::fuzzing::call, examples: nfs::fuzzing::call_examples },
+    Target { name: "nfs-compound", run: nfs::fuzzing::compound, examples: nfs::fuzzing::compound_examples },
     Target { name: "share-request", run: share::fuzzing::request, examples: share::fuzzing::request_examples },
     Target { name: "block", run: stored_block, examples: blocks },
     Target { name: "volume-record", run: blockstore::fuzzing::record, examples: blockstore::fuzzing::record_examples },

@@ -2,11 +2,13 @@
 
 mod access;
 pub mod client;
+mod client4;
 mod groups;
 mod nodes;
 mod protocol;
 mod recovery;
 mod tiering;
+mod version4;
 
 use std::net::TcpStream;
 use std::time::Duration;

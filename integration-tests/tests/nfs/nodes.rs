@@ -14,7 +14,7 @@ fn handles_cookies_and_data_are_valid_on_every_node() {
     let home = fixture.export("home");
     let shown = fixture.cluster.cli(1).ok("export show home");
     for port in &fixture.ports {
-        assert!(shown.contains(&format!("port={port},mountproto=tcp,mountport={port} 127.0.0.1:/home ")), "{shown}");
+        assert!(shown.contains(&format!("mount -t nfs -o port={port} 127.0.0.1:/home ")), "{shown}");
     }
     close_to_open(&fixture, &home);
     listing_moves_between_nodes_while_entries_are_removed(&fixture, &home);

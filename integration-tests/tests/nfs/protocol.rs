@@ -63,7 +63,7 @@ fn malformed_calls_are_rejected(fixture: &Fixture, home: &nfs_fh3) {
     for (record, expected) in [
         (with_word(2, 3), "RPC_MISMATCH"),
         (with_word(3, 100_021), "PROG_UNAVAIL"),
-        (with_word(4, 4), "PROG_MISMATCH { low: 3, high: 3 }"),
+        (with_word(4, 5), "PROG_MISMATCH { low: 3, high: 4 }"),
         (with_word(5, 22), "PROC_UNAVAIL"),
         (with_word(6, 6), "AUTH_BADCRED"),
         (with_word(lookup.len() / 4 - 2, u32::MAX), "GARBAGE_ARGS"),

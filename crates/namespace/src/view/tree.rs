@@ -11,7 +11,7 @@ use crate::error::{Failure, StoreError};
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
 use crate::schema::rows::{Body, ExtentRow, Stamped, end_of};
-use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Opens, Xattrs};
+use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Opens, SessionHandle, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{KeyAndVersion, ReadPoint, version, versions};
 use crate::storage::read::Read as _;
@@ -284,6 +284,12 @@ impl View {
     pub fn sessions_with_handle(&self, lin: Lin) -> Result<Vec<SessionId>, StoreError> {
         let handles = self.rows.rows::<Opens>(KeyRange::prefix(lin.encode()));
         handles.map(|row| row.map(|(open, _)| open.session)).collect()
+    }
+
+    /// Returns the inodes that a session has open, which are at most 65,536. Always read at the head.
+    pub fn handles_of_session(&self, session: SessionId) -> Result<Vec<Lin>, StoreError> {
+        let handles = self.rows.rows::<SessionHandle>(KeyRange::prefix(session.encode()));
+        handles.map(|row| row.map(|(handle, _)| handle.lin)).collect()
     }
 
     /// Returns a directory's path, or `None` if it was removed or the path exceeds `PATH_MAX`.

@@ -5,7 +5,7 @@ use nfs3_types::nfs3::{
     sattr3, sattrguard3, set_atime, set_mtime,
 };
 use types::{AttributeChanges, FileKind, NAME_LENGTH_MAX, Permissions};
-use vfs::Node;
+use vfs::{Node, Stat, StatFs};
 
 use super::{Context, file_wcc};
 use crate::TRANSFER_BYTES_MAX;
@@ -13,9 +13,9 @@ use crate::call::DIRECTORY_BYTES_MAX;
 use crate::convert::{Result, Status, attribute_changes, nfs_time, option};
 
 /// The namespace's limit on hard links.
-const LINKS_MAX: u32 = 65_000;
+pub const LINKS_MAX: u32 = 65_000;
 /// The number of inodes has no fixed limit, but some programs take zero for a full file system.
-const FREE_INODES: u64 = 1 << 30;
+pub const FREE_INODES: u64 = 1 << 30;
 const PAGE_BYTES: u32 = 4096;
 
 impl Context<'_> {
@@ -28,23 +28,37 @@ impl Context<'_> {
         if option(guard).is_some_and(|ctime| ctime != nfs_time(before.attributes.ctime)) {
             return Err(Status(nfsstat3::NFS3ERR_NOT_SYNC));
         }
-        // The state machine cannot tell these from the current time, which any writer may set (`utimensat(2)`).
         let has_client_time = matches!(new.atime, set_atime::SET_TO_CLIENT_TIME(_))
             || matches!(new.mtime, set_mtime::SET_TO_CLIENT_TIME(_));
-        if has_client_time && !self.access.is_read_only(node) && !self.access.credentials().owns(&before.attributes) {
-            return Err(Status(nfsstat3::NFS3ERR_PERM));
+        if has_client_time {
+            self.check_client_time(&before)?;
         }
-        let changes = attribute_changes(new, self.access.vfs().now());
-        let after = match changes == AttributeChanges::default() {
-            true => before.clone(),
-            false => self.access.set_attributes(node, changes).await?,
-        };
+        let after = self.change_attributes(&before, attribute_changes(new, self.access.vfs().now())).await?;
         Ok(SETATTR3resok { obj_wcc: file_wcc(&before, self.post_op(&after)) })
     }
 
+    /// Checks that the caller may choose a file's times. The state machine cannot tell them from the current time, which any
+    /// writer may set (`utimensat(2)`).
+    pub fn check_client_time(&self, file: &Stat) -> Result<()> {
+        let is_allowed = self.access.is_read_only(file.node) || self.access.credentials().owns(&file.attributes);
+        if is_allowed { Ok(()) } else { Err(Status(nfsstat3::NFS3ERR_PERM)) }
+    }
+
+    pub async fn change_attributes(&self, file: &Stat, changes: AttributeChanges) -> Result<Stat> {
+        match changes == AttributeChanges::default() {
+            true => Ok(file.clone()),
+            false => Ok(self.access.set_attributes(file.node, changes).await?),
+        }
+    }
+
     pub(super) async fn check_access(&self, node: Node, requested: u32) -> Result<ACCESS3resok> {
-        const CHANGE: u32 = nfs3::ACCESS3_MODIFY | nfs3::ACCESS3_EXTEND;
         let stat = self.access.stat(node).await?;
+        Ok(ACCESS3resok { obj_attributes: self.post_op(&stat), access: self.granted_access(&stat).await? & requested })
+    }
+
+    /// Returns the bits of `ACCESS` that the caller has, which mean the same in all versions.
+    pub async fn granted_access(&self, stat: &Stat) -> Result<u32> {
+        const CHANGE: u32 = nfs3::ACCESS3_MODIFY | nfs3::ACCESS3_EXTEND;
         let (execute, write, to_write) = match stat.attributes.kind {
             FileKind::Directory => {
                 (nfs3::ACCESS3_LOOKUP, CHANGE | nfs3::ACCESS3_DELETE, Permissions::WRITE | Permissions::EXECUTE)
@@ -53,19 +67,23 @@ impl Context<'_> {
         };
         // Writing to a device or FIFO does not change the file system.
         let is_read_only =
-            self.access.is_read_only(node) && matches!(stat.attributes.kind, FileKind::File | FileKind::Directory);
-        let permissions = self.access.permissions(&stat).await?;
+            self.access.is_read_only(stat.node) && matches!(stat.attributes.kind, FileKind::File | FileKind::Directory);
+        let permissions = self.access.permissions(stat).await?;
         let grant = |needed, bits| if permissions.contains(needed) { bits } else { 0 };
-        let granted = grant(Permissions::READ, nfs3::ACCESS3_READ)
+        Ok(grant(Permissions::READ, nfs3::ACCESS3_READ)
             | grant(Permissions::EXECUTE, execute)
-            | grant(to_write, if is_read_only { 0 } else { write });
-        Ok(ACCESS3resok { obj_attributes: self.post_op(&stat), access: granted & requested })
+            | grant(to_write, if is_read_only { 0 } else { write }))
+    }
+
+    /// Returns the space that applies to a directory, or else to the export.
+    pub async fn usage(&self, stat: &Stat) -> Result<StatFs> {
+        let is_directory = stat.attributes.kind == FileKind::Directory;
+        Ok(self.access.vfs().stat_fs(if is_directory { stat.node } else { self.access.root() }).await?)
     }
 
     pub(super) async fn file_system_usage(&self, node: Node) -> Result<FSSTAT3resok> {
         let stat = self.access.stat(node).await?;
-        let is_directory = stat.attributes.kind == FileKind::Directory;
-        let usage = self.access.vfs().stat_fs(if is_directory { node } else { self.access.root() }).await?;
+        let usage = self.usage(&stat).await?;
         Ok(FSSTAT3resok {
             obj_attributes: self.post_op(&stat),
             tbytes: usage.capacity_bytes,

@@ -42,6 +42,6 @@ impl Context<'_> {
 
 /// Write-back fails with `EIO` if nodes were unreachable, perhaps a while ago. The client still has the data, and sends it
 /// again when its retry finds that the verifier has changed.
-fn write_error(error: vfs::Error) -> Status {
+pub fn write_error(error: vfs::Error) -> Status {
     if error.0 == Errno::IO { Status::RETRY } else { error.into() }
 }

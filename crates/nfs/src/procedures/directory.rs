@@ -66,11 +66,6 @@ impl Context<'_> {
             name: name.to_vec().into(),
             cookie,
         };
-        let after = match cookie {
-            cookie::START | cookie::DOT | cookie::DOT_DOT => None,
-            cookie::END => return Ok((Vec::new(), true)),
-            _ => self.resolve_cookie(directory, cookie).await?,
-        };
         let mut listed = Vec::new();
         if cookie == cookie::START {
             listed.push((entry(b".", directory.node, cookie::DOT), None));
@@ -78,8 +73,28 @@ impl Context<'_> {
         if cookie <= cookie::DOT {
             listed.push((entry(b"..", self.access.parent(directory.node).await?, cookie::DOT_DOT), None));
         }
+        let (page, is_last) = self.entries_after(directory, cookie, limit).await?;
+        for (current, cookie) in page {
+            listed.push((entry(current.name.as_bytes(), current.node, cookie), Some(current)));
+        }
+        Ok((listed, is_last))
+    }
+
+    /// Like [`Self::list`], without `.` and `..`. Returns each entry with its cookie.
+    pub async fn entries_after(
+        &self,
+        directory: &Stat,
+        cookie: u64,
+        limit: u32,
+    ) -> Result<(Vec<(DirectoryEntry, u64)>, bool)> {
+        let after = match cookie {
+            cookie::START | cookie::DOT | cookie::DOT_DOT => None,
+            cookie::END => return Ok((Vec::new(), true)),
+            _ => self.resolve_cookie(directory, cookie).await?,
+        };
         // An entry's cookie depends on the next name, so the last one of a page is only looked at.
         let (page, has_more) = self.access.list(directory, after.as_ref(), limit + 2).await?;
+        let mut listed = Vec::new();
         let mut page = page.into_iter().peekable();
         while let Some(current) = page.next() {
             let cookie = match page.peek() {
@@ -87,7 +102,7 @@ impl Context<'_> {
                 None if has_more => break,
                 None => cookie::END,
             };
-            listed.push((entry(current.name.as_bytes(), current.node, cookie), Some(current)));
+            listed.push((current, cookie));
         }
         Ok((listed, !has_more))
     }

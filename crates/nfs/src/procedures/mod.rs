@@ -17,6 +17,9 @@ use nfs3_types::xdr_codec::{Pack, Void};
 use types::{FileKind, Timestamp};
 use vfs::{Node, Stat, View};
 
+pub use self::attributes::{FREE_INODES, LINKS_MAX};
+pub use self::data::write_error;
+pub use self::names::verifier_times;
 use crate::Server;
 use crate::call::Procedure;
 use crate::convert::{Result, Status, file_type, nfs_time};
@@ -74,12 +77,17 @@ impl Context<'_> {
         nfs_fh3 { data: self.server.handles.encode(self.export_id, node).into() }
     }
 
-    fn attributes(&self, Stat { node, attributes, device, .. }: &Stat) -> fattr3 {
-        let (mtime, ctime) = match node.view {
+    /// Returns the modification and status change times that clients see.
+    pub fn times(&self, Stat { node, attributes, .. }: &Stat) -> (Timestamp, Timestamp) {
+        match node.view {
             // Clients cache a listing until these change, and taking a snapshot changes no inode.
             View::SnapshotList => [Timestamp { nanoseconds: 0, ..self.access.vfs().now() }; 2].into(),
             View::Head | View::Snapshot(_) => (attributes.mtime, attributes.ctime),
-        };
+        }
+    }
+
+    fn attributes(&self, stat @ Stat { node, attributes, device, .. }: &Stat) -> fattr3 {
+        let (mtime, ctime) = self.times(stat);
         fattr3 {
             type_: file_type(attributes.kind),
             mode: attributes.mode,

@@ -95,9 +95,12 @@ impl Context<'_> {
         Ok(LINK3resok { file_attributes: self.post_op(&stat), linkdir_wcc: self.directory_wcc(directory).await })
     }
 
-    /// Describes a new file. The client has already applied its umask. As in knfsd, only root may choose the owner.
     pub(super) fn new_file(&self, kind: FileKind, attributes: &sattr3) -> NewFile {
-        let wanted = attribute_changes(attributes, self.access.vfs().now());
+        self.new_file_with(kind, &attribute_changes(attributes, self.access.vfs().now()))
+    }
+
+    /// Describes a new file. The client has already applied its umask. As in knfsd, only root may choose the owner.
+    pub fn new_file_with(&self, kind: FileKind, wanted: &AttributeChanges) -> NewFile {
         let caller = self.access.credentials();
         let id = |wanted: Option<u32>, own| wanted.filter(|_| caller.is_root()).unwrap_or(own);
         let creator = Creator { uid: id(wanted.uid, caller.uid), gid: id(wanted.gid, caller.gid) };
@@ -124,7 +127,7 @@ fn satisfies(Stat { attributes, .. }: &Stat, how: &createhow3) -> bool {
 
 /// Returns the access and modification times that store the verifier of an exclusive create, so that any node recognizes a
 /// retransmission. The client sets the real times next.
-fn verifier_times(createverf3(verifier): createverf3) -> [Timestamp; 2] {
+pub fn verifier_times(createverf3(verifier): createverf3) -> [Timestamp; 2] {
     let verifier = u64::from_be_bytes(verifier);
     [(verifier >> 32) as u32, verifier as u32].map(|seconds| Timestamp { seconds: seconds.into(), nanoseconds: 0 })
 }

@@ -66,8 +66,9 @@ async fn supervise(
         let Platform { clock, metrics, .. } = &member.platform;
         let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
         let auditor = Arc::clone(&daemon.observations);
-        let server =
-            nfs::Server::new(Arc::clone(&member.gateway), port, secret.as_bytes(), auditor, clock.clone(), metrics);
+        let gateway = Arc::clone(&member.gateway);
+        let limits = &daemon.limits.metrics;
+        let server = nfs::Server::new(gateway, port, secret.as_bytes(), auditor, clock.clone(), metrics, limits);
         let tasks = member.file_servers.child("nfs");
         tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, daemon.limits.nfs.clone(), tasks.clone()));
     }

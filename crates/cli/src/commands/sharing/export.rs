@@ -190,13 +190,16 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     invocation.output.result(lines.join("\n"), &value)
 }
 
-/// Nodes serve MOUNT and NFS on one port and register with no port mapper, so the options name it for both.
+/// Linux negotiates the version, and needs to be told only what is unusual.
 fn nfs_mount_command(export: &v1::Export, address: &str) -> Option<String> {
     let (host, port) = address.rsplit_once(':')?;
-    let protocol = if host.starts_with('[') { "tcp6" } else { "tcp" };
-    let access = if export.read_only { ",ro" } else { "" };
-    let options = format!("vers=3,nolock,proto={protocol},port={port},mountproto={protocol},mountport={port}{access}");
-    Some(format!("mount -t nfs -o {options} {} /mnt/{}", shell_word(format!("{host}:{}", export.path)), export.name))
+    let options = match (port, export.read_only) {
+        ("2049", false) => String::new(),
+        ("2049", true) => "-o ro ".to_owned(),
+        (_, false) => format!("-o port={port} "),
+        (_, true) => format!("-o port={port},ro "),
+    };
+    Some(format!("mount -t nfs {options}{} /mnt/{}", shell_word(format!("{host}:{}", export.path)), export.name))
 }
 
 fn shell_word(word: String) -> String {
@@ -249,12 +252,9 @@ mod tests {
     #[test]
     fn mount_command_is_ready_for_a_shell() {
         let export = v1::Export { name: "home".to_owned(), path: "/home".to_owned(), ..Default::default() };
-        assert_eq!(
-            nfs_mount_command(&export, "nas-1:2049").unwrap(),
-            "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mountport=2049 nas-1:/home /mnt/home"
-        );
+        assert_eq!(nfs_mount_command(&export, "nas-1:2049").unwrap(), "mount -t nfs nas-1:/home /mnt/home");
         let export = v1::Export { path: "/Ann's files".to_owned(), read_only: true, ..export };
         let command = nfs_mount_command(&export, "[::1]:7").unwrap();
-        assert!(command.ends_with(r"mountproto=tcp6,mountport=7,ro '[::1]:/Ann'\''s files' /mnt/home"), "{command}");
+        assert!(command.ends_with(r"-o port=7,ro '[::1]:/Ann'\''s files' /mnt/home"), "{command}");
     }
 }

@@ -3,6 +3,8 @@
 //! The state machine authorizes changes to names and attributes, atomically with the change. Reads and buffered writes may
 //! never leave the `Vfs`, so they are authorized here, by the same rules.
 
+mod extensions;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -261,7 +263,7 @@ impl Access {
         Ok(result?.ok_or(Errno::STALE)?)
     }
 
-    fn subject(&self) -> Option<&Subject> {
+    pub(crate) fn subject(&self) -> Option<&Subject> {
         self.caller.as_ref().map(|(subject, _)| subject)
     }
 }

@@ -1,0 +1,250 @@
+//! One client, and the cluster session that has its opens and locks (docs/protocols.md#nfs-state).
+//!
+//! The session is opened by the first `OPEN`, or resumed by the first reclaim. Its label is all that another node needs to find
+//! it. If the session is lost, so is the whole client, whose own recovery then tells programs which locks are gone.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use gateway::{Access, ClientSession, Gateway, SessionError};
+use parking_lot::Mutex;
+use runtime::limits::{Account, PeerAddress};
+use tokio::time::Instant;
+use types::{Change, LOCK_LEASE, Lin, Lock, SessionId};
+use vfs::Node;
+
+use super::files::{FileState, Files, Kind};
+use super::status::{Result, Status};
+use super::xdr::StateId;
+
+/// How the label of every client's session starts.
+pub const LABEL_PREFIX: &str = "NFS client ";
+/// Most of [`LOCK_LEASE`] is left for the client to reach another node.
+const RENEWAL_WITH_LOCKS: Duration = Duration::from_secs(4);
+const RENEWAL_WITHOUT_LOCKS: Duration = Duration::from_secs(30);
+
+pub struct Client {
+    pub id: u64,
+    pub files: Mutex<Files>,
+    gateway: Arc<Gateway>,
+    /// For state IDs.
+    account: Account,
+    /// The label without the port, which may differ between nodes.
+    identity: String,
+    label: String,
+    /// Serializes changes to `files`.
+    session: tokio::sync::Mutex<Option<ClientSession>>,
+    /// The session's ID, and when the last request that it committed was sent.
+    renewed: Mutex<Option<(SessionId, Instant)>>,
+    /// The IDs of the exports in which it has opened files, each with the address that it came from.
+    exports: Mutex<HashMap<u64, SocketAddr>>,
+    has_reclaimed: AtomicBool,
+    is_lost: AtomicBool,
+}
+
+/// The exclusive right to change a client's state.
+pub struct ClientGuard<'a> {
+    pub client: &'a Client,
+    session: tokio::sync::MutexGuard<'a, Option<ClientSession>>,
+}
+
+impl Client {
+    /// Creates a client that has connected to `local`. `instance` is a hash of its owner and boot verifier.
+    pub fn new(gateway: Arc<Gateway>, account: Account, peer: PeerAddress, local: SocketAddr, instance: u64) -> Self {
+        let identity = format!("{LABEL_PREFIX}{peer} ({instance:016x}) of {} ", local.ip().to_canonical());
+        Self {
+            id: gateway.client_options().seed.u64(),
+            files: Mutex::default(),
+            gateway,
+            account,
+            label: format!("{identity}port {}", local.port()),
+            identity,
+            session: tokio::sync::Mutex::default(),
+            renewed: Mutex::default(),
+            exports: Mutex::default(),
+            has_reclaimed: AtomicBool::new(false),
+            is_lost: AtomicBool::new(false),
+        }
+    }
+
+    pub fn session_id(&self) -> Option<SessionId> {
+        self.renewed.lock().map(|(id, _)| id)
+    }
+
+    /// Returns whether it has sent `RECLAIM_COMPLETE`.
+    pub fn has_reclaimed(&self) -> bool {
+        self.has_reclaimed.load(Ordering::SeqCst)
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::SeqCst)
+    }
+
+    /// Fails with `DELAY` if the client is lost. Its next request then starts its recovery.
+    pub async fn lock(&self) -> Result<ClientGuard<'_>> {
+        let session = self.session.lock().await;
+        if self.is_lost() { Err(Status::DELAY) } else { Ok(ClientGuard { client: self, session }) }
+    }
+
+    pub fn is_renewal_due(&self) -> bool {
+        let interval = if self.files.lock().may_have_locks() { RENEWAL_WITH_LOCKS } else { RENEWAL_WITHOUT_LOCKS };
+        self.was_renewed_before(interval)
+    }
+
+    /// Records that the client opens a file in an export.
+    pub fn use_export(&self, export_id: u64, peer: SocketAddr) {
+        self.exports.lock().insert(export_id, peer);
+    }
+
+    /// Renews the session unless it is in use, which renews it too. A failure is retried in the next round.
+    ///
+    /// A client cannot unlock files in an export that no longer admits it. It is therefore made to reclaim its state, and loses
+    /// what it cannot.
+    pub async fn maintain(&self) {
+        let Ok(session) = self.session.try_lock() else { return };
+        let mut guard = ClientGuard { client: self, session };
+        let _ = guard.renew().await;
+        let Ok(exports) = self.gateway.exports().await else { return };
+        let admits = |id, peer| exports.iter().any(|export| export.id == id && export.check_nfs(peer).is_ok());
+        if !self.exports.lock().iter().all(|(id, peer)| admits(*id, *peer)) {
+            guard.abandon();
+        }
+    }
+
+    /// Makes sure that the locks are still held, if the cluster has not confirmed them for a while.
+    pub async fn confirm_locks(&self) -> Result<()> {
+        let is_in_doubt = self.files.lock().may_have_locks() && self.was_renewed_before(LOCK_LEASE / 2);
+        if is_in_doubt { self.lock().await?.renew().await } else { Ok(()) }
+    }
+
+    /// Marks the client as lost if it has had state on another node since it was last here.
+    pub async fn detect_return(&self) -> Result<()> {
+        let Ok(mut guard) = self.lock().await else { return Ok(()) };
+        let found = self.gateway.find_sessions(self.label.clone()).await?;
+        let newest = found.iter().rfind(|session| session.label == self.label).map(|session| session.id);
+        if newest.is_some_and(|newest| Some(newest) > self.session_id()) {
+            self.is_lost.store(true, Ordering::SeqCst);
+        }
+        guard.renew().await.or_else(|status| if self.is_lost() { Ok(()) } else { Err(status) })
+    }
+
+    /// Releases everything that the client holds. If the cluster is unavailable, the session expires instead.
+    pub async fn end(&self) {
+        self.is_lost.store(true, Ordering::SeqCst);
+        let session = self.session.lock().await.take();
+        if let Some(session) = session {
+            let result = session.close().await;
+            tracing::debug!(client = self.label, ?result, "closed the session of an NFS client");
+        }
+    }
+
+    fn was_renewed_before(&self, age: Duration) -> bool {
+        self.renewed.lock().is_some_and(|(_, renewed)| renewed + age <= self.now())
+    }
+
+    fn now(&self) -> Instant {
+        self.gateway.client_options().clock.now()
+    }
+}
+
+impl ClientGuard<'_> {
+    /// Adds a state with sequence number 0.
+    pub fn add_state(&self, node: Node, owner: u64, kind: Kind) -> Result<FileState> {
+        let charge = self.client.account.charge(1).map_err(|_| Status::NOSPC)?;
+        let seed = &self.client.gateway.client_options().seed;
+        let id = StateId { sequence: 0, other: (seed.u64() as u32, seed.u64()) };
+        let state = FileState { id, node, owner, kind };
+        self.client.files.lock().insert(state, charge);
+        Ok(state)
+    }
+
+    /// Commits a change for a caller, and returns the lock that prevents it, if any.
+    pub async fn execute(&mut self, caller: &Access, change: Change) -> Result<Option<Lock>> {
+        let sent = self.client.now();
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => self.client.gateway.open_session(&self.client.label).await?,
+        };
+        let result = self.attach(session, sent).execute(caller, change).await;
+        self.record(result, sent)
+    }
+
+    /// Closes handles or releases locks, now or as soon as the cluster is available.
+    pub async fn release(&mut self, changes: Vec<Change>) {
+        let sent = self.client.now();
+        if let Some(session) = self.session.as_mut().filter(|_| !changes.is_empty()) {
+            let result = session.release(changes).await;
+            let _ = self.record(result, sent);
+        }
+    }
+
+    /// Takes over the session that the client had before it lost its server, and returns its ID.
+    pub async fn resume(&mut self) -> Result<SessionId> {
+        let client = self.client;
+        if client.has_reclaimed() {
+            return Err(Status::NO_GRACE);
+        }
+        if let Some(id) = client.session_id() {
+            return Ok(id);
+        }
+        let sent = client.now();
+        let found = client.gateway.find_sessions(client.identity.clone()).await?;
+        let best = found.iter().max_by_key(|session| session.label == client.label).ok_or(Status::NO_GRACE)?;
+        match client.gateway.resume_session(best).await {
+            Ok(session) => Ok(self.attach(session, sent).id()),
+            Err(SessionError::Failed(error)) => Err(error.into()),
+            Err(SessionError::Lost | SessionError::Locked(_)) => Err(Status::NO_GRACE),
+        }
+    }
+
+    /// Returns the files that are open in the cluster, each with its locks.
+    pub async fn files_in_cluster(&self) -> Result<Vec<(Lin, Vec<Lock>)>> {
+        match self.session.as_ref() {
+            Some(session) => Ok(session.files().await?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub fn finish_reclaim(&self) {
+        self.client.has_reclaimed.store(true, Ordering::SeqCst);
+    }
+
+    async fn renew(&mut self) -> Result<()> {
+        let sent = self.client.now();
+        let Some(session) = self.session.as_mut() else { return Ok(()) };
+        let result = session.renew().await;
+        self.record(result, sent).map(drop)
+    }
+
+    /// Marks the client as lost, and leaves its session to be resumed or to expire.
+    fn abandon(&mut self) {
+        self.client.is_lost.store(true, Ordering::SeqCst);
+        *self.session = None;
+    }
+
+    fn attach(&mut self, session: ClientSession, opened: Instant) -> &mut ClientSession {
+        self.client.renewed.lock().get_or_insert((session.id(), opened));
+        self.session.insert(session)
+    }
+
+    fn record(&mut self, result: Result<(), SessionError>, sent: Instant) -> Result<Option<Lock>> {
+        let conflict = match result {
+            Ok(()) => None,
+            Err(SessionError::Locked(lock)) => Some(lock),
+            Err(SessionError::Failed(error)) => return Err(error.into()),
+            Err(SessionError::Lost) => {
+                tracing::info!(
+                    client = self.client.label,
+                    "an NFS client's state has expired or moved to another node"
+                );
+                self.abandon();
+                return Err(Status::DELAY);
+            }
+        };
+        *self.client.renewed.lock() = self.session.as_ref().map(|session| (session.id(), sent));
+        Ok(conflict)
+    }
+}

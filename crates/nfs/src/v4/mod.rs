@@ -1,0 +1,95 @@
+//! NFS versions 4.1 (RFC 8881) and 4.2 (RFC 7862, RFC 8276), without pNFS, delegations, callbacks and RPCSEC_GSS.
+//!
+//! | module | responsibility |
+//! | --- | --- |
+//! | `request`, `attributes`, `xdr`, `status` | decoding and encoding |
+//! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
+//! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
+//! | `operations` | the execution of a `COMPOUND` |
+//!
+//! A crash loses everything local. Clients then register again, with any node, and reclaim what the cluster has kept for them
+//! (docs/protocols.md#nfs-state).
+
+mod attributes;
+mod client;
+mod files;
+mod operations;
+mod registry;
+mod request;
+mod session;
+mod status;
+mod xdr;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway::Gateway;
+use parking_lot::Mutex;
+use runtime::limits::{Ledger, LimitMetrics, Shares};
+use runtime::metrics::Counter;
+use runtime::{OnError, Tasks};
+
+pub use self::operations::execute;
+use self::registry::Registry;
+#[cfg(feature = "fuzzing")]
+pub use self::request::OPERATIONS_MAX;
+pub use self::request::Request;
+use crate::Server;
+use crate::handle::keyed_hash;
+
+pub const VERSION: u32 = 4;
+pub const COMPOUND: u32 = 1;
+
+/// An idle client renews it after two thirds, and so notices a dead node well within [`types::LOCK_LEASE`].
+const LEASE: Duration = Duration::from_secs(30);
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A client has at most 256 KiB of cached replies. Its owner counts as the user, and has two records while it restarts.
+const CLIENTS: Shares = Shares { per_user: 2, per_address: 256, total: 1024 };
+/// A state ID takes about 250 bytes.
+const STATE_IDS: Shares = Shares { per_user: 65_536, per_address: 131_072, total: 524_288 };
+
+/// What a node keeps for version 4.
+pub struct State {
+    gateway: Arc<Gateway>,
+    key: [u8; 32],
+    registry: Mutex<Registry>,
+    clients: Ledger,
+    state_ids: Ledger,
+    replays: Counter,
+}
+
+impl State {
+    pub fn new(gateway: Arc<Gateway>, secret: &[u8], replays: Counter, limits: &LimitMetrics) -> Self {
+        Self {
+            gateway,
+            key: blake3::derive_key("holdfast nfs version 4", secret),
+            registry: Mutex::default(),
+            clients: Ledger::new("nfs_clients", CLIENTS, limits),
+            state_ids: Ledger::new("nfs_state_ids", STATE_IDS, limits),
+            replays,
+        }
+    }
+
+    /// Returns a hash that is the same on all nodes, and that clients cannot predict.
+    fn hash(&self, purpose: &str, parts: &[&[u8]]) -> u64 {
+        keyed_hash(&self.key, &[purpose.as_bytes(), &parts.join(&b'/')].join(&0))
+    }
+}
+
+/// Ends the clients whose leases have expired, and renews the cluster sessions of the others. A shutdown leaves those sessions
+/// open, so that clients can reclaim them.
+pub async fn maintain_leases(server: Arc<Server>, tasks: Tasks) {
+    let shutdown = tasks.shutdown();
+    while shutdown.unless_cancelled(server.clock.sleep(LEASE_CHECK_INTERVAL)).await.is_some() {
+        let mut registry = server.v4.registry.lock();
+        registry.expire(server.clock.now());
+        // Shutdown does not wait for the gateway's tasks, which may be waiting for a quorum.
+        let background = server.gateway.tasks();
+        for client in registry.take_ended() {
+            background.spawn("end NFS client", OnError::Log, async move { client.end().await });
+        }
+        for client in registry.clients().filter(|client| client.is_renewal_due()).map(Arc::clone) {
+            background.spawn("renew NFS client", OnError::Log, async move { client.maintain().await });
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Reading, comparing and setting attributes, and `ACCESS`.
+
+use bytes::Bytes;
+use nfs3_types::nfs3::{ACCESS3_LOOKUP, ACCESS3_MODIFY, ACCESS3_READ};
+
+use super::{Compound, Object};
+use crate::v4::attributes::{Description, NewAttributes, OF_USAGE, RDATTR_ERROR, SIZE, WRITE_ONLY, supported};
+use crate::v4::files::WRITE;
+use crate::v4::status::{Result, Status};
+use crate::v4::xdr::{Bitmap, StateId};
+
+const ACCESS_OF_4_1: u32 = 0x3f;
+const ACCESS_XATTR_READ: u32 = 0x40;
+const ACCESS_XATTR_WRITE: u32 = 0x80;
+const ACCESS_XATTR_LIST: u32 = 0x100;
+const ACCESS_OF_4_2: u32 = ACCESS_OF_4_1 | ACCESS_XATTR_READ | ACCESS_XATTR_WRITE | ACCESS_XATTR_LIST;
+
+/// Rejects a request for attributes that can only be set.
+pub fn check_readable(wanted: Bitmap) -> Result<()> {
+    if wanted.intersection(Bitmap::of(WRITE_ONLY)).is_empty() { Ok(()) } else { Err(Status::INVAL) }
+}
+
+impl Compound<'_> {
+    pub(super) async fn access(&mut self, requested: u32) -> Result<()> {
+        let granted = match self.object()? {
+            Object::Pseudo(_) => ACCESS3_READ | ACCESS3_LOOKUP,
+            Object::Inode(context, node) => context.granted_access(&self.current_stat(&context, node).await?).await?,
+        };
+        let implied = |by, bits| if granted & by == 0 { 0 } else { bits };
+        let of_xattrs =
+            implied(ACCESS3_READ, ACCESS_XATTR_READ | ACCESS_XATTR_LIST) | implied(ACCESS3_MODIFY, ACCESS_XATTR_WRITE);
+        let checked = requested & if self.request.minor_version == 1 { ACCESS_OF_4_1 } else { ACCESS_OF_4_2 };
+        self.output.u32(checked).u32(checked & (granted | of_xattrs));
+        Ok(())
+    }
+
+    pub(super) async fn get_attributes(&mut self, wanted: Bitmap) -> Result<()> {
+        let (mask, values) = self.encode_attributes(wanted).await?;
+        self.output.bitmap(mask).opaque(&values);
+        Ok(())
+    }
+
+    /// `VERIFY` and `NVERIFY`.
+    pub(super) async fn verify(&mut self, mask: Bitmap, values: Bytes, expects_same: bool) -> Result<()> {
+        let (_, actual) = self.encode_attributes(mask).await?;
+        match (actual == values, expects_same) {
+            _ if mask.contains(RDATTR_ERROR) => Err(Status::INVAL),
+            _ if !mask.without(supported(self.request.minor_version)).is_empty() => Err(Status::ATTRNOTSUPP),
+            (true, false) => Err(Status::SAME),
+            (false, true) => Err(Status::NOT_SAME),
+            _ => Ok(()),
+        }
+    }
+
+    async fn encode_attributes(&mut self, wanted: Bitmap) -> Result<(Bitmap, Vec<u8>)> {
+        let object = self.object()?;
+        check_readable(wanted)?;
+        let description = match object {
+            Object::Pseudo(path) => self.describe_pseudo(&path),
+            Object::Inode(context, node) => {
+                let stat = self.current_stat(&context, node).await?;
+                let needs_usage = !wanted.intersection(Bitmap::of(OF_USAGE)).is_empty();
+                let usage = if needs_usage { Some(context.usage(&stat).await?) } else { None };
+                Description { usage, ..Description::new(&context, context.export_id, &stat) }
+            }
+        };
+        Ok(description.encode(wanted, self.request.minor_version))
+    }
+
+    pub(super) async fn set_attributes(&mut self, state: StateId, new: NewAttributes) -> Result<()> {
+        let (context, node) = self.inode(Status::ROFS)?;
+        let before = context.access.stat(node).await?;
+        if new.mask.contains(SIZE) {
+            self.authorize_io(self.cursor()?, state, WRITE).await?;
+        }
+        if new.has_client_time() {
+            context.check_client_time(&before)?;
+        }
+        self.stat = Some(context.change_attributes(&before, new.changes(context.access.vfs().now())).await?);
+        self.output.bitmap(new.mask);
+        Ok(())
+    }
+}

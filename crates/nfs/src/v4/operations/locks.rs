@@ -1,0 +1,150 @@
+//! Byte-range locks. They are the cluster's own, so they conflict with those of every mount and node.
+
+use bytes::Bytes;
+use types::{Change, FileKind, Lock, LockKind, LockMode, LockRange, SessionId};
+use vfs::{Node, View};
+
+use super::Compound;
+use crate::procedures::Context;
+use crate::v4::files::{Kind, READ, WRITE};
+use crate::v4::request;
+use crate::v4::status::{Result, Status};
+use crate::v4::xdr::StateId;
+
+impl Compound<'_> {
+    pub(super) async fn lock(&mut self, request: request::Lock) -> Result<()> {
+        let request::Lock { mode, is_reclaim, range, state, new_owner } = request;
+        let (context, node) = self.inode(Status::ISDIR)?;
+        let client = self.client()?;
+        let mut guard = client.lock().await?;
+        let given = client.files.lock().get_for(self.cursor()?.resolve(state)?, node)?;
+        if given.share().is_some() != new_owner.is_some() {
+            return Err(Status::BAD_STATEID);
+        }
+        let needed = if mode == LockMode::Shared { READ } else { WRITE };
+        if client.files.lock().share_of(&given).access & needed == 0 {
+            return Err(Status::OPENMODE);
+        }
+        match (is_reclaim, client.has_reclaimed()) {
+            (true, true) => return Err(Status::NO_GRACE),
+            (false, false) => return Err(Status::GRACE),
+            _ => {}
+        }
+        let owner = new_owner.map_or(given.owner, |owner| self.lock_owner(&owner));
+        let lock = Lock { kind: LockKind::Range, owner, range, mode };
+        // Snapshots are immutable, so locks in them always succeed.
+        let is_live = node.view == View::Head;
+        if is_reclaim && is_live && !covers(&own_locks(&context, node, client.session_id(), owner).await?, range) {
+            return Err(Status::RECLAIM_BAD);
+        }
+        let kind = if given.share().is_some() { Kind::Locks { open: given.id.other } } else { given.kind };
+        let known = client.files.lock().of(node).find(|state| state.owner == owner && state.kind == kind);
+        // The state precedes the lock, so that `CLOSE` releases one whose outcome is unknown.
+        let state = known.map_or_else(|| guard.add_state(node, owner, kind), Ok)?;
+        if is_live && let Some(conflict) = guard.execute(&context.access, Change::Lock { lin: node.lin, lock }).await? {
+            if known.is_none() {
+                client.files.lock().remove(state.id.other);
+            }
+            return Err(self.deny(conflict));
+        }
+        let id = client.files.lock().advance(state);
+        self.return_state(id);
+        Ok(())
+    }
+
+    pub(super) async fn test_lock(&mut self, mode: LockMode, range: LockRange, owner: Bytes) -> Result<()> {
+        let (context, node) = self.inode(Status::ISDIR)?;
+        match context.access.stat(node).await?.attributes.kind {
+            FileKind::File => {}
+            FileKind::Directory => return Err(Status::ISDIR),
+            FileKind::Symlink => return Err(Status::SYMLINK),
+            _ => return Err(Status::WRONG_TYPE),
+        }
+        let own = (self.client()?.session_id(), self.lock_owner(&owner));
+        let held = context.access.locks(node).await?.into_iter().map(|named| named.held);
+        let mut others = held.filter(|held| (Some(held.session), held.lock.owner) != own).map(|held| held.lock);
+        let conflict = others.find(|lock| {
+            lock.kind == LockKind::Range && lock.range.overlaps(range) && !lock.mode.is_compatible_with(mode)
+        });
+        conflict.map_or(Ok(()), |conflict| Err(self.deny(conflict)))
+    }
+
+    pub(super) async fn unlock(&mut self, id: StateId, range: LockRange) -> Result<()> {
+        let (context, node) = self.inode(Status::ISDIR)?;
+        let client = self.client()?;
+        // The next holder must see the writes. A failure changes the write verifier.
+        context.access.vfs().write_back_node(node).await;
+        let mut guard = client.lock().await?;
+        let state = client.files.lock().get_for(self.cursor()?.resolve(id)?, node)?;
+        if state.share().is_some() {
+            return Err(Status::BAD_STATEID);
+        }
+        if node.view == View::Head {
+            let change = Change::Unlock { lin: node.lin, kind: LockKind::Range, owner: state.owner, range };
+            guard.execute(&context.access, change).await?;
+        }
+        let id = client.files.lock().advance(state);
+        self.return_state(id);
+        Ok(())
+    }
+
+    pub(super) fn test_state_ids(&mut self, ids: &[StateId]) -> Result<()> {
+        let client = self.client()?;
+        self.output.u32(ids.len() as u32);
+        for id in ids {
+            self.output.u32(client.files.lock().get(*id).err().unwrap_or(Status::OK).0);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn free_state_id(&mut self, id: StateId) -> Result<()> {
+        let id = self.current.as_ref().map_or(Ok(id), |cursor| cursor.resolve(id))?;
+        let client = self.client()?;
+        let _guard = client.lock().await?;
+        let state = client.files.lock().get(id)?;
+        if state.share().is_some() {
+            return Err(Status::LOCKS_HELD);
+        }
+        // The operation has no file handle, and so no export. The state ID is the client's authority.
+        let access = self.server.gateway.unrestricted_access().await?;
+        let is_own = |session, lock: Lock| {
+            Some(session) == client.session_id() && lock.kind == LockKind::Range && lock.owner == state.owner
+        };
+        if access.locks(state.node).await?.iter().any(|named| is_own(named.held.session, named.held.lock)) {
+            return Err(Status::LOCKS_HELD);
+        }
+        client.files.lock().remove(state.id.other);
+        Ok(())
+    }
+
+    fn lock_owner(&self, owner: &[u8]) -> u64 {
+        self.server.v4.hash("lock owner", &[owner])
+    }
+
+    /// Appends `LOCK4denied`. It does not reveal the holder.
+    fn deny(&mut self, Lock { range, mode, .. }: Lock) -> Status {
+        const READ_LT: u32 = 1;
+        const WRITE_LT: u32 = 2;
+        let length = if range.end == u64::MAX { u64::MAX } else { range.end - range.start };
+        self.output.u64(range.start).u64(length).u32(if mode == LockMode::Shared { READ_LT } else { WRITE_LT });
+        self.output.u64(0).opaque(b"");
+        Status::DENIED
+    }
+}
+
+/// Returns the ranges that an owner has locked, in ascending order.
+async fn own_locks(
+    context: &Context<'_>,
+    node: Node,
+    session: Option<SessionId>,
+    owner: u64,
+) -> Result<Vec<LockRange>> {
+    let held = context.access.locks(node).await?.into_iter().map(|named| named.held);
+    let own = held.filter(|held| Some(held.session) == session && held.lock.kind == LockKind::Range);
+    Ok(own.filter(|held| held.lock.owner == owner).map(|held| held.lock.range).collect())
+}
+
+fn covers(ascending: &[LockRange], range: LockRange) -> bool {
+    let extend = |reached: u64, held: &LockRange| if held.start <= reached { reached.max(held.end) } else { reached };
+    ascending.iter().fold(range.start, extend) >= range.end
+}

@@ -1,0 +1,84 @@
+//! Creating, linking, removing and renaming directory entries. `OPEN` creates regular files.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::{FileKind, Removal};
+use vfs::{NewFile, Node};
+
+use super::{Compound, Object, change, change_after, directory_stat};
+use crate::procedures::Context;
+use crate::v4::attributes::SIZE;
+use crate::v4::request::Create;
+use crate::v4::status::{Result, Status};
+use crate::v4::xdr::Bitmap;
+
+impl<'a> Compound<'a> {
+    pub(super) async fn create(&mut self, Create { kind, target, device, name, new }: Create) -> Result<()> {
+        let (context, directory) = self.inode(Status::ROFS)?;
+        let before = directory_stat(&context, directory).await?;
+        let file = context.new_file_with(kind, &new.changes(context.access.vfs().now()));
+        let mode = if kind == FileKind::Symlink { 0o777 } else { file.mode };
+        let stat = context.access.create(directory, name, NewFile { target, device, mode, ..file }).await?;
+        let after = change_after(&context, &before).await;
+        self.output
+            .change_info(change(&before), after)
+            .bitmap(new.set_at_creation(&context).without(Bitmap::of(&[SIZE])));
+        self.set_current(Object::Inode(context, stat.node), Some(stat));
+        Ok(())
+    }
+
+    pub(super) async fn link(&mut self, name: Bytes) -> Result<()> {
+        let (context, file, directory) = self.saved_and_current()?;
+        let before = directory_stat(&context, directory).await?;
+        if context.access.stat(file).await?.attributes.kind == FileKind::Directory {
+            return Err(Status::ISDIR);
+        }
+        context.access.link(file, directory, name).await?;
+        let after = change_after(&context, &before).await;
+        self.output.change_info(change(&before), after);
+        Ok(())
+    }
+
+    pub(super) async fn remove(&mut self, name: Bytes) -> Result<()> {
+        let (context, directory) = self.inode(Status::ROFS)?;
+        let before = directory_stat(&context, directory).await?;
+        let expect = match context.access.lookup(directory, name.clone()).await?.attributes.kind {
+            FileKind::Directory => Removal::Directory,
+            _ => Removal::NotDirectory,
+        };
+        context.access.remove(directory, name, expect).await?;
+        let after = change_after(&context, &before).await;
+        self.output.change_info(change(&before), after);
+        Ok(())
+    }
+
+    pub(super) async fn rename(&mut self, from: Bytes, to: Bytes) -> Result<()> {
+        let (context, source, target) = self.saved_and_current()?;
+        let directories = [directory_stat(&context, source).await?, directory_stat(&context, target).await?];
+        context.access.rename((source, from), (target, to)).await?;
+        for before in &directories {
+            let after = change_after(&context, before).await;
+            self.output.change_info(change(before), after);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_link(&mut self) -> Result<()> {
+        let (context, node) = self.inode(Status::WRONG_TYPE)?;
+        if context.access.stat(node).await?.attributes.kind != FileKind::Symlink {
+            return Err(Status::WRONG_TYPE);
+        }
+        let target = context.access.vfs().read_link(node).await?;
+        self.output.opaque(&target);
+        Ok(())
+    }
+
+    /// Returns the two inodes of a change. Each export is a file system of its own.
+    pub(super) fn saved_and_current(&self) -> Result<(Arc<Context<'a>>, Node, Node)> {
+        let saved = self.saved.as_ref().ok_or(Status::NOFILEHANDLE)?;
+        let (context, current) = self.inode(Status::ROFS)?;
+        let (other, saved) = saved.inode(Status::XDEV)?;
+        if other.export_id == context.export_id { Ok((context, saved, current)) } else { Err(Status::XDEV) }
+    }
+}

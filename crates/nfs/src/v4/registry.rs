@@ -1,0 +1,200 @@
+//! The clients and sessions that a node knows, and their leases (RFC 8881, sections 18.35 and 18.36).
+//!
+//! Nobody authenticates, so a client ID or session works only from the address that created it. Each address of the server
+//! counts as a server of its own, because it can move to another node alone.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::limits::{Charge, PeerAddress};
+use tokio::time::Instant;
+
+use super::LEASE;
+use super::client::Client;
+use super::session::{Channel, Session, SessionKey};
+use super::status::{Result, Status};
+
+const SESSIONS_PER_CLIENT: usize = 4;
+/// Allows for a renewal that is in transit.
+const EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5));
+
+/// The two ends of a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Route {
+    pub peer: PeerAddress,
+    pub local: IpAddr,
+}
+
+/// What a client says about itself in `EXCHANGE_ID`.
+#[derive(Clone, Copy)]
+pub struct Identity {
+    pub route: Route,
+    /// A hash of the client owner.
+    pub owner: u64,
+    /// Changes when the client restarts.
+    pub verifier: u64,
+    pub uid: u32,
+}
+
+struct Record {
+    identity: Identity,
+    client: Arc<Client>,
+    renewed: Instant,
+    sessions: Vec<Arc<Session>>,
+    /// The results of the last `CREATE_SESSION`, which confirms the record.
+    created: Option<Created>,
+    _charge: Charge,
+}
+
+#[derive(Clone, Copy)]
+pub struct Created {
+    pub sequence: u32,
+    pub key: SessionKey,
+    pub fore: Channel,
+    pub back: Channel,
+}
+
+/// The results of `EXCHANGE_ID`.
+pub struct Registration {
+    pub client: u64,
+    pub next_sequence: u32,
+    pub is_confirmed: bool,
+}
+
+impl Record {
+    fn is_of(&self, identity: &Identity) -> bool {
+        self.identity.route == identity.route && self.identity.owner == identity.owner
+    }
+
+    fn is_busy(&self) -> bool {
+        !self.sessions.is_empty() || !self.client.files.lock().is_empty()
+    }
+
+    fn registration(&self) -> Registration {
+        let next_sequence = self.created.map_or(1, |created| created.sequence.wrapping_add(1));
+        Registration { client: self.client.id, next_sequence, is_confirmed: self.created.is_some() }
+    }
+}
+
+#[derive(Default)]
+pub struct Registry {
+    records: HashMap<u64, Record>,
+    /// Clients that have lost their record, and whose state has yet to be released.
+    ended: Vec<Arc<Client>>,
+}
+
+impl Registry {
+    pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
+        self.records.values().map(|record| &record.client)
+    }
+
+    pub fn confirmed_client(&self, identity: &Identity) -> Option<Arc<Client>> {
+        self.confirmed(identity).map(|record| Arc::clone(&record.client))
+    }
+
+    /// `EXCHANGE_ID` with `EXCHGID4_FLAG_UPD_CONFIRMED_REC_A`. There is nothing that a client could update.
+    pub fn update(&self, identity: &Identity) -> Result<Registration> {
+        match self.confirmed(identity).ok_or(Status::NOENT)? {
+            record if record.identity.verifier != identity.verifier => Err(Status::NOT_SAME),
+            record if record.identity.uid != identity.uid => Err(Status::PERM),
+            record => Ok(record.registration()),
+        }
+    }
+
+    /// `EXCHANGE_ID`. The state of a client that has restarted stays until its new record is confirmed.
+    pub fn register(
+        &mut self,
+        identity: Identity,
+        now: Instant,
+        new: impl FnOnce() -> Result<(Client, Charge)>,
+    ) -> Result<Registration> {
+        match self.confirmed(&identity) {
+            Some(record) if record.identity.uid != identity.uid && record.is_busy() => return Err(Status::CLID_INUSE),
+            Some(record) if record.identity.uid != identity.uid => self.remove_if(|record| record.is_of(&identity)),
+            Some(record) if record.identity.verifier == identity.verifier => return Ok(record.registration()),
+            _ => {}
+        }
+        self.remove_if(|record| record.is_of(&identity) && (record.created.is_none() || record.client.is_lost()));
+        let (client, _charge) = new()?;
+        let record =
+            Record { identity, client: Arc::new(client), renewed: now, sessions: Vec::new(), created: None, _charge };
+        let registration = record.registration();
+        self.records.insert(registration.client, record);
+        Ok(registration)
+    }
+
+    /// `CREATE_SESSION`. Returns `wanted`, or the earlier results if it is a retransmission.
+    pub fn create_session(&mut self, route: Route, uid: u32, wanted: Created, now: Instant) -> Result<Created> {
+        let record = self.record(route, wanted.key.client).ok_or(Status::STALE_CLIENTID)?;
+        match record.created {
+            Some(created) if created.sequence == wanted.sequence => return Ok(created),
+            None if record.identity.uid != uid => return Err(Status::CLID_INUSE),
+            _ if wanted.sequence != record.registration().next_sequence => return Err(Status::SEQ_MISORDERED),
+            _ if !wanted.fore.is_usable() || !wanted.back.is_usable() => return Err(Status::TOOSMALL),
+            _ if record.sessions.len() >= SESSIONS_PER_CLIENT => return Err(Status::NOSPC),
+            _ => {}
+        }
+        record.sessions.push(Arc::new(Session::new(wanted.key, wanted.fore)));
+        record.created = Some(wanted);
+        record.renewed = now;
+        let identity = record.identity;
+        self.remove_if(|other| {
+            other.is_of(&identity) && other.created.is_some() && other.client.id != wanted.key.client
+        });
+        Ok(wanted)
+    }
+
+    /// Returns a session with its client, and renews the lease.
+    pub fn session(&mut self, route: Route, key: SessionKey, now: Instant) -> Result<(Arc<Client>, Arc<Session>)> {
+        let record = self.record(route, key.client).ok_or(Status::BADSESSION)?;
+        let session = record.sessions.iter().find(|session| session.key == key).ok_or(Status::BADSESSION)?;
+        record.renewed = now;
+        Ok((Arc::clone(&record.client), Arc::clone(session)))
+    }
+
+    pub fn destroy_session(&mut self, route: Route, key: SessionKey) -> Result<()> {
+        let sessions = &mut self.record(route, key.client).ok_or(Status::BADSESSION)?.sessions;
+        sessions.swap_remove(sessions.iter().position(|session| session.key == key).ok_or(Status::BADSESSION)?);
+        Ok(())
+    }
+
+    pub fn destroy_client(&mut self, route: Route, id: u64) -> Result<()> {
+        if self.record(route, id).ok_or(Status::STALE_CLIENTID)?.is_busy() {
+            return Err(Status::CLIENTID_BUSY);
+        }
+        self.remove_if(|record| record.client.id == id);
+        Ok(())
+    }
+
+    /// Removes the clients that are lost or whose leases have expired. A request in progress renews a lease.
+    pub fn expire(&mut self, now: Instant) {
+        for record in self.records.values_mut() {
+            if record.sessions.iter().any(|session| Arc::strong_count(session) > 1) {
+                record.renewed = now;
+            }
+        }
+        self.remove_if(|record| record.client.is_lost() || record.renewed + EXPIRY < now);
+    }
+
+    /// Returns the removed clients, for [`Client::end`].
+    pub fn take_ended(&mut self) -> Vec<Arc<Client>> {
+        std::mem::take(&mut self.ended)
+    }
+
+    fn confirmed(&self, identity: &Identity) -> Option<&Record> {
+        self.records
+            .values()
+            .find(|record| record.is_of(identity) && record.created.is_some() && !record.client.is_lost())
+    }
+
+    fn record(&mut self, route: Route, id: u64) -> Option<&mut Record> {
+        self.records.get_mut(&id).filter(|record| record.identity.route == route && !record.client.is_lost())
+    }
+
+    fn remove_if(&mut self, condition: impl Fn(&Record) -> bool) {
+        let removed = self.records.extract_if(|_, record| condition(record));
+        self.ended.extend(removed.filter(|(_, record)| record.created.is_some()).map(|(_, record)| record.client));
+    }
+}

@@ -1,0 +1,196 @@
+//! A minimal NFSv4.2 client. Operations are built word by word, so that it can also send what real clients do not.
+
+use nfs3_types::nfs3;
+use nfs3_types::xdr_codec::Void;
+
+use super::client::Client;
+
+/// The status of the operation that failed.
+pub type Result<T> = std::result::Result<T, u32>;
+pub type Handle = Vec<u8>;
+
+pub const READ: u32 = 1;
+pub const WRITE: u32 = 2;
+pub const BOTH: u32 = 3;
+
+/// An encoded operation.
+#[derive(Clone)]
+pub struct Op(pub Vec<u8>);
+
+pub fn op(code: u32) -> Op {
+    Op(Vec::new()).words(&[code])
+}
+
+impl Op {
+    pub fn raw(mut self, bytes: &[u8]) -> Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    pub fn words(self, words: &[u32]) -> Self {
+        words.iter().fold(self, |op, word| op.raw(&word.to_be_bytes()))
+    }
+
+    pub fn longs(self, longs: &[u64]) -> Self {
+        longs.iter().fold(self, |op, long| op.raw(&long.to_be_bytes()))
+    }
+
+    pub fn opaque(self, bytes: impl AsRef<[u8]>) -> Self {
+        let bytes = bytes.as_ref();
+        self.words(&[bytes.len() as u32]).raw(bytes).raw(&[0; 3][..bytes.len().next_multiple_of(4) - bytes.len()])
+    }
+}
+
+pub fn put(handle: &[u8]) -> Op {
+    op(22).opaque(handle)
+}
+
+/// Encoded results.
+#[derive(Debug, PartialEq)]
+pub struct Results(pub Vec<u8>);
+
+impl Results {
+    pub fn take(&mut self, bytes: usize) -> Vec<u8> {
+        self.0.drain(..bytes).collect()
+    }
+
+    pub fn word(&mut self) -> u32 {
+        u32::from_be_bytes(self.take(4).try_into().unwrap())
+    }
+
+    pub fn opaque(&mut self) -> Vec<u8> {
+        let length = self.word() as usize;
+        self.take(length.next_multiple_of(4))[..length].to_vec()
+    }
+
+    /// Skips the codes and statuses of operations.
+    fn skip(mut self, operations: usize) -> Self {
+        self.take(8 * operations);
+        self
+    }
+}
+
+/// Sends a `COMPOUND`, and returns the results from the first operation's code on.
+pub fn compound(rpc: &Client, minor_version: u32, operations: &[Op]) -> Result<Results> {
+    let mut record = rpc.record([nfs3::PROGRAM, 4, 1], &Void);
+    record.extend(op(0).words(&[minor_version, operations.len() as u32]).0);
+    record.extend(operations.iter().flat_map(|operation| &operation.0));
+    let mut results = Results(rpc.exchange(&record).unwrap().1);
+    let status = results.word();
+    results.take(8);
+    if status == 0 { Ok(results) } else { Err(status) }
+}
+
+/// An open file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct File {
+    pub handle: Handle,
+    pub state: Vec<u8>,
+}
+
+/// A client with a session, of which it uses one slot.
+pub struct Session {
+    pub rpc: Client,
+    pub scope: Vec<u8>,
+    id: Vec<u8>,
+    /// That of the last request.
+    pub sequence: u32,
+}
+
+impl Session {
+    /// Registers a client that has been running since `boot`, and may reclaim its state.
+    pub fn register(rpc: Client, owner: &str, boot: u64) -> Result<Self> {
+        let mut results = compound(&rpc, 2, &[op(42).longs(&[boot]).opaque(owner).words(&[0, 0, 0])])?.skip(1);
+        let client_and_sequence = results.take(12);
+        results.take(16);
+        let _server_owner = results.opaque();
+        let scope = results.opaque();
+        let channel = [0, 1 << 20, 1 << 20, 4096, 16, 4, 0];
+        let create = op(43).raw(&client_and_sequence).words(&[0]).words(&channel).words(&channel).words(&[0, 0]);
+        let id = compound(&rpc, 2, &[create])?.skip(1).take(16);
+        Ok(Self { rpc, scope, id, sequence: 0 })
+    }
+
+    pub fn new(rpc: Client, owner: &str) -> Self {
+        let mut session = Self::register(rpc, owner, 1).unwrap();
+        session.reclaim_complete();
+        session
+    }
+
+    pub fn reclaim_complete(&mut self) {
+        self.call(&[op(58).words(&[0])]).unwrap();
+    }
+
+    /// Sends operations, of which only the last may have results, and returns those.
+    pub fn call(&mut self, operations: &[Op]) -> Result<Results> {
+        Ok(self.call_all(operations)?.skip(operations.len()))
+    }
+
+    fn call_all(&mut self, operations: &[Op]) -> Result<Results> {
+        self.sequence += 1;
+        let sequence = op(53).raw(&self.id).words(&[self.sequence, 0, 0, 0]);
+        let mut results = compound(&self.rpc, 2, &[&[sequence], operations].concat())?.skip(1);
+        results.take(36);
+        Ok(results)
+    }
+
+    /// Looks up a path from the root.
+    pub fn lookup(&mut self, path: &str) -> Result<Handle> {
+        let lookups = path.split_terminator('/').map(|name| op(15).opaque(name));
+        let operations: Vec<_> = [op(24)].into_iter().chain(lookups).chain([op(10)]).collect();
+        Ok(self.call(&operations)?.opaque())
+    }
+
+    pub fn list(&mut self, directory: &[u8]) -> Vec<String> {
+        let mut results = self.call(&[put(directory), op(26).longs(&[0, 0]).words(&[4096, 4096, 0])]).unwrap();
+        results.take(8);
+        let mut names = Vec::new();
+        while results.word() == 1 {
+            results.take(8);
+            names.push(String::from_utf8(results.opaque()).unwrap());
+            results.take(8);
+        }
+        names
+    }
+
+    /// Opens a file, creating it with mode 644 if necessary.
+    pub fn open(&mut self, directory: &[u8], name: &str, access: u32, deny: u32) -> Result<File> {
+        let unchecked = [1, 0, 2, 0, 2, 4, 0o644];
+        let open = op(18).words(&[0, access, deny]).longs(&[0]).opaque("opener").words(&unchecked);
+        let mut results = self.call_all(&[put(directory), open.words(&[0]).opaque(name), op(10)])?.skip(2);
+        let state = results.take(16);
+        let handle = results.0.split_off(results.0.len() - 32);
+        Ok(File { handle, state })
+    }
+
+    pub fn reclaim(&mut self, file: &File, access: u32) -> Result<File> {
+        let open = op(18).words(&[0, access, 0]).longs(&[0]).opaque("opener").words(&[0, 1, 0]);
+        Ok(File { state: self.call(&[put(&file.handle), open])?.take(16), handle: file.handle.clone() })
+    }
+
+    pub fn close(&mut self, file: &File) {
+        self.call(&[put(&file.handle), op(4).words(&[0]).raw(&file.state)]).unwrap();
+    }
+
+    /// Locks ten bytes exclusively, and returns the state ID of the locks.
+    pub fn lock(&mut self, file: &File, offset: u64, is_reclaim: bool) -> Result<Vec<u8>> {
+        let lock = op(12).words(&[2, is_reclaim.into()]).longs(&[offset, 10]).words(&[1, 0]).raw(&file.state);
+        Ok(self.call(&[put(&file.handle), lock.words(&[0]).longs(&[0]).opaque("locker")])?.take(16))
+    }
+
+    pub fn unlock(&mut self, file: &File, locks: &[u8], offset: u64) -> Result<()> {
+        self.call(&[put(&file.handle), op(14).words(&[2, 0]).raw(locks).longs(&[offset, 10])]).map(drop)
+    }
+
+    /// Writes without committing, and returns the write verifier.
+    pub fn write(&mut self, file: &File, offset: u64, data: &[u8]) -> Result<Vec<u8>> {
+        let write = op(38).raw(&file.state).longs(&[offset]).words(&[0]).opaque(data);
+        Ok(self.call(&[put(&file.handle), write])?.0.split_off(8))
+    }
+
+    pub fn read(&mut self, file: &File) -> Result<Vec<u8>> {
+        let mut results = self.call(&[put(&file.handle), op(25).raw(&file.state).longs(&[0]).words(&[1 << 20])])?;
+        assert_eq!(results.word(), 1, "the file must fit in one reply");
+        Ok(results.opaque())
+    }
+}
