@@ -33,9 +33,9 @@ use vfs::{Error, Result, Vfs};
 use wire::{Failure, Requester};
 
 pub use self::access::Access;
+pub use self::client_session::{ClientSession, SessionError};
 pub use self::fence::{AddressConnection, AddressLease, session_label, sessions_of};
 use self::managed_gids::ManagedGids;
-pub use self::client_session::{ClientSession, SessionError};
 use self::open_files::OpenFiles;
 
 /// How long a request to the replicated state is retried. It outlasts a leader election.

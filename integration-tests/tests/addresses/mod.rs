@@ -14,6 +14,7 @@ use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
 use self::lan::{Lan, NFS, connect, has_address, ip, is_isolated, mac};
 use crate::nfs::client::Client;
+use crate::nfs::client4::{BOTH, Session};
 use crate::support::{PROMPT_ALERTS, Webhook};
 
 const V4: &str = "192.0.2.50";
@@ -153,6 +154,40 @@ fn address_is_never_on_two_nodes_through_a_partition_and_a_crash() {
     lan.wait_for_move(&[V6, V4], killed);
     assert_eq!(connect(V6).read(&file).unwrap(), b"new");
     assert!(lan.cluster.nodes().iter().any(|node| node.log().contains(EXPIRED)));
+}
+
+#[test]
+fn lock_follows_its_address_to_another_node() {
+    const NFS4ERR_DENIED: u32 = 10_010;
+    if !is_isolated("lock_follows_its_address_to_another_node") {
+        return;
+    }
+    let mut lan = Lan::new();
+    lan.cluster.cli(1).ok(CREATE_V4);
+    let old = lan.wait_for_holder(V4);
+    let mut first = Session::new(connect(V4), "writer");
+    let home = first.lookup("home").unwrap();
+    let file = first.open(&home, "file", BOTH, 0).unwrap();
+    first.lock(&file, 0, false).unwrap();
+    let verifier = first.write(&file, 0, b"old").unwrap();
+    lan.cluster.node(old).signal(Signal::STOP).unwrap();
+
+    let new = lan.wait_for_move(&[V4], old);
+    let mut second = Session::register(connect(V4), "writer", 1).unwrap();
+    let file = second.reclaim(&file, BOTH).unwrap();
+    second.lock(&file, 0, true).unwrap();
+    second.reclaim_complete();
+    assert_ne!(second.write(&file, 0, b"new").unwrap(), verifier, "the client must send its writes again");
+    second.commit(&file).unwrap();
+
+    lan.cluster.node(old).signal(Signal::CONT).unwrap();
+    eventually("the node to notice", || lan.cluster.node(old).log().contains("released a floating address"));
+    // This commits whatever the node can still commit, and must not release the lock.
+    lan.cluster.node(old).terminate(Duration::from_mins(1)).unwrap();
+    let mut rival = Session::new(connect(&format!("192.0.2.{}", 6 - old - new)), "rival");
+    let wanted = rival.open(&home, "file", BOTH, 0).unwrap();
+    assert_eq!(rival.lock(&wanted, 0, false), Err(NFS4ERR_DENIED));
+    assert_eq!(rival.read(&wanted).unwrap(), b"new");
 }
 
 #[test]

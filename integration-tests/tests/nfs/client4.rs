@@ -188,6 +188,10 @@ impl Session {
         Ok(self.call(&[put(&file.handle), write])?.0.split_off(8))
     }
 
+    pub fn commit(&mut self, file: &File) -> Result<()> {
+        self.call(&[put(&file.handle), op(5).longs(&[0]).words(&[0])]).map(drop)
+    }
+
     pub fn read(&mut self, file: &File) -> Result<Vec<u8>> {
         let mut results = self.call(&[put(&file.handle), op(25).raw(&file.state).longs(&[0]).words(&[1 << 20])])?;
         assert_eq!(results.word(), 1, "the file must fit in one reply");

@@ -2,7 +2,7 @@
 
 mod access;
 pub mod client;
-mod client4;
+pub mod client4;
 mod groups;
 mod nodes;
 mod protocol;
