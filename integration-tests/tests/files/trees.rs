@@ -53,12 +53,12 @@ fn identity(cluster: &Cluster, path: &str) -> [Value; 2] {
     ["lin", "ctime"].map(|field| stat.get(field).unwrap().clone())
 }
 
-/// Returns how many revisions a command takes, including those of its session and of the measurement.
-fn revisions(cluster: &Cluster, label: &str, command: impl FnOnce()) -> u64 {
-    let now = |end: &str| cluster.cli(1).json(&format!("snapshot create {label}-{end}"))["revision"].as_u64().unwrap();
-    let before = now("before");
-    command();
-    now("after") - before
+/// Returns how many requests have changed the namespace, and how many have stored blocks. Unlike the revision, these
+/// counts exclude the cluster's own background work.
+fn write_requests(cluster: &Cluster) -> [u64; 2] {
+    ["Namespace/Execute", "Blocks/Replicate"].map(|method| {
+        cluster.nodes()[0].metric(&format!("holdfast_grpc_requests_total{{method=\"/holdfast.v1.{method}\"}}")).unwrap()
+    })
 }
 
 #[test]
@@ -71,29 +71,26 @@ fn sync_copies_only_what_changed() {
     assert_eq!(planned["bytes"], first["bytes"]);
     assert_tree(&cluster, "tree", "first");
 
-    let assert_idle = |label| {
-        let used = revisions(&cluster, label, || {
-            let again = cli.json("fs sync --delete DIR/tree /tree");
-            for count in ["bytes", "files", "directories", "symlinks", "hard_links", "updated", "deleted"] {
-                assert_eq!(again[count], 0, "{count}");
-            }
-        });
-        // A block is published by a change, so none was sent either.
-        assert!(used < 10, "{used} revisions");
+    let assert_idle = || {
+        let before = write_requests(&cluster);
+        assert!(!before.contains(&0), "the copy's requests were not counted");
+        let again = cli.json("fs sync --delete DIR/tree /tree");
+        for count in ["bytes", "files", "directories", "symlinks", "hard_links", "updated", "deleted"] {
+            assert_eq!(again[count], 0, "{count}");
+        }
+        assert_eq!(write_requests(&cluster), before);
     };
-    assert_idle("first");
-    assert_eq!(cli.rows("snapshot diff first-before first-after"), [] as [Value; 0]);
+    assert_idle();
 
     shell(&cluster, CHANGES);
     let [large, _] = identity(&cluster, "/tree/t/large");
     let [chmod, _] = identity(&cluster, "/tree/t/chmod");
-    revisions(&cluster, "dry", || {
-        let plan = cli.ok("fs sync --delete --dry-run DIR/tree /tree");
-        for line in ["- t/gone", "- t/to-file", "+ t/to-file", "+ t/many/6a", "M t/chmod", "M t/link"] {
-            assert!(plan.lines().any(|planned| planned == line), "{line}: {plan}");
-        }
-    });
-    assert_eq!(cli.rows("snapshot diff dry-before dry-after"), [] as [Value; 0]);
+    let before = write_requests(&cluster);
+    let plan = cli.ok("fs sync --delete --dry-run DIR/tree /tree");
+    for line in ["- t/gone", "- t/to-file", "+ t/to-file", "+ t/many/6a", "M t/chmod", "M t/link"] {
+        assert!(plan.lines().any(|planned| planned == line), "{line}: {plan}");
+    }
+    assert_eq!(write_requests(&cluster), before);
     cli.fails("fs sync DIR/tree /tree", "use --delete to replace it");
     cli.ok("fs stat /tree/t/gone/below/file /tree/t/to-file/below/file");
     cli.ok("fs sync --delete DIR/tree /tree");
@@ -104,7 +101,7 @@ fn sync_copies_only_what_changed() {
     change(&cluster.path("tree"), 26, &testkit::seed()).unwrap();
     cli.ok("fs sync --delete DIR/tree /tree");
     assert_tree(&cluster, "tree", "third");
-    assert_idle("third");
+    assert_idle();
 
     shell(&cluster, "mkdir -p small/name; touch small/name/file");
     cli.ok("fs sync DIR/small /small");
