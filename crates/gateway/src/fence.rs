@@ -84,9 +84,15 @@ impl AddressLease {
         CURRENT.scope(lease, call)
     }
 
+    /// Returns the lease of the current call, if it has one.
+    pub fn current() -> Option<Self> {
+        let lease = CURRENT.try_with(Clone::clone).ok()??;
+        Some(Self { _connection: None, ..lease })
+    }
+
     /// Fails with `EAGAIN` unless the current call's lease, if it has one, is valid. Waits out a lapse, as after an election.
     pub(crate) async fn confirm_current() -> Result<()> {
-        let Ok(Some(lease)) = CURRENT.try_with(Clone::clone) else { return Ok(()) };
+        let Some(lease) = Self::current() else { return Ok(()) };
         let deadline = lease.clock.now() + RETRY_TIMEOUT;
         while lease.remaining().is_zero() {
             if lease.ended.is_cancelled() || lease.clock.now() >= deadline {

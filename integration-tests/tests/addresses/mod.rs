@@ -4,7 +4,7 @@ mod lan;
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{self, NFS_PROGRAM};
@@ -188,6 +188,30 @@ fn lock_follows_its_address_to_another_node() {
     let wanted = rival.open(&home, "file", BOTH, 0).unwrap();
     assert_eq!(rival.lock(&wanted, 0, false), Err(NFS4ERR_DENIED));
     assert_eq!(rival.read(&wanted).unwrap(), b"new");
+}
+
+#[test]
+fn lock_outlasts_the_lease_of_a_client_that_could_not_renew_it() {
+    /// Longer than a node waits for a silent client, and much shorter than that plus the lease of the locks.
+    const SILENCE: Duration = Duration::from_secs(39);
+    if !is_isolated("lock_outlasts_the_lease_of_a_client_that_could_not_renew_it") {
+        return;
+    }
+    let lan = Lan::new();
+    let cli = lan.cluster.cli(1);
+    cli.ok(CREATE_V4);
+    let old = lan.wait_for_holder(V4);
+    let mut first = Session::new(connect(V4), "idle");
+    let home = first.lookup("home").unwrap();
+    let file = first.open(&home, "file", BOTH, 0).unwrap();
+    first.lock(&file, 0, false).unwrap();
+    let silent_since = Instant::now();
+    cli.ok(&format!("node maintenance n{old} --wait"));
+    std::thread::sleep(SILENCE.saturating_sub(silent_since.elapsed()));
+
+    let mut second = Session::register(connect(V4), "idle", 1).unwrap();
+    let file = second.reclaim(&file, BOTH).unwrap();
+    second.lock(&file, 0, true).unwrap();
 }
 
 #[test]

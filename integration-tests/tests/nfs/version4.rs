@@ -181,7 +181,8 @@ fn locks_end_with_their_export(fixture: &Fixture) {
     });
     let cli = fixture.cluster.cli(1);
     cli.ok("export delete brief");
-    eventually("the client to lose its session", || session.call(&[]) == Err(BADSESSION));
+    // The client keeps committing elsewhere, so its session needs no renewal.
+    eventually("the client to lose its session", || session.lock(&kept, 0, false) == Err(BADSESSION));
     let mut session = Session::register(fixture.client(1, 0), "evicted", 1).unwrap();
     assert_eq!(session.reclaim(&lost, BOTH), Err(STALE));
     let kept = session.reclaim(&kept, BOTH).unwrap();
@@ -244,6 +245,7 @@ fn a_client_moves_between_nodes(fixture: &mut Fixture, rival: &mut Session, home
     let mut first = Session::new(fixture.client(2, 0), "moving");
     let file = first.open(home, "locked", BOTH, 0).unwrap();
     let forgotten = first.open(home, "forgotten", BOTH, 0).unwrap();
+    first.lock(&file, 10, false).unwrap();
     let first_locks = first.lock(&file, 0, false).unwrap();
     first.lock(&forgotten, 0, false).unwrap();
     let wanted = rival.open(home, "locked", BOTH, 0).unwrap();
@@ -254,7 +256,7 @@ fn a_client_moves_between_nodes(fixture: &mut Fixture, rival: &mut Session, home
     assert_eq!(second.scope, first.scope);
     let file = second.reclaim(&file, BOTH).unwrap();
     assert_eq!(second.reclaim(&unopened, BOTH), Err(RECLAIM_BAD));
-    assert_eq!(second.lock(&file, 5, true), Err(RECLAIM_BAD));
+    assert_eq!(second.lock(&file, 15, true), Err(RECLAIM_BAD));
     second.lock(&file, 0, true).unwrap();
     second.reclaim_complete();
     assert!(matches!(first.unlock(&file, &first_locks, 0), Err(DELAY | BADSESSION)));
@@ -262,6 +264,7 @@ fn a_client_moves_between_nodes(fixture: &mut Fixture, rival: &mut Session, home
     assert_eq!(rival.lock(&wanted, 0, false), Err(DENIED));
     let released = rival.open(home, "forgotten", BOTH, 0).unwrap();
     rival.lock(&released, 0, false).unwrap();
+    rival.lock(&wanted, 10, false).expect("a range that was not reclaimed is free");
 
     let verifier = second.write(&file, 0, b"unstable").unwrap();
     fixture.cluster.node(1).kill().unwrap();

@@ -10,6 +10,7 @@ use rustix::net::{AddressFamily, SocketType};
 
 use crate::nfs::Fixture;
 use crate::nfs::client::Client;
+use crate::nfs::client4::{BOTH, Session};
 
 /// Connects as root from a privileged port, if this process may bind one.
 fn privileged(port: u16) -> Option<Client> {
@@ -62,4 +63,20 @@ fn nfs_needs_an_export_that_enables_it_and_a_privileged_port() {
     assert_eq!(attacker.mount("/home").unwrap_err(), "MNT3ERR_ACCES", "ports must be privileged by default");
     let secret = root.lookup(&root.mount("/home").unwrap(), "secret").unwrap();
     assert_eq!(root.read(&secret), Err(NFS3ERR_ACCES), "root is squashed by default");
+}
+
+#[test]
+fn user_cannot_release_the_locks_of_its_host_by_posing_as_its_restart() {
+    let fixture = Fixture::new(1);
+    let Some(root) = privileged(fixture.ports[0]) else { return testkit::skip("cannot bind a privileged port") };
+    fixture.export("home");
+    let mut kernel = Session::new(root, "Linux NFSv4.2 host");
+    let home = kernel.lookup("home").unwrap();
+    let file = kernel.open(&home, "file", BOTH, 0).unwrap();
+    let locks = kernel.lock(&file, 0, false).unwrap();
+
+    let mut impostor = Session::register(fixture.client(1, 0), "Linux NFSv4.2 host", 1).unwrap();
+    assert!(impostor.reclaim(&file, BOTH).is_err());
+    Session::register(fixture.client(1, 0), "Linux NFSv4.2 host", 2).unwrap();
+    kernel.unlock(&file, &locks, 0).unwrap();
 }

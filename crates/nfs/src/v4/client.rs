@@ -4,16 +4,16 @@
 //! it. If the session is lost, so is the whole client, whose own recovery then tells programs which locks are gone.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gateway::{Access, ClientSession, Gateway, SessionError};
+use gateway::{Access, AddressLease, ClientSession, Gateway, SessionError};
 use parking_lot::Mutex;
-use runtime::limits::{Account, PeerAddress};
+use runtime::limits::{Account, Charge};
 use tokio::time::Instant;
-use types::{Change, LOCK_LEASE, Lin, Lock, SessionId};
+use types::{Change, LOCK_LEASE, Lin, Lock, LockRange, SessionId};
 use vfs::Node;
 
 use super::files::{FileState, Files, Kind};
@@ -30,7 +30,9 @@ pub struct Client {
     pub id: u64,
     pub files: Mutex<Files>,
     gateway: Arc<Gateway>,
-    /// For state IDs.
+    /// That of the floating address which the client has connected to, if any.
+    address_lease: Option<AddressLease>,
+    /// For state IDs and reclaimed ranges.
     account: Account,
     /// The label without the port, which may differ between nodes.
     identity: String,
@@ -41,8 +43,17 @@ pub struct Client {
     renewed: Mutex<Option<(SessionId, Instant)>>,
     /// The IDs of the exports in which it has opened files, each with the address that it came from.
     exports: Mutex<HashMap<u64, SocketAddr>>,
+    /// When [`Self::maintain`] last succeeded. It is locked while that runs.
+    maintained: tokio::sync::Mutex<Instant>,
+    /// The ranges that each lock owner has reclaimed in a file, until `RECLAIM_COMPLETE`.
+    reclaimed: Mutex<HashMap<(Lin, u64), Vec<ReclaimedRange>>>,
     has_reclaimed: AtomicBool,
     is_lost: AtomicBool,
+}
+
+struct ReclaimedRange {
+    range: LockRange,
+    _charge: Charge,
 }
 
 /// The exclusive right to change a client's state.
@@ -53,12 +64,15 @@ pub struct ClientGuard<'a> {
 
 impl Client {
     /// Creates a client that has connected to `local`. `instance` is a hash of its owner and boot verifier.
-    pub fn new(gateway: Arc<Gateway>, account: Account, peer: PeerAddress, local: SocketAddr, instance: u64) -> Self {
+    pub fn new(gateway: Arc<Gateway>, account: Account, peer: IpAddr, local: SocketAddr, instance: u64) -> Self {
         let identity = format!("{LABEL_PREFIX}{peer} ({instance:016x}) of {} ", local.ip().to_canonical());
         Self {
             id: gateway.client_options().seed.u64(),
             files: Mutex::default(),
+            maintained: tokio::sync::Mutex::new(gateway.client_options().clock.now()),
+            reclaimed: Mutex::default(),
             gateway,
+            address_lease: AddressLease::current(),
             account,
             label: format!("{identity}port {}", local.port()),
             identity,
@@ -89,9 +103,15 @@ impl Client {
         if self.is_lost() { Err(Status::DELAY) } else { Ok(ClientGuard { client: self, session }) }
     }
 
-    pub fn is_renewal_due(&self) -> bool {
+    /// Returns whether this node has lost the floating address that the client uses, for now or for good.
+    pub fn is_cut_off(&self) -> bool {
+        self.address_lease.as_ref().is_some_and(|lease| lease.remaining().is_zero())
+    }
+
+    pub fn is_maintenance_due(&self) -> bool {
         let interval = if self.files.lock().may_have_locks() { RENEWAL_WITH_LOCKS } else { RENEWAL_WITHOUT_LOCKS };
-        self.was_renewed_before(interval)
+        let is_due = self.maintained.try_lock().is_ok_and(|maintained| *maintained + interval <= self.now());
+        is_due && self.session_id().is_some()
     }
 
     /// Records that the client opens a file in an export.
@@ -99,14 +119,18 @@ impl Client {
         self.exports.lock().insert(export_id, peer);
     }
 
-    /// Renews the session unless it is in use, which renews it too. A failure is retried in the next round.
+    /// Renews the session. A failure is retried in the next round.
     ///
     /// A client cannot unlock files in an export that no longer admits it. It is therefore made to reclaim its state, and loses
     /// what it cannot.
     pub async fn maintain(&self) {
-        let Ok(session) = self.session.try_lock() else { return };
-        let mut guard = ClientGuard { client: self, session };
-        let _ = guard.renew().await;
+        let Ok(mut maintained) = self.maintained.try_lock() else { return };
+        // A request that holds the lock may commit nothing, so this has to wait for its turn.
+        let Ok(mut guard) = self.lock().await else { return };
+        let started = self.now();
+        if guard.renew().await.is_ok() {
+            *maintained = started;
+        }
         let Ok(exports) = self.gateway.exports().await else { return };
         let admits = |id, peer| exports.iter().any(|export| export.id == id && export.check_nfs(peer).is_ok());
         if !self.exports.lock().iter().all(|(id, peer)| admits(*id, *peer)) {
@@ -157,7 +181,7 @@ impl ClientGuard<'_> {
         let seed = &self.client.gateway.client_options().seed;
         let id = StateId { sequence: 0, other: (seed.u64() as u32, seed.u64()) };
         let state = FileState { id, node, owner, kind };
-        self.client.files.lock().insert(state, charge);
+        self.client.files.lock().insert(state, charge)?;
         Ok(state)
     }
 
@@ -208,7 +232,31 @@ impl ClientGuard<'_> {
         }
     }
 
+    /// Records that a lock owner has reclaimed a range.
+    pub fn add_reclaimed(&self, lin: Lin, owner: u64, range: LockRange) -> Result<()> {
+        let charge = self.client.account.charge(1).map_err(|_| Status::NOSPC)?;
+        self.client.reclaimed.lock().entry((lin, owner)).or_default().push(ReclaimedRange { range, _charge: charge });
+        Ok(())
+    }
+
+    /// Returns the parts of a byte-range lock that its owner has not reclaimed.
+    pub fn unreclaimed(&self, lin: Lin, lock: &Lock) -> Vec<LockRange> {
+        let mut reclaimed = self.client.reclaimed.lock();
+        let ranges = reclaimed.entry((lin, lock.owner)).or_default();
+        ranges.sort_by_key(|reclaimed| reclaimed.range.start);
+        let mut gaps = Vec::new();
+        let mut start = lock.range.start;
+        for range in ranges.iter().map(|reclaimed| reclaimed.range).filter(|range| range.overlaps(lock.range)) {
+            gaps.push(LockRange { start, end: range.start });
+            start = start.max(range.end);
+        }
+        gaps.push(LockRange { start, end: lock.range.end });
+        gaps.retain(|gap| gap.start < gap.end);
+        gaps
+    }
+
     pub fn finish_reclaim(&self) {
+        *self.client.reclaimed.lock() = HashMap::new();
         self.client.has_reclaimed.store(true, Ordering::SeqCst);
     }
 

@@ -12,6 +12,9 @@ pub const READ: u8 = 1;
 pub const WRITE: u8 = 2;
 pub const BOTH: u8 = READ | WRITE;
 
+/// Operations scan the states of a file. The cluster allows as many locks on one.
+const STATES_PER_FILE: usize = 4096;
+
 /// What an open may do, and what it denies to others: sets of [`READ`] and [`WRITE`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
@@ -107,10 +110,15 @@ impl Files {
         self.locking > 0
     }
 
-    pub fn insert(&mut self, state: FileState, charge: Charge) {
+    pub fn insert(&mut self, state: FileState, charge: Charge) -> Result<()> {
+        let keys = self.by_node.entry(state.node).or_default();
+        if keys.len() >= STATES_PER_FILE {
+            return Err(Status::NOSPC);
+        }
+        keys.push(state.id.other);
         self.locking += usize::from(state.may_lock());
-        self.by_node.entry(state.node).or_default().push(state.id.other);
         self.states.insert(state.id.other, (state, charge));
+        Ok(())
     }
 
     pub fn update(&mut self, new: FileState) {
@@ -135,5 +143,28 @@ impl Files {
         if keys.is_empty() {
             self.by_node.remove(&state.node);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::limits::{Ledger, LimitMetrics};
+    use types::Lin;
+
+    use super::*;
+    use crate::v4::STATE_IDS;
+
+    #[test]
+    fn states_of_one_file_are_limited() {
+        let ledger = Ledger::new("states", STATE_IDS, &LimitMetrics::default());
+        let account = ledger.account("client", std::net::IpAddr::from([127, 0, 0, 1]).into());
+        let mut files = Files::default();
+        let mut insert = |lin, owner| {
+            let id = StateId { sequence: 0, other: (0, owner) };
+            let state = FileState { id, node: Node::head(lin), owner, kind: Kind::Open(Share::default()) };
+            files.insert(state, account.charge(1).unwrap())
+        };
+        assert_eq!((0..5000).position(|owner| insert(Lin(7), owner).is_err()), Some(STATES_PER_FILE));
+        assert!(insert(Lin(8), 5000).is_ok());
     }
 }

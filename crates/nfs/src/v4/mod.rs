@@ -88,7 +88,7 @@ pub async fn maintain_leases(server: Arc<Server>, tasks: Tasks) {
         for client in registry.take_ended() {
             background.spawn("end NFS client", OnError::Log, async move { client.end().await });
         }
-        for client in registry.clients().filter(|client| client.is_renewal_due()).map(Arc::clone) {
+        for client in registry.clients().filter(|client| client.is_maintenance_due()).map(Arc::clone) {
             background.spawn("renew NFS client", OnError::Log, async move { client.maintain().await });
         }
     }

@@ -1,14 +1,15 @@
 //! The clients and sessions that a node knows, and their leases (RFC 8881, sections 18.35 and 18.36).
 //!
-//! Nobody authenticates, so a client ID or session works only from the address that created it. Each address of the server
-//! counts as a server of its own, because it can move to another node alone.
+//! Nobody authenticates, so a client ID or session works only from the address that created it, and only from
+//! privileged ports if it was created from one. Each address of the server counts as a server of its own, because it can move to
+//! another node alone.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::limits::{Charge, PeerAddress};
+use runtime::limits::Charge;
 use tokio::time::Instant;
 
 use super::LEASE;
@@ -16,15 +17,28 @@ use super::client::Client;
 use super::session::{Channel, Session, SessionKey};
 use super::status::{Result, Status};
 
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const SESSIONS_PER_CLIENT: usize = 4;
 /// Allows for a renewal that is in transit.
 const EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5));
 
 /// The two ends of a connection.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    pub peer: PeerAddress,
+    pub peer: IpAddr,
+    /// Distinguishes a host's kernel from its unprivileged users.
+    pub has_privileged_port: bool,
     pub local: IpAddr,
+}
+
+impl Route {
+    pub fn new(peer: SocketAddr, local: SocketAddr) -> Self {
+        Self {
+            peer: peer.ip().to_canonical(),
+            has_privileged_port: peer.port() < FIRST_UNPRIVILEGED_PORT,
+            local: local.ip().to_canonical(),
+        }
+    }
 }
 
 /// What a client says about itself in `EXCHANGE_ID`.
@@ -42,6 +56,8 @@ struct Record {
     identity: Identity,
     client: Arc<Client>,
     renewed: Instant,
+    /// Whether the floating address has been unavailable here at some time since `renewed`.
+    was_cut_off: bool,
     sessions: Vec<Arc<Session>>,
     /// The results of the last `CREATE_SESSION`, which confirms the record.
     created: Option<Created>,
@@ -70,6 +86,11 @@ impl Record {
 
     fn is_busy(&self) -> bool {
         !self.sessions.is_empty() || !self.client.files.lock().is_empty()
+    }
+
+    const fn renew(&mut self, now: Instant) {
+        self.renewed = now;
+        self.was_cut_off = false;
     }
 
     fn registration(&self) -> Registration {
@@ -118,8 +139,9 @@ impl Registry {
         }
         self.remove_if(|record| record.is_of(&identity) && (record.created.is_none() || record.client.is_lost()));
         let (client, _charge) = new()?;
+        let client = Arc::new(client);
         let record =
-            Record { identity, client: Arc::new(client), renewed: now, sessions: Vec::new(), created: None, _charge };
+            Record { identity, client, renewed: now, was_cut_off: false, sessions: Vec::new(), created: None, _charge };
         let registration = record.registration();
         self.records.insert(registration.client, record);
         Ok(registration)
@@ -138,7 +160,7 @@ impl Registry {
         }
         record.sessions.push(Arc::new(Session::new(wanted.key, wanted.fore)));
         record.created = Some(wanted);
-        record.renewed = now;
+        record.renew(now);
         let identity = record.identity;
         self.remove_if(|other| {
             other.is_of(&identity) && other.created.is_some() && other.client.id != wanted.key.client
@@ -149,9 +171,9 @@ impl Registry {
     /// Returns a session with its client, and renews the lease.
     pub fn session(&mut self, route: Route, key: SessionKey, now: Instant) -> Result<(Arc<Client>, Arc<Session>)> {
         let record = self.record(route, key.client).ok_or(Status::BADSESSION)?;
-        let session = record.sessions.iter().find(|session| session.key == key).ok_or(Status::BADSESSION)?;
-        record.renewed = now;
-        Ok((Arc::clone(&record.client), Arc::clone(session)))
+        let session = Arc::clone(record.sessions.iter().find(|session| session.key == key).ok_or(Status::BADSESSION)?);
+        record.renew(now);
+        Ok((Arc::clone(&record.client), session))
     }
 
     pub fn destroy_session(&mut self, route: Route, key: SessionKey) -> Result<()> {
@@ -169,12 +191,17 @@ impl Registry {
     }
 
     /// Removes the clients that are lost or whose leases have expired. A request in progress renews a lease.
+    ///
+    /// A client that may have been unable to renew its lease is not ended. Its state stays in the cluster, to be reclaimed or to
+    /// expire there.
     pub fn expire(&mut self, now: Instant) {
         for record in self.records.values_mut() {
             if record.sessions.iter().any(|session| Arc::strong_count(session) > 1) {
-                record.renewed = now;
+                record.renew(now);
             }
+            record.was_cut_off |= record.client.is_cut_off();
         }
+        self.records.retain(|_, record| !record.was_cut_off || now <= record.renewed + EXPIRY);
         self.remove_if(|record| record.client.is_lost() || record.renewed + EXPIRY < now);
     }
 
@@ -196,5 +223,17 @@ impl Registry {
     fn remove_if(&mut self, condition: impl Fn(&Record) -> bool) {
         let removed = self.records.extract_if(|_, record| condition(record));
         self.ended.extend(removed.filter(|(_, record)| record.created.is_some()).map(|(_, record)| record.client));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_in_one_subnet_have_different_routes() {
+        let route = |peer: &str| Route::new(peer.parse().unwrap(), "[2001:db8::50]:2049".parse().unwrap());
+        assert_ne!(route("[2001:db8::1]:700"), route("[2001:db8::2]:700"));
+        assert_eq!(route("[2001:db8::1]:700"), route("[2001:db8::1]:701"));
     }
 }

@@ -114,6 +114,7 @@ fn invalid_values_are_reported_by_key() {
         ("[log]\nfilter = \"node=loudest\"", "log.filter"),
         ("[backup]\nobject_mib = 0", "backup.object_mib"),
         ("[sessions]\nlease_seconds = 0", "sessions.lease_seconds"),
+        ("[sessions]\nlease_seconds = 20\n[nfs]\nlisten = \"127.0.0.1:2049\"", "sessions.lease_seconds"),
         ("[sessions]\nunpublished_mib = 0", "sessions.unpublished_mib"),
         ("[blocks]\ncapacity_mib = 0", "blocks.capacity_mib"),
         ("[blocks]\nsegment_mib = 0", "blocks.segment_mib"),

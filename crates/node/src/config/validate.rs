@@ -20,6 +20,8 @@ const VOLUMES_MAX: usize = 64;
 const OBJECT_MIB: RangeInclusive<u32> = 1..=1024;
 /// From the length of an election to a week.
 const LEASE_SECONDS: RangeInclusive<u32> = 1..=604_800;
+/// Three times the interval at which the session of an idle NFSv4 client is renewed.
+const NFS_LEASE_SECONDS_MIN: u32 = 90;
 
 /// From a few round trips to the most that the CA grants.
 const CERTIFICATE_SECONDS: RangeInclusive<u32> = 4..=super::certificate_seconds();
@@ -188,6 +190,9 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
 fn check_nfs(config: &Config) -> Result<(), InvalidValue> {
     let Some(listen) = config.nfs.as_ref().map(|nfs| nfs.listen) else { return Ok(()) };
     require(listen.port() != 0, "nfs.listen", || "the port must not be 0; the standard one is 2049".to_owned())?;
+    require(config.sessions.lease_seconds >= NFS_LEASE_SECONDS_MIN, "sessions.lease_seconds", || {
+        format!("must be at least {NFS_LEASE_SECONDS_MIN} with [nfs], or idle clients would lose their open files")
+    })?;
     let is_free = !same_port(listen, config.network.listen) && !same_port(listen, config.metrics.listen);
     require(is_free, "nfs.listen", || format!("{listen} conflicts with network.listen or metrics.listen"))
 }

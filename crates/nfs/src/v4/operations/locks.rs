@@ -47,6 +47,9 @@ impl Compound<'_> {
             }
             return Err(self.deny(conflict));
         }
+        if is_reclaim && is_live {
+            guard.add_reclaimed(node.lin, owner, range)?;
+        }
         let id = client.files.lock().advance(state);
         self.return_state(id);
         Ok(())

@@ -208,10 +208,15 @@ impl Compound<'_> {
         let mut releases = Vec::new();
         for (lin, locks) in guard.files_in_cluster().await? {
             let states: Vec<_> = client.files.lock().of(Node::head(lin)).collect();
-            let is_reclaimed =
-                |lock: &&Lock| states.iter().any(|state| lock_of(state) == Some((lock.kind, lock.owner)));
-            releases
-                .extend(locks.iter().filter(|lock| !is_reclaimed(lock)).map(|lock| unlock(lin, lock.kind, lock.owner)));
+            for lock in &locks {
+                let Lock { kind, owner, .. } = *lock;
+                if !states.iter().any(|state| lock_of(state) == Some((kind, owner))) {
+                    releases.push(unlock(lin, kind, owner));
+                } else if kind == LockKind::Range {
+                    let ranges = guard.unreclaimed(lin, lock).into_iter();
+                    releases.extend(ranges.map(|range| Change::Unlock { lin, kind, owner, range }));
+                }
+            }
             releases.extend(states.is_empty().then_some(Change::CloseHandle { lin }));
         }
         guard.release(releases).await;

@@ -14,7 +14,7 @@ use crate::v4::status::{Result, Status};
 
 impl Compound<'_> {
     pub(super) fn route(&self) -> Route {
-        Route { peer: self.peer.ip().into(), local: self.local.ip().to_canonical() }
+        Route::new(self.peer, self.local)
     }
 
     pub(super) async fn exchange_id(&mut self, verifier: u64, owner: Bytes, is_update: bool) -> Result<()> {
@@ -29,10 +29,11 @@ impl Compound<'_> {
             client.detect_return().await?;
         }
         let new_client = || {
-            let user = format!("{} {} {}", route.peer, route.local, identity.owner);
-            let charge = state.clients.account(&user, route.peer).charge(1).map_err(|_| Status::DELAY)?;
-            let account = state.state_ids.account(&user, route.peer);
-            let instance = state.hash("instance", &[&verifier.to_be_bytes(), &owner]);
+            let user = format!("{route:?} {}", identity.owner);
+            let charge = state.clients.account(&user, route.peer.into()).charge(1).map_err(|_| Status::DELAY)?;
+            let account = state.state_ids.account(&user, route.peer.into());
+            let instance =
+                state.hash("instance", &[&[route.has_privileged_port.into()], &verifier.to_be_bytes(), &owner]);
             Ok((Client::new(Arc::clone(&state.gateway), account, route.peer, self.local, instance), charge))
         };
         let registration = match is_update {
