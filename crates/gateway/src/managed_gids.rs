@@ -104,7 +104,12 @@ impl ManagedGids {
 
 /// Blocks.
 fn nss_groups(uid: u32) -> io::Result<Vec<u32>> {
-    let Some(user) = User::from_uid(Uid::from_raw(uid))? else { return Ok(Vec::new()) };
+    let user = match User::from_uid(Uid::from_raw(uid)) {
+        Ok(Some(user)) => user,
+        // getpwuid_r(3) lists these as "not found". A module whose daemon is not running, such as winbind, returns the first.
+        Ok(None) | Err(nix::Error::ENOENT | nix::Error::ESRCH) => return Ok(Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
     Ok(getgrouplist(&CString::new(user.name)?, user.gid)?.into_iter().map(Gid::as_raw).collect())
 }
 

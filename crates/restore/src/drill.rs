@@ -8,7 +8,7 @@ use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
 use runtime::{Files, Seed};
 use types::{Attributes, Device, FileKind, Lin};
 
-use crate::browse::{BlockCache, Diff, Difference, FileReader};
+use crate::browse::{BlockCache, Change, Diff, Difference, FileReader};
 use crate::{Plan, RelativePath, RestoreError, Selection, Source, Spool};
 
 /// Bytes compared at a time.
@@ -24,20 +24,33 @@ pub struct Item {
 }
 
 /// Chooses up to `count` paths uniformly, by reservoir sampling, and shares `bytes_max` fairly among them.
+///
+/// If `repository` has a journal replayed over the backup, `without_journal` limits the sample to the paths that it has changed.
 pub async fn choose(
     repository: &Repository<Listed>,
+    without_journal: Option<&Repository<Listed>>,
     info: &BackupInfo,
     count: usize,
     mut bytes_max: u64,
 ) -> Result<Vec<Item>, RestoreError> {
     let spool = Spool::default();
     let seed = Seed::from_os();
-    let source = Source { repository: repository.clone(), set: info.set, epoch: info.epoch };
-    let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
-    let Some(mut listing) = Diff::new(None, Some(&plan)).await? else { return Ok(Vec::new()) };
+    let plan = async |repository: &Repository<Listed>, name| {
+        let source = Source { repository: repository.clone(), set: info.set, epoch: info.epoch };
+        Plan::build(&source, &Selection::Everything, &Files::real(), spool.options(name)).await
+    };
+    let old = match without_journal {
+        Some(repository) => Some(plan(repository, "old-names").await?),
+        None => None,
+    };
+    let new = plan(repository, "names").await?;
+    let Some(mut listing) = Diff::new(old.as_ref(), Some(&new)).await? else { return Ok(Vec::new()) };
     let mut sample = Vec::new();
     let mut seen = 0;
-    while let Some(Difference { path, inode, .. }) = listing.next().await? {
+    while let Some(Difference { path, change, inode }) = listing.next().await? {
+        if change == Change::Removed {
+            continue;
+        }
         let size = if inode.kind == FileKind::File { inode.size } else { 0 };
         let item = Item { path, inode, range: 0..size };
         seen += 1;

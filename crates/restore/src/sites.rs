@@ -140,7 +140,7 @@ pub fn is_before(time: Timestamp, at: Timestamp) -> bool {
 }
 
 /// Checks that the newest interval after a backup can be replayed. Returns its time and its journal's period.
-pub async fn replay_newest(
+async fn replay_newest(
     repository: &Repository<Listed>,
     journals: &Journals,
     backup: &BackupInfo,

@@ -226,7 +226,15 @@ fn gaps_are_reported_and_journals_expire() {
     admin.ok(&format!("restore --kit DIR/kit --at {} --path /data --to-cluster /copy", points[1].time));
     assert_same(&points[1].copy, &admin.download("fs get -r /copy"));
 
+    write_random(&admin.dir().join("block"), 300_000);
+    protect(&admin, &["fs put DIR/block /data/block"]);
     admin.ok("repo drill --kit DIR/kit");
+    let largest = listed("objects").into_iter().max_by_key(|file| file.metadata().unwrap().len()).unwrap();
+    let mut corrupt = fs::read(&largest).unwrap();
+    corrupt[150_000] ^= 1;
+    let drill = || drop(admin.finds("repo drill --kit DIR/kit", "/data/block in the journal after backup 1"));
+    with_damage(&[largest], |file| replace(file, &corrupt), drill);
+    admin.all_ok(&["repo drill --kit DIR/kit", "fs rm /data/block"]);
 
     // Only the cluster can tell that the end is missing. It starts a new journal.
     protect(&admin, &[]);

@@ -43,6 +43,18 @@ impl Fixture {
 }
 
 #[test]
+fn status_says_how_long_reading_all_data_takes_if_that_is_over_30_days() {
+    let fixture = Fixture::new();
+    fixture.shell("head -c 100K /dev/urandom > tree/file");
+    fixture.cli.all_ok(&["fs put -r tree /", "backup run p", "repo verify cloud"]);
+    assert!(!fixture.cli.ok("status").contains("Reading all data"));
+    fixture.cli.ok("repo verify cloud --every 7d --read-data 11%");
+    assert_contains(&fixture.cli.ok("status"), "Reading all data at cloud takes 70 days");
+    fixture.cli.ok("repo verify cloud --every 1d --read-data 4%");
+    assert!(!fixture.cli.ok("status").contains("Reading all data"));
+}
+
+#[test]
 fn data_that_a_site_already_has_is_neither_read_nor_uploaded() {
     let mut fixture = Fixture::new();
     // Large files, bundled files and inline files.

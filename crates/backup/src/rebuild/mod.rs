@@ -189,7 +189,7 @@ impl Copying<'_> {
         let record = self.lock.session.record.clone();
         let site = record.id;
         self.lost = self.maintainer.read(move |view: &View| Ok(Verification::of(view, &record)?.lost)).await?;
-        self.lost.extend(Box::pin(inventory.list_objects(u64::MAX)).await?.lost.into_keys());
+        self.lost.extend(Box::pin(inventory.list_objects()).await?.lost.into_keys());
         let damaged = Box::pin(self.damaged_backups()).await?;
         let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;
         let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.target.base == Some(*epoch));

@@ -86,6 +86,8 @@ pub struct Verification {
     pub verified: Option<Checkpoint>,
     /// The start of the last completed pass.
     pub data_read: Option<Checkpoint>,
+    /// The total size of the data objects at the last verification.
+    pub object_bytes: u64,
     /// The pass in progress.
     pub pass: Option<Pass>,
     /// The name of the last metadata object that was read.
@@ -133,6 +135,7 @@ impl Default for Verification {
             first_seen: None,
             verified: None,
             data_read: None,
+            object_bytes: 0,
             pass: None,
             metadata_cursor: String::new(),
             suspected: None,
@@ -203,6 +206,13 @@ impl Verification {
         regular.into_iter().chain(after_read).chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
     }
 
+    /// Returns how long the schedule takes to read all data, if it ever does and the size is known.
+    fn pass_duration(&self) -> Option<Duration> {
+        let budget = Some(self.read_data.of(self.object_bytes)).filter(|budget| *budget > 0)?;
+        let runs = u32::try_from(self.object_bytes.div_ceil(budget)).unwrap_or(u32::MAX);
+        Some(self.interval.saturating_mul(runs)).filter(|duration| !duration.is_zero())
+    }
+
     /// Returns whether there may be damage beyond the files that the record lists.
     pub(crate) const fn is_suspect(&self) -> bool {
         self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
@@ -261,6 +271,7 @@ impl Verification {
             }),
             drills_passed: self.drills_passed,
             drills_failed: self.drills_failed,
+            pass_duration: self.pass_duration().map(wire::duration_message),
         }
     }
 }

@@ -101,6 +101,7 @@ impl Maintainer {
             record.damaged_metadata.clone_from(&unrepaired);
             record.verified = Some(target.checkpoint.clone());
             record.metadata_cursor.clone_from(&found.metadata_cursor);
+            record.object_bytes = found.counts.bytes;
             record.pass.clone_from(&found.pass);
             record.data_read = found.completed.clone().or(record.data_read.take());
         });

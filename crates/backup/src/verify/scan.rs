@@ -26,7 +26,7 @@ const FINDINGS_MAX: usize = 1000;
 /// The result of a scan.
 #[derive(Default)]
 pub(super) struct Findings {
-    counts: v1::VerifyReport,
+    pub counts: v1::VerifyReport,
     /// Missing and corrupt data objects.
     pub lost: BTreeMap<ObjectNumber, Damage>,
     pub metadata: Vec<Damage>,
@@ -89,7 +89,7 @@ impl Scan<'_> {
 
     async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<(), RepoError> {
         self.progress.begin("listing objects");
-        let listing = Box::pin(self.inventory.list_objects(u64::MAX)).await?;
+        let listing = Box::pin(self.inventory.list_objects()).await?;
         (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
         let budget = read.of(listing.bytes);
         self.progress.begin_transfer("reading", budget.min(listing.bytes));

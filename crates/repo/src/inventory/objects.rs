@@ -25,19 +25,18 @@ pub struct ObjectListing {
 }
 
 impl Inventory {
-    /// Compares the oldest `limit` objects with a listing, at one request per thousand.
-    pub async fn list_objects(&self, limit: u64) -> Result<ObjectListing, RepoError> {
+    /// Compares all objects with a listing, at one request per thousand.
+    pub async fn list_objects(&self) -> Result<ObjectListing, RepoError> {
         let site = &self.shared.site;
         let mut names = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
         let first = async { Ok(names.try_next().await?) };
         let (mut rows, mut listed) = futures::try_join!(self.scan::<ObjectRow>(), first)?;
         let mut listing = ObjectListing::default();
         let mut unlisted = Vec::new();
-        while listing.objects < limit
-            && let Some(row) = rows.next().await?
-        {
-            (listing.objects, listing.bytes, listing.last) =
-                (listing.objects + 1, listing.bytes + row.size, row.number);
+        while let Some(row) = rows.next().await? {
+            listing.objects += 1;
+            listing.bytes += row.size;
+            listing.last = row.number;
             let name = Name::Object(row.writer).to_string();
             while listed.as_ref().is_some_and(|listed| listed.name < name) {
                 listed = names.try_next().await?;

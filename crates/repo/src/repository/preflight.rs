@@ -1,8 +1,8 @@
 //! Verification that a backup job runs before it builds on a repository.
 //!
-//! Its cost does not depend on the repository's size or age. Bootstrap, keys, owners, the head commit and its manifests
-//! are read in full. Of the runs, commits and upload objects only a bounded number is checked, which in a small
-//! repository is all of them, and in a large one still reveals a mass deletion. The rest is left to verification.
+//! Bootstrap, keys, owners, the head commit and its manifests are read in full. All upload objects are listed, at one request
+//! per thousand. Of the runs and commits only a bounded number is checked, which in a small repository is all of them, and in a
+//! large one still reveals a mass deletion. The rest is left to verification.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +24,6 @@ const SAMPLE_RUNS: usize = 32;
 const HASHED_LENGTH_MAX: u64 = 64 << 10;
 /// The number of newest commits whose copies are compared.
 const COMMITS: usize = 16;
-/// The number of oldest upload objects that are compared with a listing: one page.
-const OBJECTS: u64 = 1000;
 
 /// The findings of the verification before a backup.
 pub struct Preflight {
@@ -72,7 +70,7 @@ impl Preflight {
         let manifests =
             head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();
         let runs = sample(&head.manifest, set).into_iter().map(|run| lost_run(shared, run)).collect();
-        let objects = async { unless_damaged(inventory.list_objects(OBJECTS).await) };
+        let objects = async { unless_damaged(inventory.list_objects().await) };
         let (_, (), runs, objects) = futures::try_join!(
             try_all(manifests),
             Box::pin(recent_commits(shared, &head)),

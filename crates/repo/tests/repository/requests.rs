@@ -136,3 +136,25 @@ async fn finding_a_block_reads_one_row_group_of_a_large_table() {
     assert!(read < size / 4, "{read} of {size} bytes");
     assert_eq!(inventory.find_blocks(&digests.into_iter().collect()).await.unwrap().len(), 100_000);
 }
+
+#[tokio::test]
+async fn preflight_finds_the_loss_of_an_object_beyond_the_first_page() {
+    let mut fixture = Fixture::new(74).await;
+    fixture.options = repo::CoalesceOptions::default();
+    let mut reports = Vec::new();
+    for sequence in 0..1002 {
+        let mut object = fixture.object(1, sequence);
+        object.add_inline(&sequence.to_be_bytes()).unwrap();
+        reports.push(fixture.put(&object.finish().unwrap()).await);
+    }
+    fixture.commit(1, None, &reports).await;
+    let head = fixture.open().await.list().await.unwrap().head().unwrap().name().to_string();
+    fixture.memory.replace(&reports[1001].name, None);
+
+    let _ = fixture.recording.take();
+    let keys = &fixture.keys.keys.writer;
+    let found = repo::Preflight::run(&fixture.site, REPOSITORY, keys, Some(&head), SET).await.unwrap();
+    assert_eq!(found.lost_objects.len(), 1);
+    let requests = fixture.recording.take();
+    assert!(requests.total() < 50, "{requests:?}");
+}

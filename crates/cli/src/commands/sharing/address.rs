@@ -71,11 +71,16 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::List => {
             let rows: Vec<_> = client.floating_addresses().await?.iter().map(|of| (cells(of), value(of))).collect();
-            output.table(&["ADDRESS", "INTERFACE", "NODE", "STANDBY"], &rows)
+            output.table(&HEADINGS, &rows)
         }
         Command::Show { address } => {
             let found = client.floating_addresses().await?.into_iter().find(|of| ip(&of.address) == ip(&address));
-            output.record(&value(&found.ok_or(CliError::NotFound { what: "address", name: address })?))
+            let found = found.ok_or(CliError::NotFound { what: "address", name: address })?;
+            let field = |(heading, cell): (&&str, String)| format!("{:13}{cell}", heading.to_lowercase() + ":");
+            let mut lines: Vec<_> = HEADINGS.iter().zip(cells(&found)).map(field).collect();
+            lines.push(field((&"connections", found.connections.to_string())));
+            lines.extend(obstacles(&found).into_iter().map(|obstacle| field((&"obstacle", obstacle))));
+            output.result(lines.join("\n"), &value(&found))
         }
         Command::Delete { address } => {
             client.delete_address(v1::DeleteAddressRequest { address: address.clone() }).await?;
@@ -112,19 +117,25 @@ fn standby(of: &v1::Address) -> Vec<&str> {
     able.map(|host| host.node.as_str()).collect()
 }
 
+const HEADINGS: [&str; 4] = ["ADDRESS", "INTERFACE", "NODE", "STANDBY"];
+
 fn cells(of: &v1::Address) -> Vec<String> {
     let or_none = |nodes: String| if nodes.is_empty() { "none".to_owned() } else { nodes };
     vec![of.address.clone(), of.interface.clone(), or_none(of.node.clone()), or_none(standby(of).join(", "))]
 }
 
-fn value(of: &v1::Address) -> Value {
+fn obstacles(of: &v1::Address) -> Vec<String> {
     let hindered = of.hosts.iter().filter(|host| !host.obstacle.is_empty());
+    hindered.map(|host| format!("{} {}", host.node, host.obstacle)).collect()
+}
+
+fn value(of: &v1::Address) -> Value {
     json!({
         "address": of.address,
         "interface": of.interface,
         "node": Some(&of.node).filter(|node| !node.is_empty()),
         "standby": standby(of),
         "connections": of.connections,
-        "obstacles": hindered.map(|host| format!("{} {}", host.node, host.obstacle)).collect::<Vec<_>>(),
+        "obstacles": obstacles(of),
     })
 }

@@ -12,6 +12,9 @@ use crate::error::CliError;
 use crate::ui::output::Output;
 use crate::ui::text;
 
+/// As long as the scrub of local disks takes by default.
+const PASS_DAYS: u64 = 30;
+
 pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), CliError> {
     if sites.is_empty() {
         return Ok(());
@@ -20,11 +23,25 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
     let rows: Vec<_> = sites.iter().map(|site| (cells(site), Value::Null)).collect();
     output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"], &rows)?;
     for site in sites {
+        if let Some(note) = slow_pass(site) {
+            output.result(note, &Value::Null)?;
+        }
         for message in site.damaged_files.iter().map(file_line) {
             output.result(format!("! {}: {message}", site.site), &Value::Null)?;
         }
     }
     Ok(())
+}
+
+/// Says how long reading all data takes, if that is long.
+fn slow_pass(site: &v1::SiteVerification) -> Option<String> {
+    let days = wire::whole_seconds(site.pass_duration?).div_ceil(Duration::from_hours(24).as_secs());
+    (days > PASS_DAYS).then(|| {
+        format!(
+            "Reading all data at {0} takes {days} days. For under {PASS_DAYS}: `holdfast repo verify {0} --every 1d --read-data 4%`",
+            site.site
+        )
+    })
 }
 
 fn cells(site: &v1::SiteVerification) -> Vec<String> {
@@ -61,6 +78,7 @@ pub fn value(site: &v1::SiteVerification) -> Value {
         "read_data": amount(site),
         "last_verified": time(site.verified),
         "all_data_read_since": time(site.data_read),
+        "pass_seconds": site.pass_duration.map(wire::whole_seconds),
         "next_run": time(site.next_run),
         "last_drill": site.drill.as_ref().map(|drill| json!({
             "time": time(drill.time), "passed": drill.failure.is_none(), "paths": drill.paths, "bytes": drill.bytes,

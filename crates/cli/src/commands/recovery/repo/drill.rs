@@ -7,11 +7,10 @@ use std::collections::BTreeSet;
 use clap::Args;
 use client::{Client, FilePath, LastLink, Parts, Session, printable};
 use futures::{StreamExt as _, stream};
-use repo::{BackupInfo, Listed, Repository};
-use restore::RelativePath;
+use repo::{BackupInfo, Journals, Listed, Repository};
 use restore::browse::BlockCache;
 use restore::drill::{self, Checker, choose};
-use restore::sites::replay_newest;
+use restore::{RelativePath, Spool};
 use runtime::Tasks;
 use serde_json::json;
 use types::{ErrorKind, Lin, PolicyTarget, Site, SnapshotId};
@@ -117,13 +116,26 @@ impl Drill<'_> {
         let journals = Box::pin(repository.journals()).await?;
         for backup in newest {
             let snapshot = self.pin_snapshot(backup, &policies).await?;
-            let result = Box::pin(self.check_backup(&repository, backup, snapshot)).await;
+            let result = Box::pin(self.check_backup(&repository, None, backup, snapshot)).await;
             self.note(&format!("backup {}", backup.epoch), result)?;
             // A restore uses the newest recovery point by default.
-            let replayed = Box::pin(replay_newest(&repository, &journals, backup, None)).await;
-            self.note(&format!("policy {}", backup.policy), replayed.map(drop).map_err(CliError::from))?;
+            let result = Box::pin(self.check_journal(&repository, &journals, backup)).await;
+            self.note(&format!("policy {}", backup.policy), result)?;
         }
         Ok(())
+    }
+
+    /// Replays the journal after a backup, and restores a sample of what it has changed. Its snapshots are not kept, so only
+    /// digests are verified.
+    async fn check_journal(
+        &mut self,
+        repository: &Repository<Listed>,
+        journals: &Journals,
+        backup: &BackupInfo,
+    ) -> Result<(), CliError> {
+        let Some(interval) = journals.newest(backup, None)? else { return Ok(()) };
+        let (replayed, _) = Box::pin(journals.replay(repository, interval, &Spool::for_replay())).await?;
+        Box::pin(self.check_backup(&replayed, Some(repository), backup, None)).await
     }
 
     /// Pins the snapshot that a backup is a copy of, if the cluster still has it.
@@ -158,22 +170,24 @@ impl Drill<'_> {
     async fn check_backup(
         &mut self,
         repository: &Repository<Listed>,
+        without_journal: Option<&Repository<Listed>>,
         info: &BackupInfo,
         snapshot: Option<SnapshotId>,
     ) -> Result<(), CliError> {
         let Arguments { sample, max_bytes, .. } = *self.arguments;
-        let sample = Box::pin(choose(repository, info, sample as usize, max_bytes)).await?;
+        let sample = Box::pin(choose(repository, without_journal, info, sample as usize, max_bytes)).await?;
         let backup = repository.at(info.set, info.epoch)?;
         let cache = BlockCache::new(self.tasks.clone());
         let original = snapshot.map(|snapshot| Original { client: self.session.client().clone(), snapshot });
         let checker = &Checker { backup, cache, snapshot: original };
         let checks = stream::iter(&sample).map(|item| async move { (item, Box::pin(checker.check(item)).await) });
+        let place = if without_journal.is_some() { "the journal after backup" } else { "backup" };
         let mut checks = checks.buffer_unordered(CHECKS_MAX);
         while let Some((item, result)) = checks.next().await {
             self.paths += 1;
             self.uncompared += u64::from(snapshot.is_none());
             self.bytes += item.range.end - item.range.start;
-            let subject = format!("{} in backup {}", printable(&item.path.absolute()), info.epoch);
+            let subject = format!("{} in {place} {}", printable(&item.path.absolute()), info.epoch);
             match result {
                 Ok(Some(difference)) => self.fail(format!("{subject}: {difference}")),
                 // After this, the remaining paths would each wait for the site in vain.
