@@ -15,6 +15,7 @@ import struct
 import subprocess
 import threading
 import time
+from contextlib import contextmanager
 
 from bench import Cluster, is_listening, programs, run, wait_until
 
@@ -74,6 +75,11 @@ class Network:
         """Returns the prefix that runs a command on a host."""
         return ["nsenter", f"--net={self.namespace(host)}"]
 
+    def move_thread_to(self, host):
+        with open(self.namespace(host)) as namespace:
+            if ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(f"cannot enter the namespace of host {host}")
+
     def cut(self, links):
         """Silently drops the packets of exactly these (source, destination) pairs."""
         rules = "".join(f"ip saddr {address(source)} ip daddr {address(to)} drop\n" for source, to in links)
@@ -81,6 +87,39 @@ class Network:
             f"chain {hook} {{ type filter hook {hook} priority 0;\n{rules}}}\n" for hook in ("input", "forward", "output")
         )
         subprocess.run(["nft", "-f", "-"], input=f"flush ruleset\ntable ip faults {{\n{chains}}}\n", text=True, check=True)
+
+
+class Lan:
+    """A second network for floating addresses, which need their nodes on one link. `Network.cut` does not affect it."""
+
+    INTERFACE = "eth1"
+    NETWORKS = ["192.0.2.0/24", "2001:db8::/64"]
+
+    def __init__(self, network, hosts):
+        ip(["link add name lan up type bridge mcast_snooping 0", *self.configuration(CLIENTS, "lan")])
+        for host in hosts:
+            ip([f"link add port{host} master lan up type veth peer name {self.INTERFACE} netns {network.namespace(host)}"])
+            ip([f"link set {self.INTERFACE} up", *self.configuration(host, self.INTERFACE)], network.enter(host))
+
+    @staticmethod
+    def with_prefix(address):
+        return f"{address}/{64 if ':' in address else 24}"
+
+    @staticmethod
+    def configuration(host, interface):
+        return [f"address add 192.0.2.{host + 1}/24 dev {interface}", f"address add 2001:db8::{host + 1}/64 dev {interface} nodad"]
+
+    def add_tap(self):
+        """Returns the name of a device for a virtual machine."""
+        ip(["tuntap add tap0 mode tap", "link set tap0 master lan up"])
+        return "tap0"
+
+    @contextmanager
+    def disconnected(self, host):
+        """Drops all packets of a host, which still has a link."""
+        ip([f"link set port{host} nomaster"])
+        yield
+        ip([f"link set port{host} master lan"])
 
 
 class SlowLink:
