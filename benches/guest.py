@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 
 from bench import cache, run
@@ -22,6 +23,7 @@ sh -e /script
 echo "guest exited with $?"
 poweroff -f
 """
+SUCCESS = "guest exited with 0"
 
 
 def prepare():
@@ -74,19 +76,27 @@ def build_initramfs(guest, work, script, programs, files):
     return work / "initrd"
 
 
-def boot(guest, work, script, programs, files, on_line, timeout):
-    """Runs a shell script in the guest, passing each line of output to `on_line`. Returns whether the script succeeded."""
+@contextmanager
+def running(guest, work, script, programs, files, timeout, tap=None):
+    """Runs a shell script in the guest, and yields QEMU, whose pipes are the console. `tap` replaces the user-mode network."""
     initrd = build_initramfs(guest, work, script, programs, files)
+    network = f"tap,ifname={tap},script=no,downscript=no" if tap else "user"
     # Software emulation works everywhere, whereas nested KVM may hang at boot.
-    machine = "-accel tcg -m 768 -nodefaults -display none -serial stdio -no-reboot -nic user,model=virtio-net-pci"
+    machine = f"-accel tcg -m 768 -nodefaults -display none -serial stdio -no-reboot -nic {network},model=virtio-net-pci"
     kernel = ["-kernel", guest / "kernel", "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off"]
     command = ["timeout", str(timeout), "qemu-system-x86_64", *machine.split(), *kernel]
-    succeeded = False
-    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace") as qemu:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, errors="replace") as qemu:
         try:
-            for line in qemu.stdout:
-                succeeded |= line.strip() == "guest exited with 0"
-                on_line(line.rstrip())
+            yield qemu
         finally:
             qemu.terminate()
+
+
+def boot(guest, work, script, programs, files, on_line, timeout):
+    """Runs a shell script in the guest, passing each line of output to `on_line`. Returns whether the script succeeded."""
+    succeeded = False
+    with running(guest, work, script, programs, files, timeout) as qemu:
+        for line in qemu.stdout:
+            succeeded |= line.strip() == SUCCESS
+            on_line(line.rstrip())
     return succeeded
