@@ -1,10 +1,13 @@
 """Clustered file systems with three replicas on this machine, in their default configurations.
 
 Each system is a context manager that starts the servers in a directory, and yields the command of a FUSE client that stays in
-the foreground, without its mount point. GlusterFS and CephFS need private network, mount and process namespaces.
+the foreground, without its mount point. The NFS servers yield a URL for libnfs instead. All but Holdfast need private network,
+mount and process namespaces.
 """
 
+import re
 import signal
+import socket
 import subprocess
 import uuid
 from contextlib import contextmanager
@@ -32,12 +35,22 @@ mon data = {work}/$name
 osd data = {work}/$name
 mds data = {work}/$name
 """
+GANESHA_CONFIG = """
+NFS_CORE_PARAM {{ Protocols = 3; Enable_NLM = false; Enable_RQUOTA = false; }}
+NFSv4 {{ Graceless = true; RecoveryRoot = "{work}"; }}
+EXPORT {{ Export_Id = 1; Path = "{path}"; Protocols = 3; Access_Type = RW; Squash = None; FSAL {{ {backend} }} }}
+"""
 
 
 def prepare_namespaces():
     run(["ip", "link", "set", "lo", "up"])
     run(["ip", "address", "add", f"{ADDRESS}/32", "dev", "lo"])
     run(["mount", "-t", "tmpfs", "tmpfs", "/run"])
+
+
+def drop_page_cache():
+    run(["sync"])
+    Path("/proc/sys/vm/drop_caches").write_text("3")
 
 
 @contextmanager
@@ -110,6 +123,57 @@ def cephfs(work):
             daemon.wait()
 
 
+@contextmanager
+def holdfast_nfs(work):
+    cluster = Cluster(work, nfs=True)
+    try:
+        cluster.bootstrap()
+        cluster.cli("fs", "mkdir", "/bench")
+        cluster.cli("export", "create", "bench", "/bench", "--nfs", "--clients", "127.0.0.0/8", "--no-root-squash")
+        port = re.search(r"-o port=(\d+) ", cluster.cli("export", "show", "bench"))[1]
+        yield f"nfs://127.0.0.1/bench?nfsport={port}&mountport={port}"
+    finally:
+        cluster.stop()
+
+
+@contextmanager
+def ganesha(work, path, backend):
+    def is_listening(port):
+        with socket.socket() as probe:
+            return probe.connect_ex((ADDRESS, port)) == 0
+
+    config = work / "ganesha.conf"
+    config.write_text(GANESHA_CONFIG.format(work=work, path=path, backend=backend))
+    log = work / "ganesha.log"
+    log.touch()
+    # Ganesha serves version 3 only if it can register.
+    daemons = [subprocess.Popen(["rpcbind", "-f"])]
+    try:
+        wait_until(lambda: is_listening(111), "rpcbind")
+        daemons.append(subprocess.Popen(["ganesha.nfsd", "-F", "-f", config, "-L", log, "-p", work / "ganesha.pid"]))
+        wait_until(lambda: "NFS SERVER INITIALIZED" in log.read_text() or daemons[-1].poll() is not None, "Ganesha")
+        if not is_listening(2049):
+            raise SystemExit(f"Ganesha did not start:\n{log.read_text()}")
+        yield f"nfs://{ADDRESS}{path}"
+    finally:
+        for daemon in daemons:
+            daemon.kill()
+            daemon.wait()
+
+
+@contextmanager
+def ganesha_glusterfs(work):
+    run(["mount", "-t", "tmpfs", "tmpfs", "/var/log/ganesha"])
+    with glusterfs(work), ganesha(work, "/", f'Name = GLUSTER; Hostname = "{ADDRESS}"; Volume = bench;') as url:
+        yield url
+
+
+def ganesha_local(work):
+    """Exports a local directory, which has no replicas."""
+    (work / "export").mkdir()
+    return ganesha(work, work / "export", "Name = VFS;")
+
+
 class Mount:
     """A FUSE client that can be restarted, which empties its caches."""
 
@@ -152,6 +216,5 @@ class Mount:
     def drop_caches(self):
         """Empties the caches of the client and the kernel. Servers keep their own."""
         self.unmount()
-        run(["sync"])
-        Path("/proc/sys/vm/drop_caches").write_text("3")
+        drop_page_cache()
         self.start()
