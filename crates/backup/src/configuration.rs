@@ -66,6 +66,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
     ("closed session", Recovery::Dropped),
+    ("erasure check", Recovery::Dropped),
     ("import lock", Recovery::Dropped),
     ("invitation", Recovery::Dropped),
     ("job", Recovery::Dropped),
@@ -125,7 +126,7 @@ pub struct Configuration {
     /// The labels of the nodes, by node name.
     #[serde(default)]
     pub labels: BTreeMap<String, Labels>,
-    /// All pools.
+    /// All replicated pools.
     #[serde(default)]
     pub pools: Vec<SavedPool>,
     /// The cluster that issued the users' certificates. Releases that saved no users omit it.
@@ -361,7 +362,7 @@ fn pools(view: &View) -> Result<Vec<SavedPool>, Failure> {
         let own = rules.iter().filter(|rule| rule.value.pool == pool.id);
         SavedPool { directories: own.filter_map(|rule| rule.name.parse().ok()).collect(), pool }
     };
-    Ok(view.pools()?.into_iter().map(with_rules).collect())
+    Ok(view.pools()?.into_iter().filter(|pool| pool.shards.is_none()).map(with_rules).collect())
 }
 
 /// Returns the quotas that fit, and the number of the others.

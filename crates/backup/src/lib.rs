@@ -18,6 +18,7 @@ mod catalog;
 mod configuration;
 mod context;
 mod continuous;
+mod coverage;
 mod exposure;
 #[cfg(test)]
 mod fixture;
@@ -44,6 +45,7 @@ pub use configuration::{
     BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota, SavedRecord,
 };
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
+pub use coverage::VerifiedCoverage;
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;
 pub use options::Options;

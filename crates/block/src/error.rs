@@ -80,6 +80,9 @@ pub enum BlockError {
     /// The decoded data does not match the expected digest.
     #[error("block digest is {found}, expected {expected}")]
     WrongDigest { expected: Digest, found: Digest },
+    /// Shards are malformed, too few, or not of the same block.
+    #[error("invalid shards: {reason}")]
+    BadShards { reason: &'static str },
 }
 
 impl BlockError {
@@ -93,6 +96,7 @@ impl BlockError {
             | Self::BadFrameLength { .. }
             | Self::FrameDamaged { .. }
             | Self::FrameUnreadable { .. }
+            | Self::BadShards { .. }
             | Self::WrongDigest { .. } => ErrorKind::Corrupt,
         }
     }

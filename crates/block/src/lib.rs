@@ -10,11 +10,14 @@
 //! - [`decode()`] decodes a complete block and verifies its digest.
 //! - [`decode_range`] and [`decode_excerpt`] verify and decode only the frames that a small read needs.
 //!
+//! [`erasure`] splits a stored block into shards, and rebuilds it from them.
+//!
 //! The crate does no I/O. Untrusted input never causes a panic or an allocation larger than one block.
 
 mod chunker;
 mod decode;
 mod encode;
+pub mod erasure;
 mod error;
 mod table;
 

@@ -11,6 +11,8 @@ pub const FRAME_LENGTH: usize = 64 << 10;
 /// Maximum length of a stored block in bytes.
 pub const STORED_LENGTH_MAX: usize = Layout::Raw.head_length(PLAIN_LENGTH_MAX) + PLAIN_LENGTH_MAX;
 
+/// Maximum length of a head in bytes.
+pub(crate) const HEAD_LENGTH_MAX: usize = Layout::Raw.head_length(PLAIN_LENGTH_MAX);
 pub(crate) const PLAIN_LENGTH_MAX: usize = BLOCK_LENGTH_MAX as usize;
 
 const RAW_FRAME_LENGTH: usize = 4 << 10;

@@ -55,7 +55,7 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
     Ok(())
 }
 
-/// Counts the placement groups whose online replicas all lack the same block.
+/// Counts the placement groups with a block that their online members cannot provide.
 fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterError> {
     let mut groups = 0;
     for (pg, online) in topology.incomplete_groups() {
@@ -89,7 +89,8 @@ fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<v1::Alert> 
         let summary = format!("Some data cannot be read: no online replica has all blocks of {groups}.");
         alerts.push(AlertCode::DataUnreadable.alert("", summary));
     }
-    for pool in topology.pools.iter().filter(|pool| topology.groups_of(pool).next().is_some()) {
+    for pool in topology.pools.iter().filter(|pool| pool.shards.is_none() && topology.groups_of(pool).next().is_some())
+    {
         if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
             let name = pool.name();
             let summary = format!("Pool {name} accepts no writes: too few of its replicas are online.");

@@ -6,6 +6,7 @@
 //! | [`data`] | quorum writes and reads of blocks |
 //! | [`repair`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
+//! | [`erasure`] | conversion of cold blocks to shards, and back |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`leases`] | recall and revocation of directory leases |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
@@ -23,6 +24,7 @@ mod action_rate;
 mod alerts;
 pub mod balance;
 pub mod data;
+pub mod erasure;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

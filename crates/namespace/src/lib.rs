@@ -70,9 +70,9 @@ pub use storage::budget::{is_bounded_by_size, is_quick};
 pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, Lease, MisplacedBlock, NamedLock,
-    OutstandingRecall, PathChange, PlacementWalk, Repair, RetainedSpace, Scan, SeekResult, SessionState, SpaceWalk,
-    StoredContent, TieredPage, UsageWalk, View, Writer,
+    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease, MisplacedBlock,
+    MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, RetainedSpace, Scan, SeekResult,
+    SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View, Writer,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -233,6 +233,24 @@ impl BackupHost {
     }
 }
 
+/// Tells erasure coding which files have a verified backup.
+#[derive(Default)]
+pub struct VerifiedBackups(backup::VerifiedCoverage);
+
+impl cluster::erasure::BackedUp for VerifiedBackups {
+    fn observe(&self, view: &namespace::View) -> Result<(), ClusterError> {
+        self.0.observe(view).map_err(|error| coverage_failure(&error))
+    }
+
+    fn contains(&self, view: &namespace::View, lin: types::Lin) -> Result<bool, ClusterError> {
+        self.0.contains(view, lin).map_err(|error| coverage_failure(&error))
+    }
+}
+
+fn coverage_failure(error: &backup::PlanError) -> ClusterError {
+    Failure::new(error.kind(), "backup", error.to_string()).into()
+}
+
 impl BlockSource for BackupHost {
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
         let pg = extent.pg;

@@ -117,9 +117,10 @@ mod tests {
     fn group(id: u32, active: usize) -> PlacementGroup {
         let volume: VolumeId = "6ba7b810-9dad-11d1-80b4-00c04fd430c8".parse().unwrap();
         let state = |replica| if replica < active { ReplicaState::Active } else { ReplicaState::Backfilling };
-        let replicas =
-            (0..3).map(|replica| Replica { node: NodeId(replica as u64 + 1), volume, state: state(replica) }).collect();
-        PlacementGroup { id: PgId(id), pool: PoolId(1), version: PgVersion(1), replicas }
+        let replicas = (0..3)
+            .map(|replica| Replica { node: NodeId(replica as u64 + 1), volume, state: state(replica), shard: 0 })
+            .collect();
+        PlacementGroup { id: PgId(id), pool: PoolId(1), version: PgVersion(1), replicas, scheme: None }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::Topology;
 /// The state of a pool's placement groups. Bytes are counted before compression, once for each replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Redundancy {
-    /// Groups with enough replicas online to accept writes.
+    /// Groups with enough replicas online to accept clients' writes.
     pub writable_groups: u32,
     /// Groups whose online replicas are too small to hold all blocks. See also [`Topology::incomplete_groups`].
     pub unreadable_groups: u32,
@@ -31,7 +31,7 @@ impl Topology {
         total
     }
 
-    /// Returns the groups in which every online replica lacks some block, each with the nodes of those replicas. Only the
+    /// Returns the groups whose complete online members do not suffice for a read, each with its online nodes. Only the
     /// repair queues tell whether they lack the same one.
     pub fn incomplete_groups(&self) -> Vec<(PgId, Vec<NodeId>)> {
         let incomplete = |group: &PlacementGroup| {
@@ -39,10 +39,25 @@ impl Topology {
             let online = || group.replicas.iter().filter(|replica| self.is_online(replica.volume));
             let lacks =
                 |replica: &Replica| usage.lacking_bytes(replica.node) > 0 && !self.is_local_move(usage, replica);
-            let is_incomplete = usage.live.blocks > 0 && online().all(lacks);
+            let complete = online().filter(|replica| !lacks(replica)).map(|replica| replica.node);
+            let is_incomplete = usage.live.blocks > 0 && group.spare_members(complete).is_none();
             is_incomplete.then(|| (group.id, online().map(|replica| replica.node).collect()))
         };
         self.groups.iter().filter_map(incomplete).collect()
+    }
+
+    /// Returns how many more nodes a pool can lose, at least, before a block is unreadable; `None` if one may be already.
+    pub fn survivable_losses(&self, pool: &Pool) -> Option<usize> {
+        let spare = |group: &PlacementGroup| {
+            let usage = self.usage_of(group.id);
+            let has_all = |replica: &&Replica| {
+                self.is_online(replica.volume)
+                    && (usage.is_complete(replica.node) || self.is_local_move(usage, replica))
+            };
+            group.spare_members(group.replicas.iter().filter(has_all).map(|replica| replica.node))
+        };
+        let used = self.groups_of(pool).filter(|group| self.usage_of(group.id).live.blocks > 0);
+        used.map(spare).min().unwrap_or(usize::from(pool.replicas).checked_sub(pool.data_shards().into()))
     }
 
     /// Returns whether a replica is moving from a working volume of its own node, which therefore still has the blocks.
@@ -60,15 +75,16 @@ impl Topology {
         let is_local_move = |replica: &Replica| self.is_local_move(usage, replica);
 
         let counted = online.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
-        total.writable_groups += u32::from(counted >= usize::from(group.write_quorum(pool)));
+        total.writable_groups += u32::from(group.scheme.is_none() && counted >= usize::from(group.write_quorum(pool)));
         let backfilled = |replica: &Replica| !usage.backfills.contains_key(&replica.node) || is_local_move(replica);
-        total.degraded_groups += u32::from(online.iter().filter(|replica| backfilled(replica)).count() < wanted);
+        let serving = online.iter().filter(|replica| backfilled(replica)).map(|replica| replica.node);
+        total.degraded_groups += u32::from(!group.is_fully_redundant(pool, serving));
         total.moving_groups += u32::from(!usage.backfills.is_empty());
 
         let lacks = |replica: &Replica| if is_local_move(replica) { 0 } else { usage.lacking_bytes(replica.node) };
         let mut lacking: Vec<u64> = online.iter().map(|replica| lacks(replica)).collect();
         let present: u64 = lacking.iter().map(|lacking| usage.live.bytes - lacking).sum();
-        total.unreadable_groups += u32::from(present < usage.live.bytes);
+        total.unreadable_groups += u32::from(present < usage.live.bytes * u64::from(pool.data_shards()));
         lacking.sort_unstable();
         lacking.resize(wanted, usage.live.bytes);
         total.under_replicated_bytes += lacking.iter().sum::<u64>();

@@ -14,10 +14,10 @@ pub fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup>
         let replica = |index: usize| {
             let node = members.iter().cycle().nth((start + index) % members.len())?;
             let volume = *node.volumes.iter().cycle().nth(round % node.volumes.len())?;
-            Some(Replica { node: node.id, volume, state: ReplicaState::Active })
+            Some(Replica { node: node.id, volume, state: ReplicaState::Active, shard: 0 })
         };
         let replicas = (0..usize::from(pool.replicas)).filter_map(replica).collect();
-        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), replicas }
+        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), replicas, scheme: None }
     };
     (0..groups).map(group).collect()
 }

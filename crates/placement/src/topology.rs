@@ -93,7 +93,8 @@ impl fmt::Display for Shortfall {
         if !pool.constraint.allows_all() {
             write!(f, " ({})", pool.constraint)?;
         }
-        write!(f, " for its replicas, but has {nodes}")
+        let parts = if pool.shards.is_some() { "shards" } else { "replicas" };
+        write!(f, " for its {parts}, but has {nodes}")
     }
 }
 
@@ -178,12 +179,30 @@ impl Topology {
                 }
             }
             replicated_bytes(nodes.into_values().collect(), pool.replicas.into())
+                .saturating_mul(pool.data_shards().into())
         };
         Space {
             capacity_bytes: usable(|space| space.capacity_bytes),
             free_bytes: usable(|space| space.free_bytes),
             block_bytes: usable(|space| space.block_bytes),
         }
+    }
+
+    /// Returns [`Self::usable_space`] with a capacity that includes what the pool's coded blocks have saved. The free space
+    /// stays that for replicas, which new blocks have at first.
+    pub fn effective_space(&self, pool: &Pool) -> Space {
+        let space = self.usable_space(pool);
+        let mut data = 0;
+        let mut raw = 0;
+        for part in self.pools.iter().filter(|part| part.owner() == pool.id) {
+            let bytes: u128 = self.groups_of(part).map(|group| u128::from(self.usage_of(group.id).live.bytes)).sum();
+            data += bytes * u128::from(part.data_shards());
+            raw += bytes * u128::from(part.replicas);
+        }
+        let blocks = u128::from(space.block_bytes);
+        let held = (blocks * u128::from(pool.replicas)).saturating_mul(data).checked_div(raw).unwrap_or(blocks);
+        let saved = u64::try_from(held.saturating_sub(blocks)).unwrap_or_default();
+        Space { capacity_bytes: space.capacity_bytes.saturating_add(saved), ..space }
     }
 
     /// Summarizes what determines each volume's share of the data. It does not change while a node restarts.

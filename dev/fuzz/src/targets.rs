@@ -222,6 +222,7 @@ fn wire_parts() -> Vec<Vec<u8>> {
         node: types::NodeId(1),
         volume: types::VolumeId(uuid::Uuid::from_u128(21)),
         state: types::ReplicaState::Active,
+        shard: 0,
     };
     vec![
         record(1, &v1::Content::from(Content::Extents(vec![new.clone()]))),

@@ -14,4 +14,5 @@ pub use backfiller::Backfiller;
 pub use balancer::Balancer;
 pub use observe::{observe, pool_space};
 pub(crate) use observe::{read_topology, with_space};
+pub(crate) use pools::invalid_setting;
 pub use pools::{check_drain, ensure_pool, list_pools, recovery_settings, update_pool};

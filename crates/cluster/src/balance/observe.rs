@@ -39,7 +39,7 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
         let topology = with_space(read_topology(&view)?, &nodes);
         let id = view.pool_for(lin)?;
         let pool = topology.pools.iter().find(|pool| pool.id == id);
-        Ok::<_, ClusterError>(pool.map(|pool| topology.usable_space(pool)).unwrap_or_default())
+        Ok::<_, ClusterError>(pool.map(|pool| topology.effective_space(pool)).unwrap_or_default())
     };
     state.read_local(read).await
 }

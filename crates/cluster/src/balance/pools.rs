@@ -11,6 +11,7 @@ use types::{
 use wire::{Failure, v1};
 
 use super::observe::{observe, read_topology, with_space};
+use crate::erasure::requested_policy;
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
@@ -51,17 +52,27 @@ pub async fn check_drain(state: &ReplicatedState, survey: &Survey, volumes: &[Vo
 /// Applies an administrator's changes to a pool.
 ///
 /// # Errors
-/// The pool does not exist, a value is out of range, or there is no leader.
+/// The pool does not exist, a value is out of range, an erasure scheme cannot be placed, or there is no leader.
 pub async fn update_pool(
     state: &ReplicatedState,
+    survey: &Survey,
     principal: Principal,
     request: v1::UpdatePoolRequest,
 ) -> Result<(), ClusterError> {
-    let v1::UpdatePoolRequest { name, replicas, down_timeout, recovery_share_percent } = request;
+    let v1::UpdatePoolRequest { name, replicas, down_timeout, recovery_share_percent, .. } = request.clone();
     let read =
         |view: View| Ok::<_, ClusterError>((view.pools()?, view.record::<RecoverySettings>(RecoverySettings::NAME)?));
     let (pools, stored) = state.read(read).await?;
-    let pool = pools.iter().find(|pool| pool.name() == name).ok_or_else(|| no_pool(&name))?.id;
+    let pool = pools.iter().find(|pool| pool.name() == name).ok_or_else(|| no_pool(&name))?;
+    if pool.shards.is_some() {
+        let parent = pool.owner().name();
+        return Err(invalid_setting(&format!(
+            "pool {name} holds the shards of pool {parent}: change that one instead"
+        )));
+    }
+    let erasure = requested_policy(state, survey, pool, &request).await?;
+    let is_erasure_changed = erasure != pool.erasure;
+    let pool = pool.id;
     let before = stored.as_ref().map(|stored| stored.value).unwrap_or_default();
     let settings = RecoverySettings {
         down_timeout_seconds: down_timeout.map_or(before.down_timeout_seconds, wire::whole_seconds),
@@ -69,14 +80,20 @@ pub async fn update_pool(
     };
     check_settings(settings)?;
     if settings != before && pool != PoolId::DEFAULT {
-        return Err(invalid(
+        return Err(invalid_setting(
             "the down timeout and the recovery share apply to all pools: set them on the default pool",
         ));
+    }
+    if request.validate_only {
+        return Ok(());
     }
     if let Some(replicas) = replicas {
         let replicas = u16::try_from(replicas).unwrap_or(u16::MAX);
         let set = PoolOperation::SetReplicas { pool, replicas, fixed: true };
         state.propose_for(principal.clone(), Operation::Pool(set)).await?;
+    }
+    if is_erasure_changed {
+        state.propose_for(principal.clone(), Operation::Pool(PoolOperation::SetErasure { pool, erasure })).await?;
     }
     if settings != before {
         let RecoverySettings { down_timeout_seconds, share_percent } = settings;
@@ -95,15 +112,15 @@ pub async fn update_pool(
 
 fn check_settings(settings: RecoverySettings) -> Result<(), ClusterError> {
     if !(1..=365 * 86_400).contains(&settings.down_timeout_seconds) {
-        return Err(invalid("the down timeout must be between 1s and 365d"));
+        return Err(invalid_setting("the down timeout must be between 1s and 365d"));
     }
     if !(1..=100).contains(&settings.share_percent) {
-        return Err(invalid("the recovery share must be between 1 and 100 percent"));
+        return Err(invalid_setting("the recovery share must be between 1 and 100 percent"));
     }
     Ok(())
 }
 
-fn invalid(message: &str) -> ClusterError {
+pub(crate) fn invalid_setting(message: &str) -> ClusterError {
     Failure::new(ErrorKind::InvalidRequest, "bad_pool_setting", message).into()
 }
 
@@ -125,7 +142,7 @@ pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::
 }
 
 fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus {
-    let space = topology.usable_space(pool);
+    let space = if pool.shards.is_some() { topology.usable_space(pool) } else { topology.effective_space(pool) };
     let shortfall = topology.shortfall(pool).map(|shortfall| shortfall.to_string());
     let shrunk = |chosen| format!("pool {} returns to {chosen} replicas as nodes join", pool.name());
     let mut status = v1::PoolStatus {
@@ -138,6 +155,18 @@ fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus 
         available_bytes: space.free_bytes,
         under_replicated_bytes: topology.redundancy(std::slice::from_ref(pool)).under_replicated_bytes,
         problem: shortfall.or_else(|| pool.replicas_chosen.map(shrunk)).unwrap_or_default(),
+        erasure: pool.erasure.map(|policy| v1::ErasureSettings {
+            scheme: policy.scheme.to_string(),
+            after: Some(wire::seconds_message(policy.after_seconds)),
+            without_backup: policy.without_backup,
+            needs_backup: policy.needs_backup(),
+        }),
+        shards: pool.shards.map(|shards| v1::ShardPool {
+            parent: shards.parent.name(),
+            data_shards: shards.scheme.data.into(),
+            parity_shards: shards.scheme.parity.into(),
+        }),
+        survivable_losses: topology.survivable_losses(pool).and_then(|losses| losses.try_into().ok()),
         ..Default::default()
     };
     let mut volumes: BTreeMap<NodeVolume, (u32, u64)> = BTreeMap::new();
@@ -145,7 +174,7 @@ fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus 
         let live = topology.usage_of(group.id).live;
         status.placement_groups += 1;
         status.blocks += live.blocks;
-        status.data_bytes += live.bytes;
+        status.data_bytes += live.bytes * u64::from(pool.data_shards());
         for replica in &group.replicas {
             let (groups, bytes) = volumes.entry(NodeVolume { node: replica.node, volume: replica.volume }).or_default();
             *groups += 1;

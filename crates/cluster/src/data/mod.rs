@@ -4,6 +4,7 @@ mod acknowledgements;
 mod in_flight;
 mod mover;
 mod read;
+mod shards;
 mod uploads;
 mod write;
 

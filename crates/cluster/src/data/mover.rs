@@ -1,18 +1,19 @@
 //! Moves blocks into a placement group, from another one or from the cloud (docs/protocols.md#block-locations).
 //!
 //! Each batch is read, stored under new IDs of a session, and then relocated in one operation. A crash or a lost race
-//! leaves only orphans of that session.
+//! leaves only orphans of that session. A block that moves into a coded group is split into shards on the way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use block::Encoded;
 use futures::stream::{self, StreamExt as _};
 use namespace::View;
 use types::{
-    BlockId, BlockLocation, Digest, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId, Relocation,
-    SessionId,
+    BlockId, BlockLocation, Digest, ErasureScheme, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId,
+    Relocation, SessionId,
 };
-use wire::Failure;
 
+use super::shards::invalid_block;
 use super::{BlockReader, BlockWriter, Put, StoredBlock};
 use crate::{ClusterError, ReplicatedState};
 
@@ -36,6 +37,20 @@ struct Loaded {
     block: StoredBlock,
     /// Uncompressed bytes.
     length: u32,
+    /// Its shards, if it moves to a coded group.
+    shards: Vec<Encoded>,
+}
+
+impl Loaded {
+    async fn new(from: BlockLocation, block: StoredBlock, scheme: Option<ErasureScheme>) -> Result<Self, ClusterError> {
+        let StoredBlock { id, digest, stored } = block.clone();
+        let length = block::plain_length(&stored).map_err(|error| invalid_block(id, &error))?;
+        let shards = match scheme {
+            Some(scheme) => runtime::blocking(move || block::erasure::split(&stored, digest, scheme)).await,
+            None => Ok(Vec::new()),
+        };
+        Ok(Self { from, block, length, shards: shards.map_err(|error| invalid_block(id, &error))? })
+    }
 }
 
 impl BlockMover {
@@ -62,7 +77,31 @@ impl BlockMover {
         Box::pin(self.relocate(pg, blocks, |from| from.cloud().is_some())).await
     }
 
-    /// Takes each block with its digest, unless it is tiered: a site has only verified blocks.
+    /// Moves those of the blocks that are still in one of the groups `from` to `pg`, and returns how many moved. A coded
+    /// block needs no digest.
+    pub(crate) async fn convert(
+        &self,
+        from: BTreeSet<PgId>,
+        pg: PgId,
+        blocks: BTreeMap<BlockId, Option<Digest>>,
+    ) -> Result<u64, ClusterError> {
+        Box::pin(self.relocate(pg, blocks, move |at| at.pg().is_some_and(|at| from.contains(&at)))).await
+    }
+
+    /// Gives a block that has lost too many shards replicas in `pg`, from a copy that the caller has verified. Returns
+    /// whether it was still at `from`.
+    ///
+    /// # Errors
+    /// The group has no write quorum.
+    pub async fn replace(&self, from: BlockLocation, pg: PgId, block: StoredBlock) -> Result<bool, ClusterError> {
+        let loaded = Loaded::new(from, block, None).await?;
+        let session = self.open_session().await?;
+        let moved = self.store(pg, vec![loaded], &mut BlockId { session, sequence: 0 }).await;
+        self.close_session(session).await;
+        Ok(moved? > 0)
+    }
+
+    /// Takes each block with its digest, unless it is tiered or coded: sites and coded groups have only verified blocks.
     async fn relocate(
         &self,
         pg: PgId,
@@ -80,15 +119,23 @@ impl BlockMover {
         if wanted.is_empty() {
             return Ok(0);
         }
-        let session = match self.state.propose(Operation::OpenSession { label: "block mover".to_owned() }).await? {
-            Outcome::Session(session) => session,
-            other => return Err(ClusterError::unexpected("OpenSession", &other)),
-        };
+        let session = self.open_session().await?;
         let moved = self.copy(session, pg, wanted).await;
+        self.close_session(session).await;
+        moved
+    }
+
+    async fn open_session(&self) -> Result<SessionId, ClusterError> {
+        match self.state.propose(Operation::OpenSession { label: "block mover".to_owned() }).await? {
+            Outcome::Session(session) => Ok(session),
+            other => Err(ClusterError::unexpected("OpenSession", &other)),
+        }
+    }
+
+    async fn close_session(&self, session: SessionId) {
         if let Err(error) = self.state.propose(Operation::CloseSession { session }).await {
             tracing::debug!(%session, %error, "failed to close the session; it will expire");
         }
-        moved
     }
 
     async fn copy(
@@ -97,8 +144,9 @@ impl BlockMover {
         pg: PgId,
         blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
     ) -> Result<u64, ClusterError> {
+        let scheme = self.state.read_local(move |view| view.placement_group(pg)).await?.scheme;
         let loads: Vec<_> =
-            blocks.into_iter().map(|(block, digest, from)| self.load(pg, block, digest, from)).collect();
+            blocks.into_iter().map(|(block, digest, from)| self.load(pg, scheme, block, digest, from)).collect();
         let mut loads = stream::iter(loads).buffered(READS_MAX);
         let mut next = BlockId { session, sequence: 0 };
         let mut moved = 0;
@@ -129,15 +177,19 @@ impl BlockMover {
     async fn load(
         &self,
         pg: PgId,
+        scheme: Option<ErasureScheme>,
         id: BlockId,
         digest: Option<Digest>,
         from: BlockLocation,
     ) -> Result<Loaded, ClusterError> {
         let reader = digest.map_or_else(|| self.reader.clone(), |digest| self.reader.expecting(digest));
-        let block = StoredBlock::try_from(reader.read(from.pg().unwrap_or(pg), id.into()).await?)?;
-        let corrupt = |error| Failure::new(ErrorKind::Corrupt, "corrupt_block", format!("block {id}: {error}"));
-        let length = block::plain_length(&block.stored).map_err(corrupt)?;
-        Ok(Loaded { from, block, length })
+        // Without a digest, what an untrusted client left under the original ID could not be told from the block.
+        let source = match from {
+            BlockLocation::Replicas { id: current, .. } if digest.is_none() => current,
+            _ => id,
+        };
+        let block = StoredBlock::try_from(reader.read(from.pg().unwrap_or(pg), source.into()).await?)?;
+        Loaded::new(from, StoredBlock { id, ..block }, scheme).await
     }
 
     /// Stores a batch under the IDs from `next` on, relocates it, and returns how many blocks moved.
@@ -148,14 +200,31 @@ impl BlockMover {
         let session = next.session;
         let first = next.sequence;
         let count = batch.len() as u64;
-        next.sequence += count;
-        let ids = (first..next.sequence).map(|sequence| BlockId { session, sequence }).collect::<Vec<_>>();
-        let blocks = batch.iter().zip(&ids).map(|(old, id)| StoredBlock { id: *id, ..old.block.clone() }).collect();
         let group = self.state.read_local(move |view| view.placement_group(pg)).await?;
         let pg_version = group.version;
-        let acknowledged = self.writer.replicate(Put { group, blocks }).await?;
-        let relocation = |(Loaded { from, block, length }, id)| {
-            let to = NewLocation::Replicas(NewReplicas { id, length, pg, pg_version, acknowledged });
+        let scheme = group.scheme;
+        let stride = scheme.map_or(1, |_| BlockId::CODED_STRIDE);
+        next.sequence += count * stride;
+        let ids: Vec<_> = (0..count).map(|index| BlockId { session, sequence: first + index * stride }).collect();
+        let acknowledged = if let Some(scheme) = scheme {
+            let mut shards = vec![Vec::new(); scheme.shards().into()];
+            for (old, id) in batch.iter().zip(&ids) {
+                for ((index, shard), blocks) in (0..=u8::MAX).zip(&old.shards).zip(&mut shards) {
+                    blocks.push(StoredBlock {
+                        id: id.shard(index),
+                        digest: shard.digest,
+                        stored: shard.stored.clone(),
+                    });
+                }
+            }
+            self.writer.store_shards(&group, &shards).await?
+        } else {
+            let blocks = batch.iter().zip(&ids).map(|(old, id)| StoredBlock { id: *id, ..old.block.clone() }).collect();
+            self.writer.replicate(Put { group, blocks }).await?
+        };
+        let relocation = |(Loaded { from, block, length, .. }, id)| {
+            let new = NewReplicas { id, length, pg, pg_version, acknowledged };
+            let to = if scheme.is_some() { NewLocation::Shards(new) } else { NewLocation::Replicas(new) };
             Relocation { block: block.id, from, to }
         };
         let relocations = batch.into_iter().zip(ids).map(relocation).collect();

@@ -7,6 +7,8 @@
 //!    replica;
 //! 4. offline replicas, each of which may cost a timeout.
 //!
+//! A coded block is assembled from its shards (`shards`), each of which is searched for in the same way.
+//!
 //! If no source returns the block, a linearizable read decides the error:
 //! - Moved: the read starts over at the new location.
 //! - Not in use: not found. The client lists the file's extents again.
@@ -62,10 +64,10 @@ pub enum SearchScope {
 /// Reads blocks from the local volumes or from other nodes.
 #[derive(Clone)]
 pub struct BlockReader {
-    state: ReplicatedState,
+    pub(super) state: ReplicatedState,
     peers: Peers,
     volumes: Arc<Volumes>,
-    clock: Clock,
+    pub(super) clock: Clock,
     cloud: Option<Arc<dyn CloudSource>>,
     /// Replicas with another digest count as absent.
     digest: Option<Digest>,
@@ -88,6 +90,11 @@ impl BlockReader {
     #[must_use]
     pub fn expecting(&self, digest: Digest) -> Self {
         Self { digest: Some(digest), ..self.clone() }
+    }
+
+    /// Returns a reader for shards, which have digests of their own.
+    pub(super) fn expecting_any(&self) -> Self {
+        Self { digest: None, ..self.clone() }
     }
 
     fn is_expected(&self, block: &v1::StoredBlock) -> bool {
@@ -147,7 +154,7 @@ impl BlockReader {
         }
     }
 
-    async fn read_volumes(
+    pub(super) async fn read_volumes(
         &self,
         part: BlockPart,
         failure: &mut Option<ClusterError>,
@@ -169,7 +176,13 @@ impl BlockReader {
     /// Searches the other nodes. Returns `None` only if none has the block.
     async fn read_group(&self, pg: PgId, part: BlockPart) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let group = self.state.read_local(move |view| view.placement_group(pg)).await?;
-        let found = self.search(&group, part, SearchScope::AllNodes).await;
+        let found = match group.scheme {
+            None => self.search(&group, part, SearchScope::AllNodes).await,
+            Some(scheme) => {
+                let found = Box::pin(self.read_coded(&group, scheme, part)).await;
+                found.map(|found| found.filter(|block| self.is_expected(block)))
+            }
+        };
         if matches!(found, Ok(Some(_))) {
             return found;
         }
@@ -212,7 +225,7 @@ impl BlockReader {
         })
     }
 
-    async fn search(
+    pub(super) async fn search(
         &self,
         group: &PlacementGroup,
         part: BlockPart,
@@ -277,13 +290,13 @@ fn moving(id: BlockId) -> Failure {
     Failure::new(ErrorKind::Unavailable, "block_moved", format!("block {id} moved while it was read"))
 }
 
-fn not_found(id: BlockId, pg: PgId) -> Failure {
+pub(super) fn not_found(id: BlockId, pg: PgId) -> Failure {
     let text = format!("no node has block {id} of placement group {pg}");
     Failure::new(ErrorKind::NotFound, code::NO_BLOCK, text).with("block", id)
 }
 
 /// Remembers a failure, preferring a retryable one over corruption.
-fn record_failure(failure: &mut Option<ClusterError>, error: ClusterError) {
+pub(super) fn record_failure(failure: &mut Option<ClusterError>, error: ClusterError) {
     if failure.as_ref().is_none_or(|kept| kept.kind() == ErrorKind::Corrupt) {
         *failure = Some(error);
     }
@@ -401,12 +414,16 @@ mod tests {
 
     /// Node 1 searches a placement group with replicas on nodes 1 to 4.
     fn sources(offline: &[u64]) -> Sources {
-        let replica =
-            |node| Replica { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: ReplicaState::Active };
+        let replica = |node| Replica {
+            node: NodeId(node),
+            volume: VolumeId(uuid::Uuid::nil()),
+            state: ReplicaState::Active,
+            shard: 0,
+        };
         let id = PgId(1);
         let version = PgVersion(1);
         let pool = PoolId(1);
-        let group = PlacementGroup { id, version, pool, replicas: [1, 2, 3, 4].map(replica).to_vec() };
+        let group = PlacementGroup { id, version, pool, replicas: [1, 2, 3, 4].map(replica).to_vec(), scheme: None };
         let nodes = [1, 2, 3, 4, 7, 8, 9].map(NodeId);
         Sources::new(&group, &nodes, NodeId(1), |node| !offline.contains(&node.0))
     }

@@ -124,6 +124,32 @@ impl BlockWriter {
         .await
     }
 
+    /// Writes to each member of a coded group the blocks at the index of its shard, and returns those that acknowledged.
+    ///
+    /// # Errors
+    /// A member that counts did not acknowledge.
+    pub(super) async fn store_shards(
+        &self,
+        group: &PlacementGroup,
+        shards: &[Vec<StoredBlock>],
+    ) -> Result<ReplicaSet, ClusterError> {
+        let writes = group.replicas.iter().map(|member| async move {
+            let blocks = shards.get(usize::from(member.shard)).filter(|blocks| !blocks.is_empty()).cloned();
+            let blocks = blocks.ok_or(OperationError::NoReplica { pg: group.id, node: member.node })?;
+            self.write_replica(&Put { group: group.clone(), blocks }, member).await
+        });
+        let responses = futures::future::join_all(writes).await;
+        let mut acknowledged = ReplicaSet::default();
+        for (index, (member, response)) in group.replicas.iter().zip(responses).enumerate() {
+            match response {
+                Ok(()) => acknowledged = acknowledged.with(index),
+                Err(error) if member.state.counts_towards_quorum() => return Err(error),
+                Err(error) => tracing::info!(node = %member.node, %error, "shard write failed"),
+            }
+        }
+        Ok(acknowledged)
+    }
+
     async fn write_replica(&self, put: &Put, replica: &Replica) -> Result<(), ClusterError> {
         let write = async {
             if replica.node == self.state.node {
@@ -310,7 +336,7 @@ mod tests {
     use crate::data::in_flight::REPLICA_BYTES;
 
     fn replica(state: ReplicaState) -> Replica {
-        Replica { node: NodeId(1), volume: VolumeId(uuid::Uuid::from_u128(1)), state }
+        Replica { node: NodeId(1), volume: VolumeId(uuid::Uuid::from_u128(1)), state, shard: 0 }
     }
 
     fn rejected(kind: ErrorKind) -> Result<(), ClusterError> {
@@ -323,11 +349,12 @@ mod tests {
             node: NodeId(number),
             volume: VolumeId(uuid::Uuid::from_u128(number.into())),
             state: ReplicaState::Active,
+            shard: 0,
         };
         let id = PgId(1);
         let version = PgVersion(1);
         let pool = PoolId(1);
-        PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec() }
+        PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec(), scheme: None }
     }
 
     #[tokio::test]

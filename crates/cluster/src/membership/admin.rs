@@ -159,6 +159,12 @@ impl ClusterView {
         group.replicas.iter().filter(counts).count()
     }
 
+    /// Returns whether the active members of a group that are on the given volumes suffice for a read.
+    fn is_readable_on(group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> bool {
+        let counts = |replica: &&Replica| replica.state == ReplicaState::Active && volumes.contains(&replica.volume);
+        group.spare_members(group.replicas.iter().filter(counts).map(|replica| replica.node)).is_some()
+    }
+
     fn check_vote_can_move(&self) -> Result<(), ClusterError> {
         let staying = || self.others().filter(|(_, state)| !state.mode.is_leaving());
         let needed = voters::minimum(staying().count());
@@ -182,7 +188,7 @@ impl ClusterView {
             return Ok(failed);
         }
         let is_lost =
-            |group: &&PlacementGroup| Self::active_on(group, &failed) > 0 && Self::active_on(group, &working) == 0;
+            |group: &&PlacementGroup| Self::active_on(group, &failed) > 0 && !Self::is_readable_on(group, &working);
         let what = match (self.groups.iter().filter(is_lost).count(), self.sole_replicas) {
             (0, 0) => return Ok(BTreeSet::new()),
             (0, blocks) => format!("{blocks} blocks"),
@@ -222,7 +228,12 @@ impl ClusterView {
         let volumes: BTreeSet<VolumeId> = available.into_iter().flat_map(working_volumes).collect();
         let lacks_quorum = |group: &&PlacementGroup| {
             let replicas = self.pools.iter().find(|pool| pool.id == group.pool).map_or(0, |pool| pool.replicas);
-            group.replica_of(self.node.id).is_some() && 2 * Self::active_on(group, &volumes) <= usize::from(replicas)
+            // Clients only read from a coded group.
+            let serves = match group.scheme {
+                Some(_) => Self::is_readable_on(group, &volumes),
+                None => 2 * Self::active_on(group, &volumes) > usize::from(replicas),
+            };
+            group.replica_of(self.node.id).is_some() && !serves
         };
         match self.groups.iter().filter(lacks_quorum).count() {
             0 => Ok(()),

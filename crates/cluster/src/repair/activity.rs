@@ -50,7 +50,7 @@ impl Activity {
     }
 
     /// Returns how long repair must pause after working for `worked`, to keep to its share of the time.
-    pub(super) fn pause(&self, worked: Duration, share_percent: u32) -> Duration {
+    pub(crate) fn pause(&self, worked: Duration, share_percent: u32) -> Duration {
         let peers_serve_clients = self.recent.lock().peers_serve_clients;
         let share = share_percent.clamp(1, 100);
         if peers_serve_clients || self.serves_clients() { worked * (100 - share) / share } else { Duration::ZERO }

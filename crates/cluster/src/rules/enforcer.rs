@@ -184,7 +184,9 @@ fn by_target(
 /// Returns the deletion of the unused rules, and the unused pools.
 fn unused(view: &View) -> Result<(RecordUpdate, BTreeSet<PoolId>), ClusterError> {
     let mut deletion = RecordUpdate::default();
-    let mut unused: BTreeSet<PoolId> = view.pools()?.into_iter().map(|pool| pool.id).collect();
+    // A shard pool counts as part of its parent.
+    let owners: BTreeMap<PoolId, PoolId> = view.pools()?.iter().map(|pool| (pool.id, pool.owner())).collect();
+    let mut unused: BTreeSet<PoolId> = owners.values().copied().collect();
     unused.remove(&PoolId::DEFAULT);
     for rule in view.records::<PlacementRule>()? {
         unused.remove(&rule.value.pool);
@@ -196,7 +198,7 @@ fn unused(view: &View) -> Result<(RecordUpdate, BTreeSet<PoolId>), ClusterError>
         let usage = view.group_usage()?;
         for group in view.placement_groups()? {
             if usage.get(&group.id).is_some_and(|usage| usage.live.blocks > 0) {
-                unused.remove(&group.pool);
+                unused.remove(owners.get(&group.pool).unwrap_or(&group.pool));
             }
         }
     }

@@ -135,8 +135,9 @@ impl<'a> Report<'a> {
         let check = self.checks.get(&rule.directory);
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
         let shortfall = pool.and_then(|pool| self.topology.shortfall(pool));
+        let parts = self.topology.pools.iter().filter(|part| part.owner() == rule.pool);
         let is_violated =
-            self.topology.groups.iter().any(|group| group.pool == rule.pool && !self.obeys(group, &constraint));
+            parts.flat_map(|part| self.topology.groups_of(part)).any(|group| !self.obeys(group, &constraint));
         Ok(v1::PlacementRule {
             directory: rule.directory.0,
             path: path(self.view, rule.directory)?,
@@ -152,14 +153,20 @@ impl<'a> Report<'a> {
         let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
         let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
         let mut misplaced_bytes = 0;
+        let mut coded_bytes = BTreeMap::<String, u64>::new();
+        let mut spare_members = Vec::new();
+        let states = NodeStates::read(self.view)?;
         for group in &self.topology.groups {
             let Some(blocks) = layout.groups.get(&group.id) else { continue };
-            self.count_replicas(group, blocks, &mut held)?;
+            spare_members.push(self.count_replicas(group, blocks, &states, &mut held)?);
+            if let Some(scheme) = group.scheme {
+                *coded_bytes.entry(scheme.to_string()).or_default() +=
+                    blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            }
             if !self.obeys(group, &constraint) {
                 misplaced_bytes += blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
             }
         }
-        let states = NodeStates::read(self.view)?;
         let holder = |node: types::Node| {
             let (bytes, missing_bytes) = *held.get(&node.id)?;
             let labels = self.labels.get(&node.id)?;
@@ -174,28 +181,38 @@ impl<'a> Report<'a> {
             misplaced_bytes,
             inline_bytes: layout.inline_bytes,
             examined_until: layout.examined_until,
+            coded_bytes: coded_bytes.into_iter().collect(),
+            survivable_losses: spare_members.into_iter().min().flatten().and_then(|losses| losses.try_into().ok()),
         })
     }
 
-    /// Adds the bytes of `blocks` to what each member of their group has and lacks, in that order.
+    /// Adds the bytes of `blocks` to what each member of their group has and lacks, in that order. Returns how many more
+    /// nodes all of them can lose.
     fn count_replicas(
         &self,
         group: &PlacementGroup,
         blocks: &[(BlockId, u64)],
+        states: &NodeStates,
         held: &mut BTreeMap<NodeId, (u64, u64)>,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<Option<usize>, ClusterError> {
+        let data_shards = group.scheme.map_or(1, |scheme| u64::from(scheme.data));
+        let mut spare = Some(usize::MAX);
         let usage = self.topology.usage_of(group.id);
         for &(block, bytes) in blocks {
             let missing =
                 if usage.missing.is_empty() { Vec::new() } else { self.view.nodes_missing(group.id, block)? };
+            let mut sources = Vec::new();
             for node in group.replicas.iter().map(|replica| replica.node) {
                 let is_scanned = usage.backfills.get(&node).is_none_or(|backfill| backfill.has_scanned(block));
                 let (present, lacking) = held.entry(node).or_default();
-                let total = if is_scanned && !missing.contains(&node) { present } else { lacking };
-                *total += bytes;
+                let is_present = is_scanned && !missing.contains(&node);
+                let total = if is_present { present } else { lacking };
+                *total += bytes.div_ceil(data_shards);
+                sources.extend((is_present && states.of(node).health == Health::Up).then_some(node));
             }
+            spare = spare.min(group.spare_members(sources));
         }
-        Ok(())
+        Ok(spare)
     }
 
     fn pool(&self, rule: InheritedRule) -> Option<&Pool> {

@@ -40,7 +40,10 @@ pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup
         Some(left) => format!("{}/s, about {} left", format::bytes(recovery.bytes_per_second), format::duration(left)),
         None => "Nothing is being copied".to_owned(),
     };
-    let total: u64 = pools.iter().map(|pool| pool.data_bytes.saturating_mul(pool.replicas.into())).sum();
+    let member_bytes = |pool: &v1::PoolStatus| {
+        pool.data_bytes / pool.shards.as_ref().map_or(1, |shards| u64::from(shards.data_shards.max(1)))
+    };
+    let total: u64 = pools.iter().map(|pool| member_bytes(pool).saturating_mul(pool.replicas.into())).sum();
     let placed = total.saturating_sub(recovery.under_replicated_bytes + recovery.misplaced_bytes);
     let facts = [
         (
@@ -152,7 +155,7 @@ fn pool_table(pools: &[v1::PoolStatus]) -> Markup {
             tr {
                 td { strong { (pool.name) } @if !pool.problem.is_empty() { div.muted { (ui::message(&pool.problem)) } } }
                 td { (pool.constraint) }
-                td.num { (pool.replicas) }
+                td.num { (pool.replicas) @if pool.shards.is_some() { " shards" } }
                 td.num { (format::bytes(pool.under_replicated_bytes)) }
                 td.num { (format::bytes(pool.data_bytes)) }
                 (space(pool.capacity_bytes, pool.available_bytes))

@@ -1,4 +1,4 @@
-//! Restores the labels of nodes, the replica counts and the placement rules.
+//! Restores the labels of nodes, the replica counts, erasure coding and the placement rules.
 //!
 //! A setting that the new nodes cannot meet would block writes, so it becomes a warning instead.
 
@@ -38,6 +38,9 @@ impl Configurer<'_> {
             for &directory in directories {
                 self.add_rule(directory, pool).await?;
             }
+            if pool.id == PoolId::DEFAULT || !directories.is_empty() {
+                self.set_erasure(pool, nodes.len()).await?;
+            }
         }
         Ok(())
     }
@@ -55,6 +58,19 @@ impl Configurer<'_> {
         let Some(pool) = pools.iter().find(|pool| pool.constraint == saved.constraint) else { return Ok(()) };
         let set = PoolOperation::SetReplicas { pool: pool.id, replicas, fixed: true };
         if pool.replicas_fixed { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
+    }
+
+    async fn set_erasure(&mut self, saved: &Pool, nodes: usize) -> Result<(), ImportError> {
+        let Some(policy) = saved.erasure else { return Ok(()) };
+        let what = format!("the erasure coding {} of pool {:?}", policy.scheme, saved.name());
+        let pools = self.context.state.read(|view| view.pools()).await?;
+        let pool = pools.iter().find(|pool| pool.constraint == saved.constraint);
+        let Some(pool) = pool.filter(|_| usize::from(policy.scheme.shards()) <= nodes) else {
+            self.job.warn(format!("{what} was not restored: add nodes, then run `holdfast pool set`"));
+            return Ok(());
+        };
+        let set = PoolOperation::SetErasure { pool: pool.id, erasure: Some(policy) };
+        if pool.erasure.is_some() { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
     }
 
     async fn add_rule(&mut self, directory: Lin, Pool { constraint, .. }: &Pool) -> Result<(), ImportError> {

@@ -6,7 +6,7 @@ use types::{Change, Create, Operation, Outcome, Principal, Registration, Replica
 
 use crate::access::authorize_change;
 use crate::backup::{job, policy, schedule, site};
-use crate::blocks::replicas::{self, ReplicaPresence};
+use crate::blocks::replicas;
 use crate::error::{Failure, StoreError};
 use crate::fs::{
     access, append, clear, clone, create, import, link, remove, rename, rewrite, set_attributes, write, xattr,
@@ -195,7 +195,7 @@ fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperat
         ReplicaOperation::Lost { node, blocks } => {
             replicas::check_count(blocks)?;
             for &block in blocks {
-                tx.record_replica(block, *node, ReplicaPresence::Missing)?;
+                tx.record_loss(block, *node)?;
             }
             tx.mark_losses(*node)?;
         }

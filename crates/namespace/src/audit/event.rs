@@ -51,6 +51,16 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
             let name = tx.row::<Pools>(pool)?.map_or_else(|| pool.to_string(), |pool| pool.name());
             (Action::UpdatePool, format!("{name}: {replicas} replicas"))
         }
+        Operation::Pool(PoolOperation::SetErasure { pool, erasure }) => {
+            let setting = erasure.map_or_else(
+                || "off".to_owned(),
+                |policy| {
+                    let exemption = if policy.without_backup { ", also without a backup" } else { "" };
+                    format!("{} after {}s{exemption}", policy.scheme, policy.after_seconds)
+                },
+            );
+            (Action::UpdatePool, format!("{}: erasure {setting}", pool.name()))
+        }
         Operation::Audit(event) | Operation::Observed { event, .. } => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }

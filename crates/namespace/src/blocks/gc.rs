@@ -222,8 +222,8 @@ impl Transaction<'_> {
         // Unreachable: only empty placement groups are deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         let length = self.leave_group(block, &group)?;
-        let freed = FreedReplica { since, block };
         for replica in &group.replicas {
+            let freed = FreedReplica { since, block: group.stored_id(replica, block) };
             self.put::<Freed>(
                 &FreedKey { node: replica.node, replica: freed },
                 &FreedRow { pg, revision: self.revision(), length },

@@ -5,8 +5,11 @@
 //! and garbage collection, a move is therefore the death of one block and the publication of another. IDs are never
 //! reused, so no pending deletion can hit the new replicas.
 
-use types::{BlockId, BlockLocation, CloudCopy, NewLocation, NewReplicas, Outcome, Relocation, TieredUsage};
+use types::{
+    BlockId, BlockLocation, CloudCopy, NewLocation, NewReplicas, OperationError, Outcome, Relocation, TieredUsage,
+};
 
+use super::publish::Form;
 use super::replicas::check_count;
 use crate::backup::site;
 use crate::error::{Failure, StoreError};
@@ -34,9 +37,10 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
             continue;
         }
         match to {
-            NewLocation::Replicas(new) => {
+            NewLocation::Replicas(new) | NewLocation::Shards(new) => {
+                let form = if matches!(to, NewLocation::Shards(_)) { Form::Shards } else { Form::Replicas };
                 tx.release_location(*block, from, tx.progress.ticks)?;
-                tx.publish_replicas(new)?;
+                tx.publish_replicas(new, form)?;
                 tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
             }
             NewLocation::Cloud { copy, .. } => {
@@ -75,12 +79,19 @@ impl Transaction<'_> {
         }
     }
 
-    fn publish_replicas(&mut self, new: &NewReplicas) -> Result<(), Failure> {
+    fn publish_replicas(&mut self, new: &NewReplicas, form: Form) -> Result<(), Failure> {
+        if form == Form::Shards && !new.id.sequence.is_multiple_of(BlockId::CODED_STRIDE) {
+            return Err(OperationError::StaleBlock { block: new.id }.into());
+        }
         let mut session = self.session(new.id.session)?;
         session.claim(new.id)?;
         self.put::<Sessions>(&new.id.session, &session);
-        self.add_block(new.id, new.pg, new.length)?;
-        let group = self.check_quorum(new)?;
+        let group = self.check_quorum(new, form)?;
+        // The planner and repair count what each member holds.
+        let share = new.length.div_ceil(group.scheme.map_or(1, |scheme| scheme.data.into()));
+        self.add_block(new.id, new.pg, share)?;
+        // Nothing leads from a block to its files.
+        self.convert_if_wanted(None, &group, new.length)?;
         Ok(self.queue_missing_replicas(new, &group)?)
     }
 

@@ -8,3 +8,4 @@ pub mod location;
 pub mod mappings;
 pub mod publish;
 pub mod replicas;
+pub mod shards;

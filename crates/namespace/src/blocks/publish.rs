@@ -19,6 +19,13 @@ const FILE_LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
 /// Maximum extents written, and extents replaced, per operation; bounds apply time.
 pub const EXTENTS_MAX: usize = 65_536;
 
+/// What the members of a placement group have stored of a new block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Replicas,
+    Shards,
+}
+
 impl Transaction<'_> {
     /// Marks blocks as published. Rejects a block whose session has ended, that is below the session's block mark, or
     /// that was already published: garbage collection could not find a second mapping. Only an imported block may recur
@@ -61,10 +68,12 @@ impl Transaction<'_> {
         self.join_group(block, pg, length)
     }
 
-    /// Checks that a majority of active replicas acknowledged the block under the current group version.
-    pub fn check_quorum(&self, new: &NewReplicas) -> Result<PlacementGroup, Failure> {
+    /// Checks that a majority of active replicas acknowledged the block under the current group version. A group
+    /// that stores the other form counts as absent.
+    pub fn check_quorum(&self, new: &NewReplicas, form: Form) -> Result<PlacementGroup, Failure> {
         let id = new.pg;
-        let pg = self.row::<Pgs>(&id)?.ok_or_else(|| no_record(RecordKind::PlacementGroup, id))?;
+        let pg = self.row::<Pgs>(&id)?.filter(|pg| pg.scheme.is_some() == (form == Form::Shards));
+        let pg = pg.ok_or_else(|| no_record(RecordKind::PlacementGroup, id))?;
         if pg.version != new.pg_version {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BlockId, GroupUsage, NodeId, NodeVolume, OperationError, PgId, PlacementGroup, Quantity};
 
+use super::shards::assigned_block;
 use crate::error::{StoreError, out_of_range};
 use crate::schema::keys::{
     GroupBlockKey, KeyRange, RepairKey, UnderReplicatedKey, repair_prefix, under_replicated_prefix,
@@ -80,11 +81,17 @@ impl Transaction<'_> {
         Ok(length)
     }
 
-    /// Records that a volume has received a block, unless the node's replica is now on another volume.
-    pub fn record_repair(&mut self, block: BlockId, on: NodeVolume) -> Result<(), StoreError> {
-        let Some(pg) = self.row::<Blocks>(&block)? else { return Ok(()) };
-        let assigned = self.row::<Pgs>(&pg)?.and_then(|group| Some(group.replica_of(on.node)?.volume));
-        if assigned == Some(on.volume) { self.record_replica(block, on.node, ReplicaPresence::Present) } else { Ok(()) }
+    /// Records that a volume has received a block, unless the node's replica is now on another volume, or is
+    /// another shard.
+    pub fn record_repair(&mut self, stored: BlockId, on: NodeVolume) -> Result<(), StoreError> {
+        let live = assigned_block(&*self, stored, |replica| replica.node == on.node && replica.volume == on.volume)?;
+        live.map_or(Ok(()), |live| self.record_replica(live.block, on.node, ReplicaPresence::Present))
+    }
+
+    /// Records that a node has lost a replica or a shard, unless it need not store that.
+    pub fn record_loss(&mut self, stored: BlockId, node: NodeId) -> Result<(), StoreError> {
+        let live = assigned_block(&*self, stored, |replica| replica.node == node)?;
+        live.map_or(Ok(()), |live| self.record_replica(live.block, node, ReplicaPresence::Missing))
     }
 
     /// Records whether a node has its replica of a block. Ignores dead blocks.
@@ -113,7 +120,10 @@ impl Transaction<'_> {
     ) -> Result<(), StoreError> {
         let pg = group.id;
         let members: Vec<NodeId> = missing.iter().copied().filter(|node| group.replica_of(*node).is_some()).collect();
-        let row = MissingRow { replicas_left: u8::try_from(group.replicas.len() - members.len()).unwrap_or(u8::MAX) };
+        let present = group.replicas.iter().map(|replica| replica.node).filter(|node| !members.contains(node));
+        // For a coded block too, this is the number of further losses that would destroy it.
+        let left = group.spare_members(present).map_or(0, |spare| spare + 1);
+        let row = MissingRow { replicas_left: u8::try_from(left).unwrap_or(u8::MAX) };
         let after: BTreeMap<NodeId, MissingRow> = members.into_iter().map(|node| (node, row)).collect();
         let before = self.missing_rows(pg, block)?;
         if before == after {

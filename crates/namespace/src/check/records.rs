@@ -156,6 +156,12 @@ impl<R: Rows> Checker<'_, R> {
             );
             let has_active = group.replicas.iter().any(|replica| replica.state.counts_towards_quorum());
             self.expect(has_active, Family::Pg, &id.encode(), "no active replica");
+            let scheme = self.rows.row::<Pools>(&group.pool)?.and_then(|pool| Some(pool.shards?.scheme));
+            let counted = group.replicas.iter().filter(|replica| replica.state.counts_towards_quorum());
+            let shards: BTreeSet<u8> = counted.map(|replica| replica.shard).collect();
+            let has_shards = scheme.is_none_or(|scheme| shards.into_iter().eq(0..scheme.shards()));
+            let reason = "members do not match the pool's erasure scheme";
+            self.expect(group.scheme == scheme && has_shards, Family::Pg, &id.encode(), reason);
             let mut nodes = BTreeSet::new();
             for replica in &group.replicas {
                 self.expect(nodes.insert(replica.node), Family::Pg, &id.encode(), "two replicas on one node");

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{GroupUsage, NodeId, PgId, ReplicaState};
 
 use super::Checker;
+use crate::blocks::shards::live_block;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey};
@@ -29,7 +30,7 @@ impl<R: Rows> Checker<'_, R> {
                 &key.encode(),
                 "freed replica is also queued for repair",
             );
-            let in_use = self.rows.row::<Blocks>(&block)?.is_some();
+            let in_use = live_block(self.rows, block)?.is_some();
             self.expect(!in_use, Family::Freed, &key.encode(), "freed replica belongs to a live block");
             let is_past = key.replica.since <= ticks;
             self.expect(is_past, Family::Freed, &key.encode(), "freed at a future tick");

@@ -50,6 +50,7 @@ pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Fa
     target.row.size = target.row.size.max(to.start + done);
     tx.save_written(target, clone.mtime)?;
     tx.check_placement_later(clone.to)?;
+    tx.convert_clone(clone.to)?;
     Ok(Outcome::Remaining(clone.length - done))
 }
 

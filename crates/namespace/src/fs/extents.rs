@@ -80,7 +80,8 @@ impl Transaction<'_> {
                 None => {
                     first_mappings.insert(extent.block, mapping);
                     if !self.imported.contains_key(&extent.block) {
-                        let pg = self.check_quorum(&new.replicas())?;
+                        let pg = self.check_quorum(&new.replicas(), publish::Form::Replicas)?;
+                        self.convert_if_wanted(Some(content.lin), &pg, extent.block_length)?;
                         self.queue_missing_replicas(&new.replicas(), &pg)?;
                     }
                 }

@@ -77,7 +77,8 @@ impl Transaction<'_> {
     }
 
     fn has_several_pools(&self) -> Result<bool, StoreError> {
-        Ok(self.rows::<Pools>(KeyRange::all().after(&PoolId::DEFAULT)).next().transpose()?.is_some())
+        let mut others = self.rows::<Pools>(KeyRange::all().after(&PoolId::DEFAULT));
+        Ok(others.find(|row| !matches!(row, Ok((_, pool)) if pool.shards.is_some())).transpose()?.is_some())
     }
 
     fn required_pool(&mut self, lin: Lin) -> Result<(PoolId, Ancestry), StoreError> {

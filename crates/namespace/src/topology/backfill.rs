@@ -34,8 +34,15 @@ pub fn change_group(tx: &mut Transaction<'_>, planned: &GroupChange) -> Result<(
     match change {
         ReplicaChange::Add { to, replaces } => {
             let source = |node| group.replica_of(node).ok_or(OperationError::NoReplica { pg, node });
-            let replaces = replaces.map(source).transpose()?.map(|source| source.volume);
-            push_replica(tx, &mut group, to, ReplicaState::Backfilling)?;
+            let source = replaces.map(source).transpose()?.cloned();
+            // A coded group has a member for each shard, so it can only move them.
+            if let Some(scheme) = group.scheme.filter(|_| source.is_none()) {
+                let members = group.replicas.len() + 1;
+                return Err(out_of_range(Quantity::ReplicasOfGroup, members, scheme.shards().into()).into());
+            }
+            let shard = source.as_ref().map_or(0, |source| source.shard);
+            push_replica(tx, &mut group, to, ReplicaState::Backfilling, shard)?;
+            let replaces = source.map(|source| source.volume);
             usage.backfills.insert(to.node, Backfill::new(replaces));
         }
         ReplicaChange::Replace { from, to } => {
@@ -45,13 +52,14 @@ pub fn change_group(tx: &mut Transaction<'_>, planned: &GroupChange) -> Result<(
             let interrupted = usage.backfills.remove(&from).filter(|_| keeps_source);
             let replaces = interrupted.map_or(Some(old.volume), |backfill| backfill.replaces);
             let state = if old.state.counts_towards_quorum() { ReplicaState::Rebuilding } else { old.state };
-            push_replica(tx, &mut group, to, state)?;
+            push_replica(tx, &mut group, to, state, old.shard)?;
             usage.backfills.insert(to.node, Backfill::new(replaces));
         }
         ReplicaChange::Remove { node } => {
             let removed = take_replica(&mut group, node)?;
-            let complete = group.replicas.iter().filter(|replica| usage.is_complete(replica.node)).count();
-            if removed.state.counts_towards_quorum() && complete < usize::from(existing_pool(tx, group.pool)?.replicas)
+            let complete = group.replicas.iter().map(|replica| replica.node).filter(|node| usage.is_complete(*node));
+            if removed.state.counts_towards_quorum()
+                && !group.is_fully_redundant(&existing_pool(tx, group.pool)?, complete)
             {
                 return Err(OperationError::LastActiveReplica { pg, node }.into());
             }
@@ -136,7 +144,10 @@ fn activate_if_complete(tx: &mut Transaction<'_>, group: &mut PlacementGroup, no
     let source = usage.backfills.remove(&node).and_then(|backfill| backfill.replaces);
     let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) else { return Ok(()) };
     let was_added = std::mem::replace(&mut replica.state, ReplicaState::Active) == ReplicaState::Backfilling;
-    let is_source = |replica: &Replica| was_added && replica.node != node && Some(replica.volume) == source;
+    let shard = replica.shard;
+    let is_source = |replica: &Replica| {
+        was_added && replica.shard == shard && replica.node != node && Some(replica.volume) == source
+    };
     if let Some(index) = group.replicas.iter().position(is_source) {
         usage.backfills.remove(&group.replicas.remove(index).node);
         group.version = group.version.next();

@@ -1,8 +1,8 @@
 //! Pools and the creation of their placement groups.
 
 use types::{
-    Constraint, NodeId, NodeVolume, OperationError, Outcome, PgId, PgVersion, PlacementGroup, Pool, PoolId,
-    PoolOperation, Quantity, RecordKind, Replica, ReplicaState, UseKind,
+    Constraint, ErasurePolicy, ErasureScheme, NodeId, NodeVolume, OperationError, Outcome, PgId, PgVersion,
+    PlacementGroup, Pool, PoolId, PoolOperation, Quantity, RecordKind, Replica, ReplicaState, UseKind,
 };
 
 use super::backfill;
@@ -28,6 +28,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &PoolOperation) -> Result<Ou
         PoolOperation::AddGroups { pool, existing, groups } => add_groups(tx, *pool, *existing, groups),
         PoolOperation::Change(change) => backfill::change_group(tx, change),
         PoolOperation::Shrink => shrink(tx),
+        PoolOperation::SetErasure { pool, erasure } => set_erasure(tx, *pool, *erasure),
     }?;
     Ok(Outcome::Done)
 }
@@ -46,7 +47,7 @@ fn set_replicas(tx: &mut Transaction<'_>, id: PoolId, replicas: u16, fixed: bool
     if !(1..=Pool::REPLICAS_MAX).contains(&replicas) {
         return Err(out_of_range(Quantity::Replicas, replicas.into(), Pool::REPLICAS_MAX.into()).into());
     }
-    let before = existing_pool(tx, id)?;
+    let before = replicated_pool(tx, id)?;
     let changed = match before.replicas_chosen {
         _ if fixed || !before.replicas_fixed => {
             Pool { replicas, replicas_fixed: fixed, replicas_chosen: None, ..before }
@@ -65,8 +66,25 @@ fn set_replicas(tx: &mut Transaction<'_>, id: PoolId, replicas: u16, fixed: bool
     Ok(())
 }
 
+fn set_erasure(tx: &mut Transaction<'_>, id: PoolId, erasure: Option<ErasurePolicy>) -> Result<(), Failure> {
+    if let Some(ErasurePolicy { scheme, .. }) = erasure.filter(|policy| !policy.scheme.is_valid()) {
+        return Err(out_of_range(Quantity::Replicas, scheme.shards().into(), ErasureScheme::SHARDS_MAX.into()).into());
+    }
+    let pool = Pool { erasure, ..replicated_pool(tx, id)? };
+    tx.put::<Pools>(&id, &pool);
+    let Some(target) = pool.conversion_target() else { return Ok(()) };
+    if all_pools(tx)?.iter().all(|other| other.shards != Some(target)) {
+        tx.progress.last_ids.pool += 1;
+        let new = Pool::new(PoolId(tx.progress.last_ids.pool), target.scheme.shards().into());
+        let new = Pool { replicas_fixed: true, constraint: pool.constraint, shards: Some(target), ..new };
+        tx.put::<Pools>(&new.id, &new);
+    }
+    tx.convert_later(None);
+    Ok(())
+}
+
 fn shrink(tx: &mut Transaction<'_>) -> Result<(), Failure> {
-    for pool in all_pools(tx)? {
+    for pool in all_pools(tx)?.into_iter().filter(|pool| pool.shards.is_none()) {
         let chosen = pool.replicas_chosen.unwrap_or(pool.replicas);
         let replicas_chosen = (pool.replicas_fixed && chosen > 1).then_some(chosen);
         tx.put::<Pools>(&pool.id, &Pool { replicas: 1, replicas_chosen, ..pool });
@@ -75,25 +93,29 @@ fn shrink(tx: &mut Transaction<'_>) -> Result<(), Failure> {
 }
 
 fn delete(tx: &mut Transaction<'_>, id: PoolId) -> Result<(), Failure> {
-    let name = existing_pool(tx, id)?.name();
+    let pool = existing_pool(tx, id)?;
+    let name = pool.name();
     let in_use = OperationError::InUse { what: RecordKind::Pool, name, by: UseKind::Data, user: String::new() };
-    if id == PoolId::DEFAULT || crate::rules::names_pool(&*tx, id)? {
+    let is_target = pool.shards.is_some() && existing_pool(tx, pool.owner())?.conversion_target() == pool.shards;
+    if id == PoolId::DEFAULT || is_target || crate::rules::names_pool(&*tx, id)? {
         return Err(in_use.into());
     }
-    for pg in groups_of(tx, id)? {
-        if tx.group_usage(pg)?.live.blocks > 0 {
-            return Err(in_use.into());
+    for part in all_pools(tx)?.into_iter().filter(|part| part.id == id || part.owner() == id) {
+        for pg in groups_of(tx, part.id)? {
+            if tx.group_usage(pg)?.live.blocks > 0 {
+                return Err(in_use.into());
+            }
+            tx.delete::<Pgs>(&pg);
+            tx.delete::<GroupUsages>(&pg);
         }
-        tx.delete::<Pgs>(&pg);
-        tx.delete::<GroupUsages>(&pg);
+        tx.delete::<Pools>(&part.id);
     }
-    tx.delete::<Pools>(&id);
     Ok(())
 }
 
 fn add_groups(tx: &mut Transaction<'_>, pool: PoolId, seen: u32, groups: &[Vec<NodeVolume>]) -> Result<(), Failure> {
     check_group_count(groups.len())?;
-    existing_pool(tx, pool)?;
+    let scheme = existing_pool(tx, pool)?.shards.map(|shards| shards.scheme);
     let existing = groups_of(tx, pool)?.len();
     if existing != seen as usize {
         return Ok(());
@@ -105,11 +127,16 @@ fn add_groups(tx: &mut Transaction<'_>, pool: PoolId, seen: u32, groups: &[Vec<N
         if volumes.is_empty() {
             return Err(out_of_range(Quantity::Replicas, 0, Pool::REPLICAS_MAX.into()).into());
         }
+        if let Some(shards) =
+            scheme.map(|scheme| usize::from(scheme.shards())).filter(|shards| *shards != volumes.len())
+        {
+            return Err(out_of_range(Quantity::ReplicasOfGroup, volumes.len(), shards).into());
+        }
         tx.progress.last_ids.group += 1;
         let id = PgId(tx.progress.last_ids.group);
-        let mut group = PlacementGroup { id, pool, version: PgVersion(1), replicas: Vec::new() };
-        for &volume in volumes {
-            push_replica(tx, &mut group, volume, ReplicaState::Active)?;
+        let mut group = PlacementGroup { id, pool, version: PgVersion(1), replicas: Vec::new(), scheme };
+        for (index, &volume) in (0..=u8::MAX).zip(volumes) {
+            push_replica(tx, &mut group, volume, ReplicaState::Active, scheme.map_or(0, |_| index))?;
         }
         tx.put::<Pgs>(&id, &group);
     }
@@ -130,6 +157,7 @@ pub fn push_replica(
     group: &mut PlacementGroup,
     NodeVolume { node, volume }: NodeVolume,
     state: ReplicaState,
+    shard: u8,
 ) -> Result<(), Failure> {
     if !tx.row::<Nodes>(&node)?.ok_or(OperationError::NoNode { node })?.volumes.contains(&volume) {
         return Err(no_record(RecordKind::Volume, volume).into());
@@ -140,7 +168,7 @@ pub fn push_replica(
     if group.replicas.len() >= usize::from(REPLICAS_MAX) {
         return Err(out_of_range(Quantity::ReplicasOfGroup, group.replicas.len() + 1, REPLICAS_MAX.into()).into());
     }
-    group.replicas.push(Replica { node, volume, state });
+    group.replicas.push(Replica { node, volume, state, shard });
     Ok(())
 }
 
@@ -154,7 +182,12 @@ pub fn existing_pool(tx: &Transaction<'_>, id: PoolId) -> Result<Pool, Failure> 
     Ok(tx.row::<Pools>(&id)?.ok_or_else(|| no_record(RecordKind::Pool, id))?)
 }
 
-fn all_pools(tx: &Transaction<'_>) -> Result<Vec<Pool>, StoreError> {
+/// The settings of a shard pool follow from its scheme, so operations that change settings do not find it.
+fn replicated_pool(tx: &Transaction<'_>, id: PoolId) -> Result<Pool, Failure> {
+    Ok(tx.row::<Pools>(&id)?.filter(|pool| pool.shards.is_none()).ok_or_else(|| no_record(RecordKind::Pool, id))?)
+}
+
+pub fn all_pools(tx: &Transaction<'_>) -> Result<Vec<Pool>, StoreError> {
     tx.rows::<Pools>(KeyRange::all()).map(|row| row.map(|(_, pool)| pool)).collect()
 }
 

@@ -1,12 +1,14 @@
 //! Block liveness queries, used to find orphaned blocks and stray replicas.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
-use types::{BlockId, PgId, Replica, ReplicaState, SessionId, VolumeId};
+use types::{BlockId, Replica, ReplicaState, SessionId, VolumeId};
 
 use super::View;
+use crate::blocks::shards::{LiveBlock, live_block};
 use crate::error::StoreError;
-use crate::schema::tables::{Blocks, Pgs, Sessions};
+use crate::schema::tables::{Pgs, Sessions};
 use crate::storage::read::Read as _;
 
 /// The blocks that a session can still publish.
@@ -54,7 +56,7 @@ impl View {
                 Publishable::None => true,
                 Publishable::From(mark) => block.sequence < mark,
             };
-            if over && self.rows.row::<Blocks>(&block)?.is_none() {
+            if over && live_block(&*self.rows, block)?.is_none() {
                 orphaned.push(block);
             }
         }
@@ -62,7 +64,7 @@ impl View {
     }
 
     /// Returns the given live blocks whose replica on `volume` is redundant: the volume is not in the placement group,
-    /// and every member has the block. The state does not track disk failures, so `is_reliable` says which replicas to
+    /// or is there for another shard, and every member has the block. The state does not track disk failures, so `is_reliable` says which replicas to
     /// trust.
     ///
     /// The answer can change, so callers must use a current view before deleting anything.
@@ -72,27 +74,24 @@ impl View {
         blocks: &[BlockId],
         is_reliable: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
-        let is_reliable = |replica: &Replica| {
-            replica.state == ReplicaState::Active && replica.volume != volume && is_reliable(replica)
-        };
         let mut groups = BTreeMap::new();
         let mut stray = Vec::new();
-        for &block in blocks {
-            let Some(pg) = self.rows.row::<Blocks>(&block)? else { continue };
-            let is_redundant = match groups.get(&pg) {
-                Some(&known) => known,
-                None => *groups.entry(pg).or_insert(self.all_replicas(pg, is_reliable)?),
+        for &stored in blocks {
+            let Some(LiveBlock { block, pg }) = live_block(&*self.rows, stored)? else { continue };
+            let group = match groups.entry(pg) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => unknown.insert(self.rows.row::<Pgs>(&pg)?),
             };
-            if is_redundant && self.nodes_missing(pg, block)?.is_empty() {
-                stray.push(block);
+            let Some(group) = group.as_ref() else { continue };
+            let makes_redundant = |replica: &Replica| {
+                let is_this = replica.volume == volume && group.stored_id(replica, block) == stored;
+                replica.state == ReplicaState::Active && !is_this && is_reliable(replica)
+            };
+            if group.replicas.iter().all(makes_redundant) && self.nodes_missing(pg, block)?.is_empty() {
+                stray.push(stored);
             }
         }
         Ok(stray)
-    }
-
-    /// Returns whether all replicas of a placement group satisfy a predicate.
-    fn all_replicas(&self, pg: PgId, predicate: impl Fn(&Replica) -> bool) -> Result<bool, StoreError> {
-        Ok(self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.replicas.iter().all(predicate)))
     }
 
     fn publishable(&self, session: SessionId) -> Result<Publishable, StoreError> {

@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod blocks;
 mod changes;
+mod erasure;
 mod labels;
 mod leases;
 mod locations;
@@ -21,6 +22,7 @@ mod tree;
 mod usage;
 
 pub use changes::{Change, ChangeCursor, ChangePage, Writer};
+pub use erasure::{ExtentSearch, MovedPage, UncodedBlock};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::TieredPage;
 pub use locks::NamedLock;

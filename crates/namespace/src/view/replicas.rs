@@ -1,5 +1,6 @@
 //! Replica queries: repair queues, deletion queues and backfill progress.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
@@ -9,6 +10,7 @@ use types::{
 
 use super::View;
 use crate::blocks::replicas::queued_repairs;
+use crate::blocks::shards::assigned_block;
 use crate::error::StoreError;
 use crate::schema::keys::{
     FreedKey, GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix,
@@ -88,7 +90,8 @@ impl View {
     ) -> Result<Vec<BlockId>, StoreError> {
         let mut used = Vec::new();
         for &block in blocks {
-            used.extend(self.rows.row::<Blocks>(&block)?.map(|pg| (block, pg)));
+            let live = assigned_block(&*self.rows, block, |replica| replica.node == node)?;
+            used.extend(live.map(|live| (live.block, live.pg)));
         }
         self.expected(node, volume, used)
     }
@@ -107,32 +110,26 @@ impl View {
         Ok((self.expected(node, volume, used)?, last))
     }
 
-    /// Filters live blocks down to those expected on a node's volume.
+    /// Filters live blocks down to those expected on a node's volume, and returns the IDs that they have there.
     fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
         let usage = self.group_usage()?;
         let mut groups = BTreeMap::new();
         let mut expected = Vec::new();
         for (block, pg) in used {
-            let is_member = match groups.get(&pg) {
-                Some(&known) => known,
-                None => *groups.entry(pg).or_insert(self.has_replica(pg, node, volume)?),
+            let group = match groups.entry(pg) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => unknown.insert(self.rows.row::<Pgs>(&pg)?),
             };
+            let Some(group) = group.as_ref() else { continue };
+            let Some(member) = group.replica_of(node).filter(|member| member.volume == volume) else { continue };
             // A block that the backfill scan has not reached will be queued for repair regardless.
             let backfill = usage.get(&pg).and_then(|usage| usage.backfills.get(&node));
             let is_scanned = backfill.is_none_or(|backfill| backfill.has_scanned(block));
-            if is_member
-                && is_scanned
-                && self.rows.row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?.is_none()
-            {
-                expected.push(block);
+            if is_scanned && self.rows.row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?.is_none() {
+                expected.push(group.stored_id(member, block));
             }
         }
         Ok(expected)
-    }
-
-    fn has_replica(&self, pg: PgId, node: NodeId, volume: VolumeId) -> Result<bool, StoreError> {
-        let group = self.rows.row::<Pgs>(&pg)?;
-        Ok(group.is_some_and(|group| group.replica_of(node).is_some_and(|replica| replica.volume == volume)))
     }
 
     /// Counts, up to `limit`, the blocks whose only replica is on `node`. A backfilling replica counts as empty until
@@ -165,18 +162,24 @@ impl View {
         Ok(count.min(limit as u64))
     }
 
-    /// Returns whether some block of a placement group is missing on all of `nodes`, judging by at most `limit` of the
+    /// Returns whether some block of a placement group cannot be read from `nodes`, judging by at most `limit` of the
     /// most urgent repairs. A backfilling replica counts as empty until its scan completes.
     pub fn all_lack_a_block(&self, pg: PgId, nodes: &[NodeId], limit: usize) -> Result<bool, StoreError> {
         let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
         let mut scanned = nodes.to_vec();
         scanned.retain(|node| usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete));
-        let queue_length = |node: &NodeId| usage.missing.get(node).map_or(0, |missing| missing.blocks);
-        let Some(shortest) = scanned.iter().copied().min_by_key(queue_length) else { return Ok(usage.live.blocks > 0) };
-        for block in queued_repairs(&*self.rows, shortest, pg).take(limit) {
-            let missing = self.nodes_missing(pg, block?)?;
-            if scanned.iter().all(|node| missing.contains(node)) {
-                return Ok(true);
+        let Some(group) = self.rows.row::<Pgs>(&pg)? else { return Ok(false) };
+        if group.spare_members(scanned.iter().copied()).is_none() {
+            return Ok(usage.live.blocks > 0);
+        }
+        // Fewer members than a read needs have an unreadable block, so one of any that many has it in its queue.
+        scanned.sort_by_key(|node| usage.missing.get(node).map_or(0, |missing| missing.blocks));
+        for &node in scanned.iter().take(group.scheme.map_or(1, |scheme| scheme.data.into())) {
+            for block in queued_repairs(&*self.rows, node, pg).take(limit) {
+                let missing = self.nodes_missing(pg, block?)?;
+                if group.spare_members(scanned.iter().copied().filter(|node| !missing.contains(node))).is_none() {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)

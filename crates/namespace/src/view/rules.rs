@@ -9,7 +9,7 @@ use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_of};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
 use crate::schema::rows::{EntryRow, Stamped};
-use crate::schema::tables::{Pgs, References};
+use crate::schema::tables::{Pgs, Pools, References};
 use crate::storage::database::{Pair, Rows as _};
 use crate::storage::read::{Read as _, decode_row};
 
@@ -133,7 +133,8 @@ impl View {
             let Some(Use { mapping, row, .. }) = decoded(family, Ok(pair))? else { continue };
             let Some(pg) = self.group_of_block(row.block)? else { continue };
             let pool = pool_of(self.rule_of_sharers(row.block)?.or(rule));
-            if self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.pool != pool) {
+            let Some(group) = self.rows.row::<Pgs>(&pg)? else { continue };
+            if group.pool != pool && self.rows.row::<Pools>(&group.pool)?.is_none_or(|own| own.owner() != pool) {
                 let offset = mapping.start;
                 let block = row.block;
                 let length = row.block_length;

@@ -237,8 +237,10 @@ impl Step<'_> {
             }
         }
         for (pg, bytes) in groups {
-            let replicas = rows.row::<Pgs>(&pg)?.map_or(0, |group| group.replicas.len());
-            self.walk.space.freeing_bytes += bytes / replicas.max(1) as u64;
+            let group = rows.row::<Pgs>(&pg)?;
+            let replicas = group.as_ref().map_or(0, |group| group.replicas.len());
+            let data_shards = group.and_then(|group| group.scheme).map_or(1, |scheme| u64::from(scheme.data));
+            self.walk.space.freeing_bytes += bytes * data_shards / replicas.max(1) as u64;
         }
         Ok(())
     }

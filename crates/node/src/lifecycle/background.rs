@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
+use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{RecallWatcher, Revoker};
@@ -22,7 +23,7 @@ use types::VolumeId;
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
 use crate::alerts::AlertMonitor;
-use crate::backups::{BackupHost, BackupLauncher};
+use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
 use crate::config::mebibytes;
 use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
@@ -137,6 +138,15 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
     let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
     runner.spawn("placement rules", enforcer);
+    let conversion = ConverterContext {
+        state: state(),
+        survey: member.survey.clone(),
+        mover: member.mover(),
+        activity: member.activity.clone(),
+        backed_up: Arc::new(VerifiedBackups::default()),
+        bytes_per_second: mebibytes(blocks.repair_mib_per_second),
+    };
+    runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);

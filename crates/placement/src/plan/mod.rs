@@ -49,6 +49,12 @@ pub enum DrainError {
 impl fmt::Display for DrainError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Nodes(shortfall) if shortfall.pool.shards.is_some() => write!(
+                f,
+                "afterwards {shortfall}: add a node, or choose a smaller scheme or `off` with `holdfast pool set {} \
+                 --erasure`, and wait for the conversion",
+                shortfall.pool.owner().name()
+            ),
             Self::Nodes(shortfall) => write!(
                 f,
                 "afterwards {shortfall}: add a node, or lower the count with `holdfast pool set {} --replicas N`",

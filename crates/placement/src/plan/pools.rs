@@ -50,7 +50,8 @@ pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOp
     let groups: Vec<_> =
         (existing..existing + GROUPS_STEP).map(|seed| new_group(projection, pool, seed as u64)).collect();
     let existing = u32::try_from(existing).ok()?;
-    let are_writable = groups.iter().all(|group| group.len() > replicas / 2);
+    let needed = if pool.shards.is_some() { replicas } else { replicas / 2 + 1 };
+    let are_writable = groups.iter().all(|group| group.len() >= needed);
     if !are_writable {
         groups.into_iter().flatten().for_each(|volume| projection.transfer(0, Some(volume), None));
         return None;

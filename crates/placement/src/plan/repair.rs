@@ -43,12 +43,16 @@ fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> 
     let with =
         |wanted| group.replicas.iter().copied().filter(move |replica| topology.disposition(replica.volume) == wanted);
     let sources = sources(projection, group);
+    let nodes = || sources.iter().map(|source| source.node);
+    let has_sources = group.current.spare_members(nodes()).is_some();
+    // Another lost replica has the same blocks, but another lost shard has different ones.
+    let has_lost_twin = group.current.scheme.is_none() && with(Disposition::Lost).count() > 1;
     let can_rebuild = group.usage.live.blocks == 0
-        || sources.iter().any(|source| group.usage.is_complete(source.node))
-        || (!sources.is_empty() && with(Disposition::Lost).count() > 1);
+        || group.current.spare_members(nodes().filter(|node| group.usage.is_complete(*node))).is_some()
+        || (has_sources && has_lost_twin);
     let lost = with(Disposition::Abandoned).chain(with(Disposition::Lost)).next()?;
     if !can_rebuild && topology.disposition(lost.volume) == Disposition::Lost {
-        if sources.is_empty() || group.replicas.len() > usize::from(group.pool.replicas) {
+        if !has_sources || group.replicas.len() > usize::from(group.pool.replicas) {
             return None;
         }
         // A move copies the blocks that are available, and removes its source only when it has them all.
@@ -178,7 +182,8 @@ fn sources(projection: &Projection<'_>, group: &ProjectedGroup<'_>) -> Vec<NodeV
 fn has_surplus(projection: &Projection<'_>, group: &ProjectedGroup<'_>, removed: NodeVolume) -> bool {
     let is_complete =
         |other: &&NodeVolume| projection.topology.is_reliable(other.volume) && group.usage.is_complete(other.node);
-    group.others(removed.volume).iter().filter(is_complete).count() >= usize::from(group.pool.replicas)
+    let others = group.others(removed.volume);
+    group.current.is_fully_redundant(group.pool, others.iter().filter(is_complete).map(|other| other.node))
 }
 
 /// Returns the best volume for a slot, and records if only a lack of space prevents filling it.

@@ -250,3 +250,31 @@ fn random_events_never_lower_redundancy_and_always_settle() {
         assert!(cluster.topology.plan().is_complete);
     }
 }
+
+#[test]
+fn lost_shards_are_replaced_only_while_enough_others_remain() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000; 5]);
+    let scheme = "2+1".parse().unwrap();
+    let member = |shard: u8| {
+        let node = u64::from(shard) + 1;
+        types::Replica { node: NodeId(node), volume: volume(node), state: ReplicaState::Active, shard }
+    };
+    cluster.topology.pools[0].shards = Some(types::ShardPool { parent: PoolId::DEFAULT, scheme });
+    for group in &mut cluster.topology.groups {
+        group.scheme = Some(scheme);
+        group.replicas = (0..3).map(member).collect();
+    }
+    cluster.write(GIB);
+    let pool = cluster.topology.pools[0].clone();
+    assert_eq!(cluster.topology.survivable_losses(&pool), Some(1));
+
+    cluster.set(volume(1), Disposition::Lost);
+    let is_rebuild = |change: &ReplicaChange| matches!(change, ReplicaChange::Replace { from: NodeId(1), .. });
+    assert_eq!(changes(&cluster).into_iter().filter(is_rebuild).count(), cluster.topology.groups.len());
+    assert_eq!(cluster.topology.survivable_losses(&pool), Some(0));
+
+    cluster.set(volume(2), Disposition::Lost);
+    assert_eq!(changes(&cluster), []);
+    assert_eq!(cluster.topology.survivable_losses(&pool), None);
+    assert_eq!(cluster.topology.redundancy(&[pool]).unreadable_groups as usize, cluster.topology.groups.len());
+}

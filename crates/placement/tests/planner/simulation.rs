@@ -104,13 +104,17 @@ impl Simulation {
             PoolOperation::AddGroups { pool, groups, .. } => {
                 for volumes in groups {
                     let id = PgId(self.topology.groups.len() as u32 + 1);
-                    let mut group = PlacementGroup { id, pool, version: PgVersion(1), replicas: Vec::new() };
+                    let mut group =
+                        PlacementGroup { id, pool, version: PgVersion(1), replicas: Vec::new(), scheme: None };
                     volumes.into_iter().for_each(|to| self.push(&mut group, to, ReplicaState::Active));
                     self.topology.groups.push(group);
                 }
             }
             PoolOperation::Change(change) => self.change(change),
-            PoolOperation::Ensure { .. } | PoolOperation::Delete { .. } | PoolOperation::Shrink => {
+            PoolOperation::SetErasure { .. }
+            | PoolOperation::Ensure { .. }
+            | PoolOperation::Delete { .. }
+            | PoolOperation::Shrink => {
                 unreachable!("{operation:?}")
             }
         }
@@ -148,7 +152,7 @@ impl Simulation {
         assert!(target.disposition == Disposition::Target && target.space.is_some(), "{target:?}");
         assert!(self.pool(group).constraint.admits(&target.labels), "{target:?}");
         assert!(group.replica_of(node).is_none(), "{group:?} already has a replica on node {node}");
-        group.replicas.push(Replica { node, volume, state });
+        group.replicas.push(Replica { node, volume, state, shard: 0 });
     }
 
     pub fn pool(&self, group: &PlacementGroup) -> &Pool {

@@ -8,7 +8,7 @@ use crate::{BlockId, Digest, PgId, PgVersion, ReplicaSet, SiteId};
 /// The current location of a block that extents use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockLocation {
-    /// On the volumes of a placement group.
+    /// On the volumes of a placement group; as shards, if that is a coded one.
     Replicas {
         /// The placement group.
         pg: PgId,
@@ -74,6 +74,8 @@ pub enum NewLocation {
         /// The number of the commit whose tables list the copy.
         commit: u64,
     },
+    /// Shards that every counted member of a coded group has stored (docs/protocols.md#erasure-coding).
+    Shards(NewReplicas),
 }
 
 /// A block that a quorum of a placement group has stored (docs/protocols.md#write-quorum).

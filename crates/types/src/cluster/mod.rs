@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod consistency;
 pub(crate) mod distance;
+pub(crate) mod erasure;
 pub(crate) mod labels;
 pub(crate) mod location;
 pub(crate) mod pool;

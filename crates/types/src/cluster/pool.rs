@@ -2,11 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Constraint, NodeId, PgId, PgVersion, PoolId, Record, VolumeId};
+use crate::{Constraint, ErasurePolicy, NodeId, PgId, PgVersion, PoolId, Record, ShardPool, VolumeId};
 
 impl PoolId {
     /// The pool that bootstrap creates. It holds all data that no placement rule covers.
     pub const DEFAULT: Self = Self(1);
+
+    /// Returns the name of a replicated pool.
+    pub fn name(self) -> String {
+        if self == Self::DEFAULT { "default".to_owned() } else { format!("rule-{self}") }
+    }
 }
 
 /// A set of placement groups with the same replica count and constraint.
@@ -19,11 +24,17 @@ pub struct Pool {
     /// Whether an administrator chose `replicas`. Otherwise the default pool grows to three replicas as nodes join, and
     /// other pools follow it.
     pub replicas_fixed: bool,
-    /// The nodes that may hold its replicas. No two pools have the same.
+    /// The nodes that may hold its replicas. No two replicated pools have the same.
     pub constraint: Constraint,
     /// The count that an administrator chose, while `replicas` is lower because of [`PoolOperation::Shrink`].
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub replicas_chosen: Option<u16>,
+    /// Which of its blocks are converted to shards.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub erasure: Option<ErasurePolicy>,
+    /// Set for a shard pool, whose `replicas` is the number of shards.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub shards: Option<ShardPool>,
 }
 
 impl Pool {
@@ -32,12 +43,36 @@ impl Pool {
 
     /// Returns a pool without a constraint.
     pub fn new(id: PoolId, replicas: u16) -> Self {
-        Self { id, replicas, replicas_fixed: false, constraint: Constraint::default(), replicas_chosen: None }
+        Self {
+            id,
+            replicas,
+            replicas_fixed: false,
+            constraint: Constraint::default(),
+            replicas_chosen: None,
+            erasure: None,
+            shards: None,
+        }
     }
 
     /// Returns the name shown to users.
     pub fn name(&self) -> String {
-        if self.id == PoolId::DEFAULT { "default".to_owned() } else { format!("rule-{}", self.id) }
+        let name = self.owner().name();
+        self.shards.map_or_else(|| name.clone(), |shards| format!("{name}:{}", shards.scheme))
+    }
+
+    /// Returns the pool that placement rules name for its blocks: the parent of a shard pool, or else itself.
+    pub fn owner(&self) -> PoolId {
+        self.shards.map_or(self.id, |shards| shards.parent)
+    }
+
+    /// Returns the number of members of a placement group that a read needs.
+    pub fn data_shards(&self) -> u8 {
+        self.shards.map_or(1, |shards| shards.scheme.data)
+    }
+
+    /// Returns the description of the shard pool to which its blocks are converted, if any.
+    pub fn conversion_target(&self) -> Option<ShardPool> {
+        self.erasure.map(|policy| ShardPool { parent: self.id, scheme: policy.scheme })
     }
 }
 
@@ -85,6 +120,7 @@ pub enum PoolOperation {
         fixed: bool,
     },
     /// Deletes a pool and its placement groups. Rejected for the default pool, and while the pool holds a block.
+    /// Its shard pools go with it; one that it converts to cannot be deleted alone.
     Delete {
         /// The pool.
         pool: PoolId,
@@ -100,8 +136,15 @@ pub enum PoolOperation {
     },
     /// Changes the replicas of a placement group.
     Change(GroupChange),
-    /// Lowers all pools to one replica, and remembers the counts that administrators chose.
+    /// Lowers all replicated pools to one replica, and remembers the counts that administrators chose.
     Shrink,
+    /// Sets which blocks of a replicated pool are converted to shards, and creates the shard pool if necessary.
+    SetErasure {
+        /// The pool.
+        pool: PoolId,
+        /// `None` converts all blocks back.
+        erasure: Option<ErasurePolicy>,
+    },
 }
 
 /// A volume and the node that has it.

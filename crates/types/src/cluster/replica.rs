@@ -26,7 +26,7 @@ pub struct FreedReplica {
     pub block: BlockId,
 }
 
-/// An idempotent update to the set of missing replicas.
+/// An idempotent update to the set of missing replicas. Blocks are named as on the volumes, so a shard by its own ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "a field without a comment is what its name says")]
 pub enum ReplicaOperation {
@@ -76,7 +76,7 @@ impl BlockCount {
 /// What a placement group holds, and what its replicas lack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupUsage {
-    /// Its live blocks.
+    /// Its live blocks. In a coded group, their lengths are divided by the number of data shards.
     pub live: BlockCount,
     /// Its blocks in the repair queue of each node that has any.
     pub missing: BTreeMap<NodeId, BlockCount>,

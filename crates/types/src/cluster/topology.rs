@@ -1,8 +1,10 @@
 //! Cluster topology: nodes, placement groups and their replicas.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, NodeId, PgId, PgVersion, Pool, PoolId, VolumeId};
+use crate::{BlockId, ErasureScheme, Incarnation, NodeId, PgId, PgVersion, Pool, PoolId, VolumeId};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,9 @@ pub struct PlacementGroup {
     pub version: PgVersion,
     /// The replicas; the index of a replica is its bit in [`crate::ReplicaSet`].
     pub replicas: Vec<Replica>,
+    /// Set for a *coded* group, whose members each hold one shard of every block.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub scheme: Option<ErasureScheme>,
 }
 
 /// A member of a placement group.
@@ -54,6 +59,9 @@ pub struct Replica {
     pub volume: VolumeId,
     /// Whether it counts towards a quorum.
     pub state: ReplicaState,
+    /// The index of the shards that it holds; 0 unless the group is coded.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub shard: u8,
 }
 
 impl PlacementGroup {
@@ -62,11 +70,32 @@ impl PlacementGroup {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
+    /// Returns the ID under which a member's volume stores its part of a block.
+    pub fn stored_id(&self, replica: &Replica, block: BlockId) -> BlockId {
+        if self.scheme.is_some() { block.shard(replica.shard) } else { block }
+    }
+
+    /// Returns how many of the members on `nodes` could be lost while the others still suffice to read a block, or `None`
+    /// if they do not suffice now. The source and the destination of a shard's move count once.
+    pub fn spare_members(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<usize> {
+        let members = nodes.into_iter().filter_map(|node| self.replica_of(node));
+        let Some(scheme) = self.scheme else { return members.count().checked_sub(1) };
+        members.map(|member| member.shard).collect::<BTreeSet<_>>().len().checked_sub(scheme.data.into())
+    }
+
+    /// Returns whether the members on `nodes` provide all the redundancy of the pool.
+    pub fn is_fully_redundant(&self, pool: &Pool, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+        let wanted = usize::from(pool.replicas);
+        self.spare_members(nodes).is_some_and(|spare| spare + usize::from(pool.data_shards()) >= wanted)
+    }
+
     /// Returns how many replicas must acknowledge a write (docs/protocols.md#write-quorum): a majority of the pool's
-    /// replica count or, while the group is still growing towards that count, of the replicas that it has.
+    /// replica count or, while the group is still growing towards that count, of the replicas that it has. A coded group
+    /// needs all members that count.
     pub fn write_quorum(&self, pool: &Pool) -> u16 {
         let counted = self.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
-        pool.replicas.min(u16::try_from(counted).unwrap_or(u16::MAX)) / 2 + 1
+        let counted = u16::try_from(counted).unwrap_or(u16::MAX);
+        if self.scheme.is_some() { counted } else { pool.replicas.min(counted) / 2 + 1 }
     }
 }
 

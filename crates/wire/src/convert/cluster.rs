@@ -4,13 +4,14 @@ use crate::invalid::small;
 use crate::{InvalidMessage, v1};
 
 message!(Node: id, name, address, volumes, incarnation, key_fingerprint);
-message!(Replica: node, volume, state);
-message!(PlacementGroup: id, pool, version, replicas);
+// Clients are not told about coded groups.
+message!(Replica: node, volume, state; shard);
+message!(PlacementGroup: id, pool, version, replicas; scheme);
 message!(Snapshot: id, name, revision, created, state, pins, locked_until);
 
 impl From<Pool> for v1::Pool {
     fn from(pool: Pool) -> Self {
-        Self { id: pool.id.0, replicas: pool.replicas.into() }
+        Self { id: pool.id.0, replicas: pool.replicas.into(), holds_shards: pool.shards.is_some() }
     }
 }
 

@@ -46,9 +46,10 @@ macro_rules! nested {
 
 /// Converts both ways between a type and the message of that name, whose fields have the same names.
 macro_rules! message {
-    ($name:ident: $($field:ident),+) => {
+    // The field after the semicolon is not sent, and decodes as its default.
+    ($name:ident: $($field:ident),+ $(; $unsent:ident)?) => {
         impl From<$name> for v1::$name {
-            fn from($name { $($field),+ }: $name) -> Self {
+            fn from($name { $($field),+ $(, $unsent: _)? }: $name) -> Self {
                 Self { $($field: $crate::convert::field::Field::encode($field)),+ }
             }
         }
@@ -57,7 +58,7 @@ macro_rules! message {
             type Error = $crate::InvalidMessage;
 
             fn try_from(v1::$name { $($field),+ }: v1::$name) -> Result<Self, Self::Error> {
-                Ok(Self { $($field: decode!($name.$field)?),+ })
+                Ok(Self { $($field: decode!($name.$field)?),+ $(, $unsent: Default::default())? })
             }
         }
 

@@ -212,8 +212,8 @@ fn cluster_records_round_trip() {
     assert_eq!(Node::try_from(v1::Node::from(node.clone())).unwrap(), node);
     let pool = Pool::new(PoolId(1), 3);
     assert_eq!(Pool::try_from(v1::Pool::from(pool.clone())).unwrap(), pool);
-    let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Backfilling }];
-    let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), replicas };
+    let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Backfilling, shard: 0 }];
+    let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), replicas, scheme: None };
     assert_eq!(PlacementGroup::try_from(v1::PlacementGroup::from(group.clone())).unwrap(), group);
     let snapshot = Snapshot {
         id: SnapshotId(1),

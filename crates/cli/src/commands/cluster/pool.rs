@@ -1,4 +1,4 @@
-//! `holdfast pool`: shows pools, and sets their replica count and how they recover.
+//! `holdfast pool`: shows pools, and sets their replica count, their erasure coding and how they recover.
 
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast pool set default --replicas 3 --down-timeout 10m",
         "holdfast pool set default --recovery-share 50",
+        "holdfast pool set default --erasure 4+2 --erasure-after 1h",
     ]))]
     Set {
         /// Name of the pool
@@ -54,6 +55,15 @@ pub struct Settings {
     /// Let a node copy replicas for this percentage of the time while clients are active; applies to all pools
     #[arg(long, value_name = "PERCENT")]
     recovery_share: Option<u32>,
+    /// Convert cold, large blocks to data and parity shards on distinct nodes, such as 4+2; `off` converts them back
+    #[arg(long, value_name = "DATA+PARITY")]
+    erasure: Option<String>,
+    /// Convert a file once it has been unchanged for this long; at first 1h
+    #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
+    erasure_after: Option<Duration>,
+    /// With one parity shard, also convert files that have no verified backup; losing two nodes then destroys them
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    erasure_without_backup: Option<bool>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -68,6 +78,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 replicas: settings.replicas,
                 down_timeout: settings.down_timeout.map(wire::duration_message),
                 recovery_share_percent: settings.recovery_share,
+                erasure: settings.erasure,
+                erasure_after: settings.erasure_after.map(wire::duration_message),
+                erasure_without_backup: settings.erasure_without_backup,
+                validate_only: false,
             };
             let all = client.update_pool(request.clone()).await?;
             if request.replicas.is_some() {
@@ -86,7 +100,7 @@ fn find<'a>(all: &'a v1::ListPoolsResponse, name: &str) -> Result<&'a v1::PoolSt
 
 fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<(), CliError> {
     let row = |pool: &v1::PoolStatus| {
-        let counts = [pool.replicas, pool.placement_groups].map(|count| count.to_string());
+        let counts = [scheme(pool).unwrap_or_else(|| pool.replicas.to_string()), pool.placement_groups.to_string()];
         let sizes = [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes].map(text::bytes);
         (
             [vec![pool.name.clone()], counts.to_vec(), sizes.to_vec(), vec![pool.constraint.clone()]].concat(),
@@ -95,6 +109,7 @@ fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<(), CliError
     };
     let rows: Vec<_> = all.pools.iter().map(row).collect();
     output.table(&["POOL", "REPLICAS", "GROUPS", "DATA", "UNDER-REPLICATED", "AVAILABLE", "NODES"], &rows)?;
+    erasure_lines(all).into_iter().try_for_each(|line| output.line(line))?;
     for pool in all.pools.iter().filter(|pool| !pool.problem.is_empty()) {
         output.line(format!("! {}", pool.problem))?;
     }
@@ -122,13 +137,78 @@ fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<
 
 fn summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> String {
     let replicas = text::count(pool.replicas.into(), "replica", "replicas");
+    let replicas = scheme(pool).map_or(replicas, |scheme| format!("{scheme} shards"));
+    let erasure = erasure_summary(all, pool).map(|summary| format!("\n{summary}")).unwrap_or_default();
     let automatic = if pool.replicas_fixed { "" } else { " (automatic)" };
     let timeout = text::exact_duration(Duration::from_secs(all.down_timeout.map_or(0, wire::whole_seconds)));
     let problem = if pool.problem.is_empty() { String::new() } else { format!("\n! {}", pool.problem) };
     format!(
-        "pool {}: {replicas}{automatic} on {}; down timeout {timeout}, recovery share {}%{problem}",
+        "pool {}: {replicas}{automatic} on {}; down timeout {timeout}, recovery share {}%{erasure}{problem}",
         pool.name, pool.constraint, all.recovery_share_percent
     )
+}
+
+/// Returns the scheme of a shard pool.
+fn scheme(pool: &v1::PoolStatus) -> Option<String> {
+    pool.shards.as_ref().map(|shards| format!("{}+{}", shards.data_shards, shards.parity_shards))
+}
+
+/// Says which blocks of a pool are converted.
+fn erasure_summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Option<String> {
+    let Some(erasure) = &pool.erasure else {
+        let is_own = |part: &&v1::PoolStatus| part.shards.as_ref().is_some_and(|shards| shards.parent == pool.name);
+        let coded: u64 = all.pools.iter().filter(is_own).map(|part| part.data_bytes).sum();
+        return (coded > 0)
+            .then(|| format!("erasure coding is off: converting {} back to replicas", text::bytes(coded)));
+    };
+    let after = text::exact_duration(Duration::from_secs(erasure.after.map_or(0, wire::whole_seconds)));
+    let small = text::bytes(types::ErasurePolicy::BLOCK_LENGTH_MIN.into());
+    let note = if erasure.needs_backup {
+        "\nwith one parity shard, only files in a verified backup are converted (see `holdfast repo verify`); \
+         --erasure-without-backup converts the others too"
+    } else if erasure.scheme.ends_with("+1") {
+        "\nfiles without a verified backup are converted too: losing two nodes or disks can destroy them"
+    } else {
+        ""
+    };
+    Some(format!(
+        "erasure coding {} of files unchanged for {after}, in the background; blocks under {small} stay replicated{note}",
+        erasure.scheme
+    ))
+}
+
+/// Says for each shard pool how much it holds, what that takes, and how many losses it survives.
+pub fn erasure_lines(all: &v1::ListPoolsResponse) -> Vec<String> {
+    let line = |pool: &v1::PoolStatus| {
+        let shards = pool.shards.as_ref()?;
+        let parent = find(all, &shards.parent).ok()?;
+        let factor = f64::from(pool.replicas) / f64::from(shards.data_shards);
+        Some(format!(
+            "Pool {}: {} coded as {} ({factor:.2} times its size, room for {} more) {}; {} replicated {}",
+            parent.name,
+            text::bytes(pool.data_bytes),
+            scheme(pool)?,
+            text::bytes(pool.available_bytes),
+            survival(pool.survivable_losses),
+            text::bytes(parent.data_bytes),
+            survival(parent.survivable_losses),
+        ))
+    };
+    all.pools.iter().filter_map(line).collect()
+}
+
+/// Describes how many more nodes some data can lose.
+pub fn survival(losses: Option<u32>) -> String {
+    match losses {
+        None => "may be partly unreadable".to_owned(),
+        Some(0) => "survives no further loss".to_owned(),
+        Some(losses) => format!("survives the loss of {}", text::count(losses.into(), "node", "nodes")),
+    }
+}
+
+/// Returns the shard pools for JSON output.
+pub fn erasure_value(all: &v1::ListPoolsResponse) -> Value {
+    all.pools.iter().filter(|pool| pool.shards.is_some()).map(|pool| value(all, pool)).collect()
 }
 
 fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
@@ -145,6 +225,12 @@ fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
         "name": pool.name,
         "replicas": pool.replicas,
         "replicas_fixed": pool.replicas_fixed,
+        "erasure": pool.erasure.as_ref().map(|erasure| &erasure.scheme),
+        "erasure_after_seconds": pool.erasure.as_ref().and_then(|erasure| erasure.after).map(wire::whole_seconds),
+        "erasure_without_backup": pool.erasure.as_ref().map(|erasure| erasure.without_backup),
+        "shards": scheme(pool),
+        "shards_of": pool.shards.as_ref().map(|shards| &shards.parent),
+        "survivable_losses": pool.survivable_losses,
         "constraint": pool.constraint,
         "down_timeout_seconds": all.down_timeout.map_or(0, wire::whole_seconds),
         "recovery_share_percent": all.recovery_share_percent,

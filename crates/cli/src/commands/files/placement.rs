@@ -209,6 +209,11 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
         let marks: String = marks.into_iter().flatten().collect();
         lines.push(format!("replica {}: {}; {labels}{marks}", holder.name, text::bytes(holder.bytes)));
     }
+    let coded: std::collections::BTreeMap<_, _> = found.coded_bytes.iter().collect();
+    lines.extend(coded.iter().map(|(scheme, bytes)| format!("coded   {} as {scheme} shards", text::bytes(**bytes))));
+    if !coded.is_empty() {
+        lines.push(format!("safety  {}", crate::commands::cluster::pool::survival(found.survivable_losses)));
+    }
     if found.inline_bytes > 0 {
         lines.push(format!("inline  {}, stored with the metadata on every node", text::bytes(found.inline_bytes)));
     }
@@ -242,6 +247,8 @@ pub fn explanation_value(found: &v1::Explanation) -> Value {
         "complies": found.misplaced_bytes == 0,
         "misplaced_bytes": found.misplaced_bytes,
         "inline_bytes": found.inline_bytes,
+        "coded_bytes": found.coded_bytes,
+        "survivable_losses": found.survivable_losses,
         "examined_until": found.examined_until,
     })
 }

@@ -67,7 +67,7 @@ impl Namespace for Node {
     ) -> Result<Response<v1::PlacementGroupsResponse>, Status> {
         let state = self.state();
         let groups = state.groups.iter().map(|(&id, &version)| group(id, version)).collect();
-        let pools = vec![v1::Pool { id: 1, replicas: 3 }];
+        let pools = vec![v1::Pool { id: 1, replicas: 3, holds_shards: false }];
         Ok(Response::new(v1::PlacementGroupsResponse { pools, groups, nodes: Vec::new() }))
     }
 

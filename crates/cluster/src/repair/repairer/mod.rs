@@ -5,6 +5,8 @@
 //! another node, the volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a
 //! crash the entries remain and the next pass finds the blocks already on disk.
 //!
+//! A member of a coded group copies its shard in the same way, or computes it from the other shards.
+//!
 //! Transfers are rate-limited, and while clients are active they get only a share of the time. Each block comes from the
 //! nearest replica that has it. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
 //! that make no progress back off exponentially.
@@ -152,10 +154,11 @@ impl RepairContext {
         destination.inspect_err(|error| tracing::debug!(%volume, %error, "volume is unavailable for repair")).ok()
     }
 
-    /// Returns the blocks that were repaired and the bytes fetched, including those of failed attempts.
+    /// Returns the stored IDs of what was repaired and the bytes fetched, including those of failed attempts.
     async fn repair(&self, batch: &Batch, destination: &Destination<'_>, scope: SearchScope) -> (Vec<BlockId>, u64) {
         let attempts = stream::iter(batch.repairs.clone()).map(|Repair { pg, block, .. }| async move {
-            (block, destination.repair(pg, block, Box::pin(self.fetch(batch, pg, block, scope))).await)
+            let stored = batch.stored_id(self.state.node, pg, block);
+            (stored, destination.repair(pg, stored, Box::pin(self.fetch(batch, pg, block, scope))).await)
         });
         let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
         let mut repaired = Vec::new();
@@ -179,6 +182,9 @@ impl RepairContext {
         scope: SearchScope,
     ) -> Result<NewBlock, ClusterError> {
         let group = batch.groups.get(&pg).expect("a batch has the groups of its repairs");
+        if let Some((scheme, own)) = group.scheme.zip(group.replica_of(self.state.node)) {
+            return Ok(self.reader.recover_shard(group, scheme, block, own.shard, scope).await?.into_new(pg));
+        }
         let is_rebuilding = group.replica_of(self.state.node).is_some_and(|own| own.state == ReplicaState::Rebuilding);
         let fetched = if is_rebuilding && let Ok(Some(found)) = self.volumes.get(block).await {
             to_message(block, found)
@@ -201,7 +207,7 @@ struct Batch {
     volume: Option<VolumeId>,
     groups: BTreeMap<PgId, PlacementGroup>,
     repairs: Vec<Repair>,
-    /// The length of each block before compression.
+    /// The length of each block or shard before compression, by its stored ID.
     lengths: BTreeMap<BlockId, u32>,
     last: Repair,
     /// See [`types::RecoverySettings`].
@@ -227,11 +233,18 @@ impl Batch {
                 break;
             }
             batch.groups.insert(repair.pg, group);
-            batch.lengths.insert(repair.block, view.block_length(repair.pg, repair.block)?.unwrap_or_default());
+            let stored = batch.stored_id(node, repair.pg, repair.block);
+            batch.lengths.insert(stored, view.block_length(repair.pg, repair.block)?.unwrap_or_default());
             batch.repairs.push(repair);
             batch.last = repair;
         }
         Ok(Some(batch))
+    }
+
+    /// Returns the ID under which `node` stores its part of a block.
+    fn stored_id(&self, node: NodeId, pg: PgId, block: BlockId) -> BlockId {
+        let stored = |group: &PlacementGroup| Some(group.stored_id(group.replica_of(node)?, block));
+        self.groups.get(&pg).and_then(stored).unwrap_or(block)
     }
 
     fn length_of(&self, blocks: &[BlockId]) -> u64 {

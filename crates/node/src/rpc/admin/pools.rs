@@ -18,7 +18,7 @@ impl Pools for AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         member.require_formed().await?;
-        update_pool(&member.state, principal, request.into_inner()).await?;
+        update_pool(&member.state, &member.survey, principal, request.into_inner()).await?;
         Ok(Response::new(list_pools(&member.state, &member.survey).await?))
     }
 }

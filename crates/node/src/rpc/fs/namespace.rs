@@ -310,7 +310,10 @@ impl Namespace for NamespaceService {
         let member = self.member()?;
         member.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
-        let (pools, groups) = member.state.read(read).await?;
+        let (mut pools, mut groups) = member.state.read(read).await?;
+        // Clients write only replicas, and any node serves a coded block.
+        pools.retain(|pool| pool.shards.is_none());
+        groups.retain(|group| group.scheme.is_none());
         Ok(Response::new(v1::PlacementGroupsResponse {
             pools: pools.into_iter().map(Into::into).collect(),
             groups: groups.into_iter().map(Into::into).collect(),

@@ -17,9 +17,12 @@ impl Replicas for ReplicasService {
     async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        member.activity.record_client_io();
         let peer::PutRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        // Shards come from the conversion, which would otherwise yield to itself.
+        if group.scheme.is_none() {
+            member.activity.record_client_io();
+        }
         let replica = local_volume(&group, member.node())?;
         let blocks = stored_blocks(blocks)?;
         let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();

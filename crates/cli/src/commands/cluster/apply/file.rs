@@ -31,6 +31,7 @@ pub struct Declarations {
     pub export: BTreeMap<String, Spanned<ExportEntry>>,
     /// By the address with its prefix length.
     pub address: BTreeMap<String, Spanned<AddressEntry>>,
+    pub pool: BTreeMap<String, Spanned<PoolEntry>>,
     pub user: BTreeMap<String, Spanned<UserEntry>>,
     /// By the path of the directory.
     pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
@@ -63,6 +64,16 @@ pub struct ExportEntry {
 #[serde(deny_unknown_fields)]
 pub struct AddressEntry {
     pub interface: String,
+}
+
+/// `[pool.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PoolEntry {
+    pub erasure: String,
+    pub erasure_after: Option<Period>,
+    #[serde(default)]
+    pub erasure_without_backup: bool,
 }
 
 /// `[user.NAME]`

@@ -8,6 +8,7 @@ mod addresses;
 mod diff;
 mod file;
 mod notifications;
+mod pools;
 mod quotas;
 
 use std::collections::BTreeSet;
@@ -91,6 +92,7 @@ enum Desired {
     CreateExport(v1::CreateExportRequest),
     UpdateExport(v1::UpdateExportRequest),
     Address(v1::CreateAddressRequest),
+    Pool(v1::UpdatePoolRequest),
     CreateUser(user::Create),
     UpdateUser(v1::UpdateUserRequest),
     Quota(Account, Limits),
@@ -126,9 +128,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let quotas = Box::pin(quotas::plan(&source, &declared, &client, format)).await?;
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
+    let pools = Box::pin(pools::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
     // A quota precedes the export that it limits, and an export its users.
-    let steps: Steps = [backups, quotas, exports, addresses, users, notifications].into_iter().flatten().collect();
+    let steps: Steps =
+        [backups, pools, quotas, exports, addresses, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -320,6 +324,7 @@ async fn execute(
         (Desired::CreateExport(request), _) => drop(client.create_export(request).await?),
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
         (Desired::Address(request), _) => drop(client.create_address(request).await?),
+        (Desired::Pool(request), _) => drop(client.update_pool(request).await?),
         (Desired::CreateUser(arguments), _) => user::create(arguments, client, invocation).await?,
         (Desired::UpdateUser(request), _) => drop(client.update_user(request).await?),
         (Desired::Quota(account, limits), _) => drop(client.set_quota(account, limits).await?),

@@ -37,6 +37,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     } else {
         Default::default()
     };
+    let has_shards = cluster.pools.iter().any(|pool| pool.holds_shards);
+    let pools = if has_shards { client.pools().await? } else { v1::ListPoolsResponse::default() };
     let failures = alerts.iter().filter(|alert| alert.is_failure());
     let subjects: Vec<_> = failures.map(|alert| client::printable(alert.key().as_bytes()).to_string()).collect();
     let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
@@ -49,6 +51,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "alerts": cluster::health::alerts_value(&alerts),
             "cluster_health": health,
             "cluster": cluster::value(&cluster),
+            "shard_pools": cluster::pool::erasure_value(&pools),
             "jobs": jobs.iter().map(|of| job::value(of, &site_records)).collect::<Vec<_>>(),
             "policies": values(&policies),
             "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
@@ -59,6 +62,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         output.result("", &value)?;
     } else {
         print_cluster(&cluster, &alerts, output)?;
+        cluster::pool::erasure_lines(&pools).into_iter().try_for_each(|line| output.result(line, &Value::Null))?;
         for job in &jobs {
             output.line(job::status_line(job))?;
         }

@@ -6,9 +6,11 @@ use serde_json::json;
 use types::ErrorKind;
 
 use super::path;
+use crate::commands::cluster::pool::erasure_lines;
 use crate::commands::protection::snapshot::retained_space;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::Format;
 use crate::ui::text;
 
 /// Arguments of `fs df`.
@@ -33,6 +35,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             result => Some(result?),
         },
     };
+    let sees_cluster = retained.is_some();
     let value = json!({
         "capacity_bytes": capacity_bytes,
         "available_bytes": available_bytes,
@@ -50,5 +53,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         headings.extend(["SNAPSHOTS", "BACKUP BASES", "FREEING"]);
         row.extend([space.snapshot_bytes, space.base_bytes, space.freeing_bytes].map(text::bytes));
     }
-    invocation.output.table(&headings, &[(row, value)])
+    invocation.output.table(&headings, &[(row, value)])?;
+    if !sees_cluster || invocation.output.format() == Format::Json {
+        return Ok(());
+    }
+    match client.pools().await {
+        Err(error) if error.kind() == ErrorKind::Denied => Ok(()),
+        pools => erasure_lines(&pools?).into_iter().try_for_each(|line| invocation.output.line(line)),
+    }
 }

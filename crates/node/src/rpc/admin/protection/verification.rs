@@ -121,11 +121,17 @@ impl Verification for AdminService {
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
             // A block that has been freed or tiered meanwhile needs no healing.
             let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(block)? else { return Ok(None) };
-            let blocks = vec![StoredBlock { id, digest, stored }];
-            Ok::<_, ClusterError>(Some(Put { group: view.placement_group(pg)?, blocks }))
+            Ok::<_, ClusterError>(Some((view.placement_group(pg)?, id, StoredBlock { id: block, digest, stored })))
         };
-        if let Some(put) = member.state.read(read).await? {
-            member.writer.replicate(put).await?;
+        match member.state.read(read).await? {
+            Some((group, id, block)) if group.scheme.is_some() => {
+                let from = types::BlockLocation::Replicas { pg: group.id, id };
+                cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, block).await?;
+            }
+            Some((group, id, block)) => {
+                member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
+            }
+            None => {}
         }
         Ok(Response::new(v1::RestoreBlockResponse {}))
     }

@@ -1,0 +1,176 @@
+//! Reads coded blocks, and rebuilds their shards (docs/protocols.md#erasure-coding).
+//!
+//! A small read takes the block's head from the first shard, and then its frames from the data shards that have them. If
+//! that fails, and for any other read, the block is assembled from whole shards, each verified against its digest.
+
+use std::time::Duration;
+
+use block::erasure::{self, PREFIX, Shard};
+use block::{BlockError, FrameTable};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runtime::blocking;
+use types::{BlockId, BlockPart, BlockRange, Digest, ErasureScheme, PlacementGroup};
+use wire::{Failure, v1};
+
+use super::read::{not_found, record_failure};
+use super::{BlockReader, SearchScope, StoredBlock};
+use crate::ClusterError;
+
+/// How long a read waits for a member before it also asks for another shard.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+
+impl BlockReader {
+    /// Reads a coded block, or an excerpt of it. Returns `None` only if the nodes together have too few shards.
+    pub(super) async fn read_coded(
+        &self,
+        group: &PlacementGroup,
+        scheme: ErasureScheme,
+        BlockPart { id, range }: BlockPart,
+    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+        let shards = ShardReader { reader: self.expecting_any(), group, scheme, block: id };
+        let message = |(stored, digest)| v1::StoredBlock::from(&StoredBlock { id, digest, stored });
+        if let Some(range) = range
+            && let Ok(Some(excerpt)) = self.clock.timeout(HEDGE_DELAY, Box::pin(shards.excerpt(range))).await
+        {
+            return Ok(Some(message(excerpt)));
+        }
+        let Some((mut stored, digest)) = shards.assemble(SearchScope::AllNodes).await? else { return Ok(None) };
+        if let Some(BlockRange { offset, length }) = range {
+            stored = block::excerpt(&stored, offset, length).map_err(|error| invalid_block(id, &error))?;
+        }
+        Ok(Some(message((stored, digest))))
+    }
+
+    /// Returns one shard of a coded block: a verified copy if some node has it, or else one computed from the others.
+    pub(crate) async fn recover_shard(
+        &self,
+        group: &PlacementGroup,
+        scheme: ErasureScheme,
+        block: BlockId,
+        index: u8,
+        scope: SearchScope,
+    ) -> Result<StoredBlock, ClusterError> {
+        let shards = ShardReader { reader: self.expecting_any(), group, scheme, block };
+        if let Ok(Some((copy, _))) = shards.whole(index, SearchScope::Replicas).await {
+            return Ok(copy);
+        }
+        let (stored, digest) = match shards.assemble(scope).await {
+            Ok(Some(found)) => found,
+            // The shard itself may survive as a stray, although too few others do.
+            failed => match shards.whole(index, scope).await {
+                Ok(Some((copy, _))) => return Ok(copy),
+                _ => return Err(failed.err().unwrap_or_else(|| not_found(block, group.id).into())),
+            },
+        };
+        let all = blocking(move || erasure::split(&stored, digest, scheme)).await;
+        let all = all.map_err(|error| invalid_block(block, &error))?;
+        let shard = all.into_iter().nth(index.into()).ok_or_else(|| not_found(block, group.id))?;
+        Ok(StoredBlock { id: block.shard(index), digest: shard.digest, stored: shard.stored })
+    }
+}
+
+/// Reads the shards of one block.
+struct ShardReader<'a> {
+    reader: BlockReader,
+    group: &'a PlacementGroup,
+    scheme: ErasureScheme,
+    block: BlockId,
+}
+
+impl ShardReader<'_> {
+    /// Returns the excerpt that covers a range, unless a data shard that it needs is not intact on an online member.
+    async fn excerpt(&self, BlockRange { offset, length }: BlockRange) -> Option<(Bytes, Digest)> {
+        let first = Shard::parse(&self.range(0, PREFIX).await?, self.scheme, 0).ok()?;
+        let table = FrameTable::parse(&first.piece).ok()?;
+        let parts = first.stripe.locate(table.stored_range(offset, length).ok()?);
+        let reads = parts.into_iter().map(|(index, range)| async move { self.range(index, range).await.ok_or(()) });
+        let mut excerpt = first.piece.get(..table.head_length())?.to_vec();
+        for part in try_join_all(reads).await.ok()? {
+            excerpt.extend_from_slice(&part);
+        }
+        block::check_excerpt(&excerpt, offset, length).ok()?;
+        Some((excerpt.into(), first.stripe.digest))
+    }
+
+    async fn range(&self, index: u8, range: BlockRange) -> Option<Bytes> {
+        let found = self.fetch(index, Some(range), SearchScope::Replicas).await.ok()??;
+        block::decode_excerpt(&found.stored, range.offset, range.length).ok()
+    }
+
+    /// Returns the stored block and its digest. Asks the online members first, and the rest of `scope` only if necessary.
+    async fn assemble(&self, scope: SearchScope) -> Result<Option<(Bytes, Digest)>, ClusterError> {
+        let needed = usize::from(self.scheme.data);
+        let mut shards = Vec::new();
+        let mut absent = Vec::new();
+        let mut failure = None;
+        let mut unasked = 0..self.scheme.shards();
+        let read = |index, scope| async move { (index, scope, self.whole(index, scope).await) };
+        let mut running = FuturesUnordered::new();
+        while shards.len() < needed {
+            while shards.len() + running.len() < needed
+                && let Some(index) = unasked.next()
+            {
+                running.push(read(index, SearchScope::Replicas));
+            }
+            if shards.len() + running.len() < needed && scope != SearchScope::Replicas {
+                running.extend(absent.drain(..).map(|index| read(index, scope)));
+            }
+            match self.reader.clock.timeout(HEDGE_DELAY, running.next()).await {
+                Ok(Some((_, _, Ok(Some((_, shard)))))) => shards.push(shard),
+                Ok(Some((index, asked, _))) if asked != scope => absent.push(index),
+                Ok(Some((_, _, Ok(None)))) => {}
+                Ok(Some((_, _, Err(error)))) => record_failure(&mut failure, error),
+                Ok(None) => return failure.map_or(Ok(None), Err),
+                // A slow member is not cancelled, because the others may not suffice.
+                Err(_) => match unasked.next() {
+                    Some(index) => running.push(read(index, SearchScope::Replicas)),
+                    None => running.extend(absent.drain(..).map(|index| read(index, scope))),
+                },
+            }
+        }
+        drop(running);
+        let joined = blocking(move || erasure::join(&shards)).await;
+        Ok(Some(joined.map_err(|error| invalid_block(self.block, &error))?))
+    }
+
+    /// Reads a whole shard, and verifies its digest and its header.
+    async fn whole(&self, index: u8, scope: SearchScope) -> Result<Option<(StoredBlock, Shard)>, ClusterError> {
+        let Some(found) = self.fetch(index, None, scope).await? else { return Ok(None) };
+        let found = StoredBlock::try_from(found)?;
+        let scheme = self.scheme;
+        let verify = move || {
+            let shard = Shard::parse(&block::decode_shared(&found.stored, &found.digest)?, scheme, index)?;
+            Ok::<_, BlockError>((found, shard))
+        };
+        Ok(Some(blocking(verify).await.map_err(|error| invalid_block(self.block, &error))?))
+    }
+
+    /// Looks for a shard as for a replica whose group is the members that hold its index.
+    async fn fetch(
+        &self,
+        index: u8,
+        range: Option<BlockRange>,
+        scope: SearchScope,
+    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+        let part = BlockPart { id: self.block.shard(index), range };
+        let mut holders = self.group.clone();
+        holders.replicas.retain(|replica| replica.shard == index);
+        let mut failure = None;
+        let is_local = scope != SearchScope::Replicas || holders.replica_of(self.reader.state.node).is_some();
+        if is_local && let Some(found) = self.reader.read_volumes(part, &mut failure).await? {
+            return Ok(Some(found));
+        }
+        match Box::pin(self.reader.search(&holders, part, scope)).await {
+            Ok(Some(found)) => return Ok(Some(found)),
+            Ok(None) => {}
+            Err(error) => record_failure(&mut failure, error),
+        }
+        failure.map_or(Ok(None), Err)
+    }
+}
+
+pub(super) fn invalid_block(block: BlockId, error: &BlockError) -> Failure {
+    Failure::new(error.kind(), "corrupt_block", format!("block {block}: {error}"))
+}

@@ -1,0 +1,383 @@
+//! The leader's task that converts blocks to shards, and back.
+//!
+//! A pass empties the shard pools that are no longer wanted, searches all files if that was requested, and then takes the
+//! [`ErasureCheck`] records of files in turn. A record is deleted once its file has no block left to convert. No position
+//! is replicated: each batch is one atomic relocation, and a new leader's pass skips what has moved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use control::{Task, optional};
+use namespace::{ExtentSearch, UncodedBlock, View};
+use runtime::Clock;
+use types::{
+    BlockId, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool, PoolId,
+    PoolOperation, RecordUpdate,
+};
+use wire::Failure;
+
+use super::{choose_group, find_pool};
+use crate::balance::{observe, recovery_settings};
+use crate::data::BlockMover;
+use crate::net::Survey;
+use crate::pacing::transfer_time;
+use crate::repair::Activity;
+use crate::{ClusterError, ReplicatedState};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The pause after a pass is this many times what it spent reading metadata.
+const IDLE_FACTOR: u32 = 10;
+/// The least pause after a pass in which blocks could not be moved.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The records read at a time.
+const PAGE: usize = 256;
+/// A batch goes to one placement group, and is closed at this many bytes before compression.
+const BATCH_BYTES: u64 = 16 << 20;
+/// Replicas take more space than shards, so converting back leaves this fraction of a pool free.
+const RESERVE_DIVISOR: u64 = 20;
+
+/// Tells which files have a verified backup. The methods block.
+pub trait BackedUp: Send + Sync + 'static {
+    /// Is called regularly on every node while some pool depends on backups.
+    fn observe(&self, view: &View) -> Result<(), ClusterError>;
+    /// Returns whether the file, as it is now, is in a verified backup.
+    fn contains(&self, view: &View, lin: Lin) -> Result<bool, ClusterError>;
+}
+
+/// The dependencies of [`Converter`].
+pub struct ConverterContext {
+    /// Holds the settings and the requests.
+    pub state: ReplicatedState,
+    /// Reports which volumes are online.
+    pub survey: Survey,
+    /// Moves the blocks.
+    pub mover: BlockMover,
+    /// Makes the conversion yield to clients.
+    pub activity: Activity,
+    /// Decides what may have a single parity shard.
+    pub backed_up: Arc<dyn BackedUp>,
+    /// The rate limit.
+    pub bytes_per_second: u64,
+}
+
+/// The task that keeps blocks in the form that their pool's setting asks for.
+pub struct Converter {
+    context: ConverterContext,
+    /// The blocks to move next, by the pool that they are in.
+    batches: BTreeMap<PoolId, Batch>,
+    /// Counts batches, to spread them over the placement groups.
+    turn: u64,
+    /// The time that this pass has spent on moves and the pauses after them.
+    moving: Duration,
+    /// The pools for which this pass has found no destination.
+    stalled: BTreeSet<PoolId>,
+    has_failed: bool,
+}
+
+#[derive(Default)]
+struct Batch {
+    blocks: BTreeMap<BlockId, Option<Digest>>,
+    bytes: u64,
+    /// Whether every block may be coded with a single parity shard.
+    is_backed_up: bool,
+}
+
+impl Converter {
+    /// Creates the task.
+    pub const fn new(context: ConverterContext) -> Self {
+        let moving = Duration::ZERO;
+        Self { context, batches: BTreeMap::new(), turn: 0, moving, stalled: BTreeSet::new(), has_failed: false }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.context.state.consensus.is_leader()
+    }
+
+    /// Moves the blocks out of the shard pools that nothing converts to, and deletes those that are empty.
+    async fn retire(&mut self, clock: &Clock) -> Result<(), ClusterError> {
+        let mut after = None;
+        while self.is_leader() {
+            let read = move |view: View| {
+                let (groups, empty) = retired(&view)?;
+                let page = (!groups.is_empty()).then(|| view.moved_blocks(after, |pg| groups.contains_key(&pg)));
+                Ok::<_, ClusterError>((page.transpose()?.unwrap_or_default(), groups, empty))
+            };
+            let (page, groups, empty) = self.context.state.read_local(read).await?;
+            for pool in empty {
+                self.context.state.propose(Operation::Pool(PoolOperation::Delete { pool })).await?;
+            }
+            for (block, pg, share) in page.blocks {
+                let Some(pool) = groups.get(&pg) else { continue };
+                let bytes = u64::from(share) * u64::from(pool.data_shards());
+                self.add(pool.id, block, None, bytes, false, clock).await;
+            }
+            after = page.next;
+            if after.is_none() || groups.values().all(|pool| self.stalled.contains(&pool.id)) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// If a search of all files is requested, replaces that request with one for each file that has blocks to convert.
+    async fn search(&self) -> Result<(), ClusterError> {
+        let state = &self.context.state;
+        let Some(request) = state.read_local(|view| view.record::<ErasureCheck>(ErasureCheck::ALL)).await? else {
+            return Ok(());
+        };
+        let mut rest = Some(ExtentSearch::new(None));
+        while let Some(search) = rest {
+            if !self.is_leader() {
+                return Ok(());
+            }
+            let read = move |view: View| {
+                let (blocks, rest) = view.uncoded_blocks(search)?;
+                let mut update = RecordUpdate::default();
+                for name in blocks.iter().map(|block| block.lin.to_string()).collect::<BTreeSet<_>>() {
+                    if view.record::<ErasureCheck>(&name)?.is_none() {
+                        update = update.put(&name, &ErasureCheck {}, Condition::Any);
+                    }
+                }
+                Ok::<_, ClusterError>((update, rest))
+            };
+            let update;
+            (update, rest) = state.read_local(read).await?;
+            self.update(update).await?;
+        }
+        let unchanged = Condition::Unchanged(request.modified);
+        self.update(RecordUpdate::default().delete::<ErasureCheck>(ErasureCheck::ALL, unchanged)).await
+    }
+
+    /// Converts the due blocks of the files that have a request.
+    async fn convert(&mut self, clock: &Clock) -> Result<(), ClusterError> {
+        let mut after = String::new();
+        while self.is_leader() {
+            let read = move |view: View| view.records_after::<ErasureCheck>(&after, PAGE);
+            let checks = self.context.state.read_local(read).await?;
+            let Some(last) = checks.last() else { break };
+            after = last.name.clone();
+            let mut finished = RecordUpdate::default();
+            for check in checks {
+                if let Ok(lin) = check.name.parse()
+                    && self.convert_file(lin, clock).await?
+                {
+                    finished = finished.delete::<ErasureCheck>(&check.name, Condition::Unchanged(check.modified));
+                }
+            }
+            self.update(finished).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file had no block left to convert, due or not.
+    async fn convert_file(&mut self, lin: Lin, clock: &Clock) -> Result<bool, ClusterError> {
+        let mut is_finished = true;
+        let mut rest = Some(ExtentSearch::new(Some(lin)));
+        while let Some(search) = rest {
+            let backed_up = Arc::clone(&self.context.backed_up);
+            let read = move |view: View| FilePage::read(&view, lin, search, &*backed_up);
+            let page = self.context.state.read_local(read).await?;
+            is_finished &= !page.has_uncoded;
+            if !self.is_leader() || (page.has_uncoded && page.due.is_empty()) {
+                return Ok(false);
+            }
+            for UncodedBlock { block, digest, length, pool, policy, .. } in page.due {
+                self.add(pool, block, Some(digest), length.into(), policy.needs_backup(), clock).await;
+            }
+            rest = page.rest;
+        }
+        Ok(is_finished)
+    }
+
+    /// Ignores a record that has been requested again: the next pass sees it.
+    async fn update(&self, update: RecordUpdate) -> Result<(), ClusterError> {
+        if update.writes.is_empty() {
+            return Ok(());
+        }
+        match self.context.state.propose(update.into()).await {
+            Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    async fn add(
+        &mut self,
+        pool: PoolId,
+        block: BlockId,
+        digest: Option<Digest>,
+        bytes: u64,
+        is_backed_up: bool,
+        clock: &Clock,
+    ) {
+        let batch = self.batches.entry(pool).or_default();
+        batch.is_backed_up = is_backed_up && (batch.is_backed_up || batch.blocks.is_empty());
+        if batch.blocks.insert(block, digest).is_none() {
+            batch.bytes += bytes;
+        }
+        if batch.bytes >= BATCH_BYTES {
+            self.flush(pool, clock).await;
+        }
+    }
+
+    /// Moves the batch of a pool. A failure leaves its blocks for the next pass, and does not hold back the others.
+    async fn flush(&mut self, pool: PoolId, clock: &Clock) {
+        let Some(batch) = self.batches.remove(&pool) else { return };
+        if self.stalled.contains(&pool) || !self.is_leader() {
+            return;
+        }
+        let started = clock.now();
+        let least = transfer_time(batch.bytes, self.context.bytes_per_second);
+        if let Err(error) = Box::pin(self.move_batch(pool, batch)).await {
+            tracing::info!(%pool, %error, "failed to convert blocks; retrying later");
+            self.has_failed = true;
+        }
+        let worked = clock.now() - started;
+        let settings = self.context.state.read_local(|view| recovery_settings(&view)).await.unwrap_or_default();
+        let pause = self.context.activity.pause(worked, settings.share_percent).min(INTERVAL_MAX);
+        clock.sleep(pause.max(least.saturating_sub(worked))).await;
+        self.moving += clock.now() - started;
+    }
+
+    /// The destination follows from the current settings, which may have changed since the batch was begun.
+    async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<(), ClusterError> {
+        let ConverterContext { state, survey, mover, .. } = &self.context;
+        let topology = observe(state, survey).await?;
+        let Some(source) = find_pool(&topology, pool) else { return Ok(()) };
+        let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(()) };
+        let space = topology.usable_space(target);
+        self.turn += 1;
+        let chosen = if target.shards.is_none() && space.free_bytes < space.capacity_bytes / RESERVE_DIVISOR {
+            let text = format!("pool {} has too little free space for more replicas", target.name());
+            Err(Failure::new(ErrorKind::NoSpace, "no_space", text))
+        } else {
+            choose_group(&topology, target, self.turn)
+        };
+        if chosen.is_err() {
+            self.stalled.insert(pool);
+        }
+        let from = topology.groups_of(source).map(|group| group.id).collect();
+        mover.convert(from, chosen?, batch.blocks).await.map(drop)
+    }
+}
+
+impl Task for Converter {
+    type Error = ClusterError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let backed_up = Arc::clone(&self.context.backed_up);
+        let is_leader = self.is_leader();
+        let has_work = move |view: View| {
+            let pools = view.pools()?;
+            if pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup())) {
+                backed_up.observe(&view)?;
+            }
+            let has_shards = pools.iter().any(|pool| pool.shards.is_some());
+            Ok::<_, ClusterError>(is_leader && (has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty()))
+        };
+        if !self.context.state.read_local(has_work).await? {
+            return Ok(INTERVAL);
+        }
+        let started = clock.now();
+        self.batches.clear();
+        self.stalled.clear();
+        self.moving = Duration::ZERO;
+        self.has_failed = false;
+        self.retire(clock).await?;
+        self.search().await?;
+        self.convert(clock).await?;
+        while let Some(&pool) = self.batches.keys().next() {
+            self.flush(pool, clock).await;
+        }
+        let reading = (clock.now() - started).saturating_sub(self.moving);
+        Ok((reading * IDLE_FACTOR).clamp(if self.has_failed { RETRY_INTERVAL } else { INTERVAL }, INTERVAL_MAX))
+    }
+}
+
+/// A page of the extents of a file.
+#[derive(Default)]
+struct FilePage {
+    has_uncoded: bool,
+    /// The uncoded blocks that may be converted now.
+    due: Vec<UncodedBlock>,
+    rest: Option<ExtentSearch>,
+}
+
+impl FilePage {
+    fn read(view: &View, lin: Lin, search: ExtentSearch, backed_up: &dyn BackedUp) -> Result<Self, ClusterError> {
+        let Some(attributes) = optional(view.attributes(lin))? else { return Ok(Self::default()) };
+        let (mut due, rest) = view.uncoded_blocks(search)?;
+        let has_uncoded = !due.is_empty();
+        let now = view.state_time();
+        let changed = attributes.ctime;
+        // A time in the future can only have come from a backup.
+        due.retain(|block| changed > now || changed.plus(Duration::from_secs(block.policy.after_seconds)) <= now);
+        if due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
+            due.retain(|block| !block.policy.needs_backup());
+        }
+        Ok(Self { has_uncoded, due, rest })
+    }
+}
+
+/// Returns the pool to which the blocks of `source` should move, if any.
+fn destination<'a>(pools: &'a [Pool], source: &Pool, is_backed_up: bool) -> Option<&'a Pool> {
+    let parent = pools.iter().find(|pool| pool.id == source.owner())?;
+    let coded = pools.iter().find(|pool| pool.shards.is_some() && pool.shards == parent.conversion_target());
+    let is_allowed = is_backed_up || parent.erasure.is_none_or(|policy| !policy.needs_backup());
+    match coded {
+        Some(coded) if coded.id == source.id => None,
+        Some(coded) if is_allowed => Some(coded),
+        _ => Some(parent).filter(|parent| parent.id != source.id),
+    }
+}
+
+/// Of the shard pools that nothing converts to, returns the groups that have blocks, and the pools that have none.
+fn retired(view: &View) -> Result<(BTreeMap<PgId, Pool>, BTreeSet<PoolId>), ClusterError> {
+    let mut pools = view.pools()?;
+    let wanted: Vec<_> = pools.iter().filter_map(Pool::conversion_target).collect();
+    pools.retain(|pool| pool.shards.is_some_and(|shards| !wanted.contains(&shards)));
+    let mut empty: BTreeSet<PoolId> = pools.iter().map(|pool| pool.id).collect();
+    let mut groups = BTreeMap::new();
+    if !pools.is_empty() {
+        let usage = view.group_usage()?;
+        for group in view.placement_groups()? {
+            if let Some(pool) = pools.iter().find(|pool| pool.id == group.pool)
+                && usage.get(&group.id).is_some_and(|usage| usage.live.blocks > 0)
+            {
+                empty.remove(&pool.id);
+                groups.insert(group.id, pool.clone());
+            }
+        }
+    }
+    Ok((groups, empty))
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{ErasurePolicy, ShardPool};
+
+    use super::*;
+
+    #[test]
+    fn single_parity_needs_a_backup_whatever_the_source() {
+        let shard_pool = |id, scheme: &str| Pool {
+            shards: Some(ShardPool { parent: PoolId::DEFAULT, scheme: scheme.parse().unwrap() }),
+            ..Pool::new(PoolId(id), 0)
+        };
+        let destinations = |scheme: Option<&str>, is_backed_up| {
+            let policy = |scheme: &str| ErasurePolicy {
+                scheme: scheme.parse().unwrap(),
+                after_seconds: 0,
+                without_backup: false,
+            };
+            let parent = Pool { erasure: scheme.map(policy), ..Pool::new(PoolId::DEFAULT, 3) };
+            let pools = [parent, shard_pool(2, "2+1"), shard_pool(3, "4+2")];
+            pools.each_ref().map(|source| destination(&pools, source, is_backed_up).map(|pool| pool.id.0))
+        };
+        assert_eq!(destinations(None, false), [None, Some(1), Some(1)]);
+        assert_eq!(destinations(Some("4+2"), false), [Some(3), Some(3), None]);
+        assert_eq!(destinations(Some("2+1"), false), [None, None, Some(1)]);
+        assert_eq!(destinations(Some("2+1"), true), [Some(2), None, Some(2)]);
+    }
+}

@@ -1,0 +1,58 @@
+//! Erasure coding of cold blocks (docs/protocols.md#erasure-coding).
+//!
+//! - `settings` checks an administrator's request;
+//! - [`Converter`] moves blocks between a pool and its shard pools;
+//! - [`heal`] replaces a block that has lost too many shards.
+//!
+//! Reads and repair of shards are in [`crate::data`]. Everything else treats a coded group like any other.
+
+mod converter;
+mod settings;
+
+pub use converter::{BackedUp, Converter, ConverterContext};
+use placement::Topology;
+pub(crate) use settings::requested_policy;
+use types::{BlockLocation, ErrorKind, PgId, PlacementGroup, Pool, PoolId};
+use wire::Failure;
+
+use crate::balance::observe;
+use crate::data::{BlockMover, StoredBlock};
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
+
+/// Replaces the coded block at `from` with replicas of a verified copy. Unlike new shards, they need only a write quorum.
+///
+/// # Errors
+/// The pool accepts no writes, or the block has moved meanwhile.
+pub async fn heal(
+    state: &ReplicatedState,
+    survey: &Survey,
+    mover: &BlockMover,
+    from: BlockLocation,
+    block: StoredBlock,
+) -> Result<(), ClusterError> {
+    let topology = observe(state, survey).await?;
+    let group = topology.groups.iter().find(|group| Some(group.id) == from.pg());
+    let pool = group.and_then(|group| find_pool(&topology, group.pool));
+    let pool = pool.and_then(|pool| find_pool(&topology, pool.owner()));
+    let moved = || Failure::new(ErrorKind::Unavailable, "block_moved", "the block moved while it was healed");
+    let pg = choose_group(&topology, pool.ok_or_else(moved)?, block.id.sequence)?;
+    if Box::pin(mover.replace(from, pg, block)).await? { Ok(()) } else { Err(moved().into()) }
+}
+
+fn find_pool(topology: &Topology, id: PoolId) -> Option<&Pool> {
+    topology.pools.iter().find(|pool| pool.id == id)
+}
+
+/// Returns one of the groups of a pool that have a write quorum online. Consecutive turns go through all of them.
+fn choose_group(topology: &Topology, pool: &Pool, turn: u64) -> Result<PgId, Failure> {
+    let is_writable = |group: &&PlacementGroup| {
+        let counted = group.replicas.iter().filter(|member| member.state.counts_towards_quorum());
+        let volumes = counted.filter_map(|member| topology.volumes.get(&member.volume));
+        volumes.filter(|volume| volume.space.is_some()).count() >= group.write_quorum(pool).into()
+    };
+    let groups: Vec<_> = topology.groups_of(pool).filter(is_writable).collect();
+    let chosen = turn.checked_rem(groups.len() as u64).and_then(|index| groups.get(usize::try_from(index).ok()?));
+    let unwritable = || format!("pool {} has no writable placement group", pool.name());
+    chosen.map(|group| group.id).ok_or_else(|| Failure::new(ErrorKind::Unavailable, "no_placement", unwritable()))
+}

@@ -1,0 +1,60 @@
+//! Checks a request to change the erasure coding of a pool.
+
+use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
+use wire::{Failure, v1};
+
+use crate::balance::{invalid_setting, observe};
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
+
+const AFTER_SECONDS_MAX: u64 = 3650 * 86_400;
+
+/// Returns the policy that a pool has after the request; `None` is off. Rejects a new scheme that cannot be placed.
+pub async fn requested_policy(
+    state: &ReplicatedState,
+    survey: &Survey,
+    pool: &Pool,
+    request: &v1::UpdatePoolRequest,
+) -> Result<Option<ErasurePolicy>, ClusterError> {
+    let before = pool.erasure;
+    let scheme = match request.erasure.as_deref() {
+        None => before.map(|policy| policy.scheme),
+        Some("off") => None,
+        Some(text) => Some(text.parse::<ErasureScheme>().map_err(|error| invalid_setting(&error.to_string()))?),
+    };
+    let Some(scheme) = scheme else {
+        if request.erasure_after.is_some() || request.erasure_without_backup == Some(true) {
+            return Err(invalid_setting("these options need erasure coding: add a scheme, such as --erasure 4+2"));
+        }
+        return Ok(None);
+    };
+    let after_seconds = request.erasure_after.map(wire::whole_seconds).or(before.map(|policy| policy.after_seconds));
+    let after_seconds = after_seconds.unwrap_or(ErasurePolicy::AFTER_SECONDS);
+    if after_seconds > AFTER_SECONDS_MAX {
+        return Err(invalid_setting("the time until erasure coding must be at most 3650d"));
+    }
+    // The consent to go without a backup was given for one scheme.
+    let unchanged = before.filter(|policy| policy.scheme == scheme);
+    let without_backup = request.erasure_without_backup.or(unchanged.map(|policy| policy.without_backup));
+    if unchanged.is_none() {
+        let nodes = observe(state, survey).await?.eligible_nodes(&pool.constraint);
+        if nodes < scheme.shards().into() {
+            return Err(unplaceable(pool, scheme, nodes).into());
+        }
+    }
+    Ok(Some(ErasurePolicy { scheme, after_seconds, without_backup: without_backup.unwrap_or_default() }))
+}
+
+fn unplaceable(pool: &Pool, scheme: ErasureScheme, nodes: usize) -> Failure {
+    let advice = match nodes {
+        0..3 => "add nodes".to_owned(),
+        3 => "add nodes, or choose 2+1".to_owned(),
+        _ => format!("add nodes, or choose {}+2", (nodes - 2).min(8)),
+    };
+    let text = format!(
+        "erasure coding {scheme} needs {} nodes, one for each shard, but pool {} has {nodes}: {advice}",
+        scheme.shards(),
+        pool.name()
+    );
+    Failure::new(ErrorKind::Conflict, "scheme_unsatisfiable", text)
+}

@@ -1,0 +1,236 @@
+//! Erasure coding of cold blocks.
+
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
+
+use crate::support::{assert_same, files_under, write_random};
+
+const DEADLINE: Duration = Duration::from_mins(3);
+const MIB: u64 = 1 << 20;
+/// Shorter than any chunk, so such a file is one block.
+const ONE_BLOCK: u64 = 200_000;
+/// Short ticks end the quarantine of freed replicas soon.
+const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 30\n";
+
+/// Waits until the JSON output of a command satisfies a condition, and returns it.
+#[track_caller]
+fn wait_until(cli: &Cli, command: &str, what: &str, is_reached: impl Fn(&Value) -> bool) -> Value {
+    let probe = || {
+        let found = cli.try_json(command).map_err(|error| error.to_string());
+        if found.as_ref().is_ok_and(&is_reached) {
+            return found;
+        }
+        // Each probe starts a process and may query all nodes.
+        std::thread::sleep(Duration::from_millis(250));
+        Err(format!("{found:?}"))
+    };
+    wait_for(what, DEADLINE, probe).unwrap()
+}
+
+/// Waits until the cluster is healthy and idle, with this many bytes of blocks on its online nodes.
+#[track_caller]
+fn settle(cli: &Cli, raw_bytes: Range<u64>) {
+    wait_until(cli, "cluster status", &format!("{raw_bytes:?} raw bytes"), |status| {
+        let raw = status["nodes"].as_array().unwrap().iter().map(|node| node["block_bytes"].as_u64().unwrap()).sum();
+        status["health"] == "healthy" && status["recovery"]["moving_groups"] == 0 && raw_bytes.contains(&raw)
+    });
+}
+
+/// The raw bytes of `length` bytes of data in shards with half as much parity, or with a short last block replicated.
+fn coded(length: u64) -> Range<u64> {
+    length * 3 / 2..length * 16 / 10
+}
+
+fn coded_bytes(stat: &Value, scheme: &str) -> u64 {
+    stat["placement"]["coded_bytes"][scheme].as_u64().unwrap_or_default()
+}
+
+/// Waits until all of a file is coded, except perhaps a short last block.
+#[track_caller]
+fn wait_until_coded(cli: &Cli, path: &str, scheme: &str) -> Value {
+    let is_coded = |stat: &Value| coded_bytes(stat, scheme) + (128 << 10) > stat["size"].as_u64().unwrap();
+    wait_until(cli, &format!("fs stat {path}"), &format!("{path} to be coded"), is_coded)
+}
+
+fn put(cluster: &Cluster, name: &str, length: u64) -> Vec<u8> {
+    let path = cluster.path(&format!("tree/{name}"));
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    write_random(&path, length as usize);
+    cluster.cli(1).all_ok(&["fs mkdir -p /tree", &format!("fs put DIR/tree/{name} /tree/{name}")]);
+    fs::read(path).unwrap()
+}
+
+/// Reads a file whole, and in small ranges that fall into different shards.
+#[track_caller]
+fn assert_reads(cli: &Cli, path: &str, content: &[u8]) {
+    let read = |options: &str| {
+        // The leader may just have been killed.
+        wait_for("a read", DEADLINE, || cli.try_ok(&format!("fs cat {path}{options}"))).unwrap().stdout
+    };
+    assert!(read("") == content, "{path} differs");
+    for offset in [0, content.len() / 2 - 2000, content.len() * 4 / 5] {
+        assert!(
+            read(&format!(" --offset {offset} --length 4000")) == content[offset..offset + 4000],
+            "{path} at {offset}"
+        );
+    }
+}
+
+/// Overwrites every copy of some bytes on the volumes.
+fn corrupt(cluster: &Cluster, bytes: &[u8]) {
+    let volumes = cluster.nodes().iter().map(|node| node.dir().join("volume/segments"));
+    let mut found = 0;
+    for path in volumes.flat_map(|volume| files_under(&volume)) {
+        // Compaction may delete a segment meanwhile.
+        let Ok(file) = fs::File::options().read(true).write(true).open(&path) else { continue };
+        let stored = fs::read(&path).unwrap_or_default();
+        for (at, _) in stored.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
+            file.write_all_at(&vec![0; bytes.len()], at as u64).unwrap();
+            found += 1;
+        }
+    }
+    assert!(found > 0);
+}
+
+fn add_policy(cluster: &Cluster) -> Cli {
+    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+    cli.add_site(&format!("file://{}", cluster.path("repository").display()));
+    cli.ok("policy create p --site cloud /tree");
+    cli
+}
+
+#[test]
+fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
+    let mut cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+    let saved = put(&cluster, "saved", ONE_BLOCK);
+    put(&cluster, "small", 20_000);
+    let cli = add_policy(&cluster);
+    cli.fails("pool set default --erasure 4+2", "needs 6 nodes, one for each shard, but pool default has 3");
+    cli.fails("pool set default --erasure 1+1", "invalid erasure scheme");
+    cli.fails("pool set default --erasure-after 1h", "add a scheme");
+    cli.ok("backup run p");
+    put(&cluster, "unsaved", ONE_BLOCK);
+    cli.exits(0, "pool set default --erasure 2+1 --erasure-after 0s").assert_stdout("only files in a verified backup");
+    cli.fails("pool set default:2+1 --replicas 1", "holds the shards of pool default");
+    cli.ok("repo verify cloud");
+    assert_eq!(wait_until_coded(&cli, "/tree/saved", "2+1")["placement"]["survivable_losses"], 1);
+    let replicated = 3 * (ONE_BLOCK + 20_000);
+    settle(&cli, replicated + coded(ONE_BLOCK).start..replicated + coded(ONE_BLOCK).end);
+    cli.exits(0, "status").assert_stdout("coded as 2+1").assert_stdout("survives the loss of 1 node;");
+    cli.exits(0, "fs df").assert_stdout("coded as 2+1");
+
+    // A corrupt shard is rebuilt, and is then needed to read past damage to the other one.
+    let repaired = |cluster: &Cluster| -> u64 {
+        cluster.nodes().iter().map(|node| node.metric("holdfast_node_repaired_replicas_total").unwrap()).sum()
+    };
+    for offset in [1000, 150_000] {
+        let before = repaired(&cluster);
+        corrupt(&cluster, &saved[offset..offset + 32]);
+        assert_reads(&cli, "/tree/saved", &saved);
+        wait_for("the repair", DEADLINE, || if repaired(&cluster) > before { Ok(()) } else { Err(before) }).unwrap();
+        settle(&cli, 0..u64::MAX);
+    }
+    cli.ok("backup run p --full");
+    assert_same(&cluster.path("tree"), &cli.download("restore --kit DIR/kit").join("tree"));
+
+    cli.ok("pool set default --erasure-after 1h");
+    [2000, 160_000].into_iter().for_each(|offset| corrupt(&cluster, &saved[offset..offset + 32]));
+    assert_ne!(cli.run("fs cat /tree/saved").code, Some(0));
+    cli.exits(0, "repo heal --kit DIR/kit").assert_stdout("/tree/saved: healed");
+    assert_reads(&cli, "/tree/saved", &saved);
+    cli.ok("fsck");
+
+    cli.ok("backup run p");
+    cluster.destroy().unwrap();
+    let recovered = Cluster::formed(3).unwrap();
+    let new = recovered.cli(1).in_dir(cluster.dir()).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+    new.ok("cluster recover --kit DIR/kit");
+    let pool = new.json("pool show default");
+    assert_eq!([&pool["erasure"], &pool["erasure_after_seconds"]], [&json!("2+1"), &json!(3600)]);
+}
+
+#[test]
+fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
+    let cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+    let content = put(&cluster, "file", 3 * MIB);
+    let cli = add_policy(&cluster);
+    let settings = "[pool.default]\nerasure = \"2+1\"\nerasure_after = \"0s\"\nerasure_without_backup = true\n";
+    fs::write(cluster.path("pool.toml"), settings).unwrap();
+    cli.exits(0, "apply -f DIR/pool.toml").assert_stdout("1 updated");
+    cli.exits(0, "apply -f DIR/pool.toml").assert_stdout("No changes");
+    wait_until_coded(&cli, "/tree/file", "2+1");
+    cli.fails("node drain n3", "needs 3 nodes");
+
+    cli.ok("backup run p");
+    assert_eq!(cli.json("fs tier /tree")["tiered_bytes"], content.len());
+    assert_reads(&cli, "/tree/file", &content);
+    cli.ok("fs recall /tree");
+    wait_until_coded(&cli, "/tree/file", "2+1");
+
+    cli.all_ok(&["node update n1 --rank B", "node update n2 --rank B", "node update n3 --rank B"]);
+    cli.ok("placement set /tree --rank B --wait");
+    assert_eq!(coded_bytes(&cli.json("fs stat /tree/file"), "2+1"), 0);
+    assert_reads(&cli, "/tree/file", &content);
+    cli.ok("placement unset /tree");
+    wait_until_coded(&cli, "/tree/file", "2+1");
+
+    cli.all_ok(&["fs put DIR/tree/file /doomed", "fs put DIR/tree/file /held"]);
+    ["/doomed", "/held"].into_iter().for_each(|path| drop(wait_until_coded(&cli, path, "2+1")));
+    cli.all_ok(&["fs rm /doomed", "snapshot create before", "fs rm /held", "pool set default --erasure off"]);
+    wait_until(&cli, "status", "the shard pool to be deleted", |status| status["shard_pools"] == json!([]));
+    settle(&cli, 18 * MIB..18 * MIB * 101 / 100);
+    assert_reads(&cli, "/tree/file", &content);
+    assert_reads(&cli, "/held --snapshot before", &content);
+    cli.ok("fsck");
+}
+
+#[test]
+fn double_parity_survives_a_kill_during_conversion_two_losses_and_a_drain() {
+    const LENGTH: u64 = 20 * MIB;
+    let mut cluster = Cluster::formed_with(7, &format!("{SHORT_TICKS}[blocks]\nrepair_mib_per_second = 8\n")).unwrap();
+    let content = put(&cluster, "file", LENGTH);
+    let leader = cluster.cli(1).json("cluster status")["leader"].as_u64().unwrap() as usize;
+    let others: Vec<usize> = (1..=7).filter(|node| *node != leader).collect();
+    let cli = cluster.cli(others[0]);
+    cli.ok("pool set default --erasure 4+2 --erasure-after 0s");
+    // The rate limit holds back the second batch.
+    wait_until(&cli, "fs stat /tree/file", "the first batch", |stat| coded_bytes(stat, "4+2") > 0);
+    cluster.node(leader).kill().unwrap();
+    assert_reads(&cli, "/tree/file", &content);
+    cluster.node(leader).start().unwrap();
+    wait_until_coded(&cli, "/tree/file", "4+2");
+    settle(&cli, coded(LENGTH));
+    assert_eq!(cli.json("pool show default:4+2")["survivable_losses"], 2);
+
+    let drained = others[1];
+    cli.ok(&format!("node drain n{drained}"));
+    let stat = wait_until(&cli, "fs stat /tree/file", "the drain", |stat| {
+        stat["placement"]["nodes"].as_array().unwrap().iter().all(|node| node["node"] != drained)
+    });
+    assert_eq!(stat["placement"]["survivable_losses"], 2);
+    cli.ok(&format!("node resume n{drained}"));
+
+    cluster.node(others[2]).kill().unwrap();
+    wait_until(&cli, "pool set default --down-timeout 1s", "a leader", |_| true);
+    wait_until(&cli, "fs stat /tree/file", "the rebuild", |stat| {
+        let mut nodes = stat["placement"]["nodes"].as_array().unwrap().iter();
+        nodes.all(|node| node["node"] != others[2] && node["missing_bytes"] == 0)
+    });
+    wait_until(&cli, "pool set default --down-timeout 10m", "a leader", |_| true);
+    settle(&cli, coded(LENGTH));
+    wait_until(&cli, "fsck", "a check", |report| report["errors"] == 0);
+
+    // Six nodes are left, so each has a shard of every block. Any short last block has a replica on the four others.
+    wait_until(&cli, "cluster status", "five voters that are up", |status| {
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        nodes.filter(|node| node["role"] == "voter" && node["reachable"] == true).count() == 5
+    });
+    [others[3], others[4]].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+    assert_reads(&cli, "/tree/file", &content);
+    wait_until(&cli, "pool show default:4+2", "the losses to show", |pool| pool["survivable_losses"] == 0);
+}
