@@ -190,7 +190,7 @@ mod tests {
             let stored: Vec<_> = shards.into_iter().map(|shard| shard.stored).collect();
             blake3::hash(&stored.concat()).to_hex()[..16].to_owned()
         });
-        assert_eq!(found, ["PIN"; 4]);
+        assert_eq!(found, ["a9fb5e3ce0e25212", "4946fa323f66b862", "cddf59308404fa71", "9c3cf25c613d69dc"]);
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             result => Some(result?),
         },
     };
-    let sees_cluster = retained.is_some();
+    let has_shards = retained.as_ref().is_some_and(|space| space.has_shard_pools);
     let value = json!({
         "capacity_bytes": capacity_bytes,
         "available_bytes": available_bytes,
@@ -54,7 +54,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         row.extend([space.snapshot_bytes, space.base_bytes, space.freeing_bytes].map(text::bytes));
     }
     invocation.output.table(&headings, &[(row, value)])?;
-    if !sees_cluster || invocation.output.format() == Format::Json {
+    if !has_shards || invocation.output.format() == Format::Json {
         return Ok(());
     }
     match client.pools().await {

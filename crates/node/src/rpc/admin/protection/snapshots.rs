@@ -63,7 +63,10 @@ impl Snapshots for AdminService {
     }
 
     async fn get_space(&self, _: Request<v1::GetSpaceRequest>) -> RpcResult<v1::RetainedSpace> {
-        Ok(Response::new(self.daemon.member()?.space_meter.report().await?))
+        let member = self.daemon.member()?;
+        let pools = member.state.read_local(|view| view.pools()).await?;
+        let has_shard_pools = pools.iter().any(|pool| pool.shards.is_some());
+        Ok(Response::new(v1::RetainedSpace { has_shard_pools, ..member.space_meter.report().await? }))
     }
 
     async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> RpcResult<v1::DeleteSnapshotResponse> {
