@@ -35,6 +35,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "shares",
     "sites",
+    "smb",
     "snapshots",
     "tiering",
     "users",

@@ -9,7 +9,7 @@ use cluster::net::{Peers, Traffic};
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
-use types::{Action, Condition, ErrorKind, FloatingAddress, Node, Principal, RecordUpdate};
+use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
 use wire::{AlertCode, Failure, peer, v1};
 
 use crate::POLL_INTERVAL;
@@ -92,6 +92,11 @@ impl Addresses {
 
     /// Deletes an address, and waits briefly until no node has it.
     pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<(), ClusterError> {
+        let exports = self.state.read(|view| view.records::<Export>()).await?;
+        if let Some(Stored { name, .. }) = exports.iter().find(|export| export.value.smb_address == Some(ip)) {
+            let message = format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
+            return Err(Failure::new(ErrorKind::Conflict, "address_in_use", message).into());
+        }
         let name = ip.to_string();
         let update = RecordUpdate::default().delete::<FloatingAddress>(&name, Condition::Present);
         let update = update.delete::<Connections>(&name, Condition::Any);

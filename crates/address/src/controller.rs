@@ -89,7 +89,7 @@ impl Controller {
         match step {
             Step::Expire(node) => {
                 let host = Host { held: Vec::new(), ..table.host(node) };
-                host::free(&self.state, node, table.update(node, &host)).await?;
+                host::free(&self.state, node, &[], table.update(node, &host)).await?;
                 tracing::warn!(%node, "freed the floating addresses of a node that has stopped renewing its lease");
             }
             Step::Assign(address, node) => {

@@ -195,7 +195,7 @@ impl Task for Holder {
         }
         let committing = async {
             match host.held.len() < before.held.len() {
-                true => host::free(&self.state, node, update).await,
+                true => host::free(&self.state, node, &host.held, update).await,
                 false => self.state.propose(update.into()).await.map(drop),
             }
         };

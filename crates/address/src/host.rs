@@ -69,6 +69,8 @@ pub enum Obstacle {
     NoCapability(String),
     #[display("cannot configure its network: {_0}")]
     Failed(String),
+    #[display("cannot serve SMB: {_0}")]
+    NoSmb(String),
     #[display("is stopped")]
     Stopped,
 }
@@ -120,10 +122,16 @@ impl Table {
     }
 }
 
+/// Returns the node that has an address on its interface.
+pub fn serving_node(view: &View, address: &FloatingAddress) -> Result<Option<NodeId>, StoreError> {
+    Ok(Table::read(view)?.serving(address))
+}
+
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
-/// addresses must have ended, or must have lapsed if the update applies.
-pub async fn free(state: &cluster::ReplicatedState, node: NodeId, update: RecordUpdate) -> Result<(), ClusterError> {
-    let sessions = state.read(move |view| gateway::sessions_of(&view, node)).await?;
+/// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`.
+pub async fn free(state: &cluster::ReplicatedState, node: NodeId, kept: &[Holding], update: RecordUpdate) -> Result<(), ClusterError> {
+    let kept: Vec<_> = kept.iter().map(|holding| holding.address.ip).collect();
+    let sessions = state.read(move |view| gateway::sessions_of(&view, node, &kept)).await?;
     state.propose(types::Operation::FenceSessions { sessions, update }).await.map(drop)
 }
 

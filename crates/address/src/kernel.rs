@@ -10,6 +10,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use tokio::sync::watch;
 use types::FloatingAddress;
 
 use crate::announce;
@@ -37,6 +38,8 @@ pub struct Machine {
     nfs: Option<SocketAddr>,
     /// Opened on first use, and kept, because closing a packet socket is slow. It receives nothing.
     packets: Arc<OnceLock<OwnedFd>>,
+    /// The addresses whose SMB shares this node cannot serve, and why.
+    declined: watch::Sender<BTreeMap<IpAddr, String>>,
 }
 
 /// The machine's interfaces at one time, by name.
@@ -105,7 +108,12 @@ impl Interfaces {
 impl Machine {
     /// `nfs` is the address on which the node's NFS server listens, if it has one.
     pub fn new(nfs: Option<SocketAddr>) -> Self {
-        Self { nfs, packets: Arc::default() }
+        Self { nfs, packets: Arc::default(), declined: watch::Sender::default() }
+    }
+
+    /// Replaces the addresses that this node leaves to others because it cannot serve their SMB shares, each with the reason.
+    pub fn decline(&self, addresses: BTreeMap<IpAddr, String>) {
+        self.declined.send_replace(addresses);
     }
 
     /// Returns why this node cannot host an address. `floating` are the addresses that it may have added itself.
@@ -134,6 +142,9 @@ impl Machine {
         if !self.nfs.is_some_and(|nfs| nfs.ip().is_unspecified() && (nfs.is_ipv6() || address.ip.is_ipv4())) {
             let wildcard = if address.ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
             return Some(Obstacle::NotServed(format!("{wildcard}:{}", self.nfs.map_or(2049, |nfs| nfs.port()))));
+        }
+        if let Some(reason) = self.declined.borrow().get(&address.ip) {
+            return Some(Obstacle::NoSmb(reason.clone()));
         }
         // No interface has the index 0, so this only tests the permission.
         if request(RTM_DELADDR, 0, &describe(address, 0)) == Err(Errno::PERM) {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
     Account, ClusterId, Export, FloatingAddress, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota,
-    Record as _, RecoverySettings, RepositoryId, Revision, SnapshotSchedule, Target, User,
+    Record as _, RecoverySettings, RepositoryId, Revision, SmbDomain, SmbUser, SnapshotSchedule, Target, User,
 };
 
 use crate::BackupContext;
@@ -45,6 +45,9 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (User::KIND, Recovery::Copied),
     (Export::KIND, Recovery::Copied),
     (FloatingAddress::KIND, Recovery::Copied),
+    (SmbUser::KIND, Recovery::Copied),
+    (SmbDomain::KIND, Recovery::Copied),
+    ("SMB next UID", Recovery::Copied),
     (RecoverySettings::KIND, Recovery::Copied),
     (NOTIFICATION, Recovery::Copied),
     (NotificationSecret::KIND, Recovery::Copied),
@@ -80,6 +83,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("reset of last accesses", Recovery::Dropped),
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
+    ("SMB host", Recovery::Dropped),
     (SiteHistory::KIND, Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
     (TieringKey::KIND, Recovery::Dropped),

@@ -20,6 +20,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
+use types::Lin;
 use vfs::Vfs;
 
 use crate::filesystem::Filesystem;
@@ -73,7 +74,13 @@ impl Mount {
     /// # Errors
     /// The path is not a directory, or FUSE is unavailable to this user.
     pub fn new(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
-        Self::start(vfs, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
+        let root = vfs.root();
+        Self::subtree(vfs, root, path, options, tasks)
+    }
+
+    /// Like [`Self::new`], for the tree beneath the directory `root`.
+    pub fn subtree(vfs: Arc<Vfs>, root: Lin, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
+        Self::start(vfs, root, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
     }
 
     /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who
@@ -99,9 +106,9 @@ impl Mount {
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
-    fn start(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> io::Result<Self> {
+    fn start(vfs: Arc<Vfs>, root: Lin, path: &Path, options: &MountOptions, tasks: &Tasks) -> io::Result<Self> {
         let path = mount_point(path)?;
-        let filesystem = Filesystem::new(vfs, tasks.clone());
+        let filesystem = Filesystem::new(vfs, root, tasks.clone());
         let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
         filesystem.set_notifier(session.notifier());
         raise_read_ahead(&path);

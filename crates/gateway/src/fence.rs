@@ -52,7 +52,8 @@ impl AddressLease {
         }
     }
 
-    fn for_connection(&self, connection: AddressConnection) -> Self {
+    /// Returns a clone that, for as long as it exists, has a connection recorded for the next holder to reset.
+    pub fn for_connection(&self, connection: AddressConnection) -> Self {
         let connection = Arc::new(connection);
         let mut connections = self.connections.lock();
         connections.retain(|other| other.strong_count() > 0);
@@ -107,6 +108,11 @@ impl Gateway {
         lease.clone()
     }
 
+    /// Returns the lease on an address, unless this node has none or has ended it.
+    pub fn lease(&self, ip: IpAddr) -> Option<AddressLease> {
+        self.leases.lock().get(&ip).cloned()
+    }
+
     /// Returns the open connections to an address.
     pub fn connections_to(&self, ip: IpAddr) -> BTreeSet<AddressConnection> {
         let Some(lease) = self.leases.lock().get(&ip).cloned() else { return BTreeSet::new() };
@@ -141,9 +147,15 @@ pub fn session_label(node: NodeId) -> String {
     format!("gateway of node {node}")
 }
 
-/// Returns the sessions of a node's gateway that can still make changes.
-pub fn sessions_of(view: &View, node: NodeId) -> Result<Vec<SessionId>, StoreError> {
+/// Returns the label of a session that serves only the clients of one address, so that the move of another does not fence it.
+pub fn address_session_label(node: NodeId, ip: IpAddr) -> String {
+    format!("{}: server at {ip}", session_label(node))
+}
+
+/// Returns the sessions of a node's gateway that can still make changes, except those that serve only one of the `kept` addresses.
+pub fn sessions_of(view: &View, node: NodeId, kept: &[IpAddr]) -> Result<Vec<SessionId>, StoreError> {
     let label = session_label(node);
+    let spared: Vec<_> = kept.iter().map(|ip| address_session_label(node, *ip)).collect();
     let mut found = Vec::new();
     let mut after = None;
     loop {
@@ -151,12 +163,13 @@ pub fn sessions_of(view: &View, node: NodeId) -> Result<Vec<SessionId>, StoreErr
         let Some(last) = page.last() else { return Ok(found) };
         after = Some(last.id);
         let live = page.iter().filter(|session| !session.is_fenced && !session.has_expired);
+        let live = live.filter(|session| !spared.contains(&session.label));
         found.extend(live.filter(|session| session.label.split(": ").next() == Some(&label)).map(|session| session.id));
     }
 }
 
 /// Returns whether a session is known to have ended or been fenced.
-pub(crate) fn is_unusable(view: &View, session: SessionId) -> Result<bool, StoreError> {
+pub fn is_unusable(view: &View, session: SessionId) -> Result<bool, StoreError> {
     // A session's ID is the revision that opened it, which this node may not have applied yet.
     let is_applied = session.0 <= view.revision().0;
     Ok(is_applied && view.session(session)?.is_none_or(|session| session.is_fenced || session.has_expired))

@@ -43,6 +43,7 @@ impl Alerts {
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);
             alerts.extend(address::alerts(&view)?);
+            alerts.extend(smb::alerts(&view)?);
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
             notify::alerts(&view, &mut alerts)?;
             Ok::<_, ClusterError>(alerts)

@@ -75,6 +75,9 @@ pub enum Command {
         /// Path of the configuration file
         file: PathBuf,
     },
+    /// Serve SMB shares as a child process of the node
+    #[command(name = smb::SERVER_COMMAND, hide = true)]
+    SmbServer,
 }
 
 #[cfg(test)]

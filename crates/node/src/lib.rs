@@ -51,6 +51,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     wire::install_crypto_provider();
     let result = match (arguments.command, arguments.config) {
         (Some(Command::CheckConfig { file }), _) => check_config(&file),
+        (Some(Command::SmbServer), _) => smb::run_server(),
         (None, Some(file)) => lifecycle::run(&file, arguments.force_new_cluster),
         // Unreachable: clap requires one of the two.
         (None, None) => return ExitCode::from(EXIT_USAGE),

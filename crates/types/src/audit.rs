@@ -251,6 +251,16 @@ actions! {
     CreateAddress = "address.create",
     /// A floating address was deleted.
     DeleteAddress = "address.delete",
+    /// An SMB user was created.
+    CreateSmbUser = "smb.user_create",
+    /// An SMB user's password was changed.
+    SetSmbPassword = "smb.user_passwd",
+    /// An SMB user was deleted.
+    DeleteSmbUser = "smb.user_delete",
+    /// The cluster joined an Active Directory domain.
+    JoinDomain = "smb.join",
+    /// The cluster left its Active Directory domain.
+    LeaveDomain = "smb.leave",
 }
 
 /// An action and the resource that it targets.

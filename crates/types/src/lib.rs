@@ -22,6 +22,7 @@ pub use access::credentials::{Credentials, ParseCredentialsError};
 pub use access::export::{Export, NfsRefusal, Subject};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
+pub use access::smb::{SmbDomain, SmbUser};
 pub use access::user::{Issuance, ParseRoleError, User, UserKey, UserRole};
 pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,

@@ -212,6 +212,15 @@ impl Vfs {
     }
 
     async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {
-        Ok(self.client.visible_snapshots().await?.into_iter())
+        let mut snapshots = self.client.visible_snapshots().await?;
+        if let Some(rename) = self.rename_snapshots.get() {
+            rename(&mut snapshots);
+        }
+        Ok(snapshots.into_iter())
+    }
+
+    /// Lets a function choose the names in `.snapshot`, which must be distinct. Only the first call has an effect.
+    pub fn rename_snapshots(&self, rename: fn(&mut [Snapshot])) {
+        self.rename_snapshots.get_or_init(|| rename);
     }
 }

@@ -29,13 +29,13 @@ mod session;
 mod xattr;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
 use client::Client;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
-use types::{FileKind, LeaseMode, Lin, Timestamp};
+use types::{FileKind, LeaseMode, Lin, Snapshot, Timestamp};
 
 pub use attributes::{Stat, Version};
 pub use cache::CACHE_TTL;
@@ -79,6 +79,7 @@ pub struct Vfs {
     dirty_bytes: AtomicUsize,
     /// See [`Version`].
     discards: AtomicU64,
+    rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
 }
 
 impl Vfs {
@@ -111,6 +112,7 @@ impl Vfs {
             open_files: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
+            rename_snapshots: OnceLock::new(),
             client,
             clock,
             tasks,

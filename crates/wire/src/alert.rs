@@ -128,6 +128,9 @@ alert_codes! {
     AddressUnassigned = "address_unassigned", Error,
         "Clients that use the address wait until a node has it.",
         "See `holdfast address show SUBJECT`, and remove the obstacle on a node: see docs/addresses.md.";
+    SmbUnavailable = "smb_unavailable", Error,
+        "SMB clients cannot use the share.",
+        "See `holdfast export show SUBJECT`, and the log of the node that has its address: see docs/smb.md.";
     ClockJumped = "clock_jumped", Error,
         "New backups, snapshots and files may have wrong dates, and expiry is delayed.",
         "Correct the clocks, or run `holdfast cluster accept-time` if they are right: see docs/runbooks.md.";

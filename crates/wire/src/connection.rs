@@ -56,6 +56,7 @@ clients! {
     policies: v1::policies_client::PoliciesClient,
     schedules: v1::schedules_client::SchedulesClient,
     addresses: v1::addresses_client::AddressesClient,
+    smb: v1::smb_client::SmbClient,
     alerts: v1::alerts_client::AlertsClient,
     notifications: v1::notifications_client::NotificationsClient,
     pools: v1::pools_client::PoolsClient,

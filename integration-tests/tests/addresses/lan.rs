@@ -14,17 +14,22 @@ pub const NFS: &str = "[nfs]\nlisten = \"[::]:2049\"\n";
 
 /// Returns whether the test is in a network namespace of its own. Otherwise runs it again in one.
 pub fn is_isolated(test: &str) -> bool {
+    is_isolated_by("-rn", test)
+}
+
+/// Like [`is_isolated`], with other options of `unshare`.
+pub fn is_isolated_by(options: &str, test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         ip("link set lo up");
         return true;
     }
     let probe = "ip link add br0 type bridge && ip link add type veth && ip address add 2001:db8::1 dev br0";
-    if !Command::new("unshare").args(["-rn", "sh", "-c", probe]).status().is_ok_and(|status| status.success()) {
+    if !Command::new("unshare").args([options, "sh", "-c", probe]).status().is_ok_and(|status| status.success()) {
         testkit::skip("network namespaces with bridges, veths and IPv6 are not available");
         return false;
     }
     let mut again = Command::new("unshare");
-    again.arg("-rn").arg(std::env::current_exe().unwrap()).args([
+    again.arg(options).arg(std::env::current_exe().unwrap()).args([
         "--exact",
         &format!("addresses::{test}"),
         "--nocapture",
@@ -91,7 +96,12 @@ impl Lan {
 
     /// Runs `ip` in a node's namespace.
     pub fn ip(&self, node: usize, arguments: &str) -> String {
-        run(&format!("nsenter -t {} -n ip {arguments}", self.namespaces[node - 1].id()))
+        self.run(node, &format!("ip {arguments}"))
+    }
+
+    /// Runs a command in a node's namespace.
+    pub fn run(&self, node: usize, line: &str) -> String {
+        run(&format!("nsenter -t {} -n {line}", self.namespaces[node - 1].id()))
     }
 
     /// Returns the node whose kernel has an address. Panics if two have it.

@@ -1,6 +1,7 @@
 //! Floating addresses, on real interfaces.
 
 mod lan;
+mod smb;
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};

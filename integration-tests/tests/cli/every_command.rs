@@ -102,6 +102,11 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
     (1, "address list", &[]),
+    (1, "smb user create ann --password-file /proc/sys/kernel/ostype", &["admin", "name", "run_as"]),
+    (1, "smb user passwd ann --password-file /proc/sys/kernel/ostype", &["admin", "name", "run_as"]),
+    (1, "smb user list", &["admin", "name", "run_as"]),
+    (1, "smb user delete ann", &["name"]),
+    (1, "smb show", &["computer", "realm", "server", "workgroup"]),
     (1, "notify create ops --webhook WEBHOOK", &["kind", "name", "server"]),
     (1, "notify list", &["failure", "kind", "name"]),
     (1, "notify show ops", &["failure", "kind", "name"]),
@@ -269,6 +274,8 @@ fn every_command_succeeds_and_prints_json() {
     ran.insert("cluster recover".to_owned());
     // They need network interfaces; see `addresses/`.
     ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
+    // They need a domain controller; see `scripts/conformance --smb`.
+    ran.extend(["smb join", "smb leave"].map(str::to_owned));
     // It needs several sites; see `copies.rs`.
     ran.insert("site rebuild".to_owned());
     // `mount` does not return, and has its own tests.

@@ -9,7 +9,6 @@ mod leases;
 mod posix;
 mod recovery;
 mod rolling_restart;
-mod samba;
 mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};

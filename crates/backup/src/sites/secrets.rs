@@ -1,4 +1,4 @@
-//! The keys and credentials of sites, and the secrets of notifications and former clusters, in this node's keystore.
+//! The keys and credentials of sites, and the secrets of notifications, SMB and former clusters, in this node's keystore.
 //!
 //! Each version of a site's credentials is immutable and has a random ID. It is stored on the nodes first, and takes
 //! effect when Raft commits that ID, so a failed rotation leaves the previous version in force.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Keystore, KeystoreError, RepositoryKeys};
-use control::secrets::{NotificationSecret, SharedSecret, SiteSecrets};
+use control::secrets::{SharedSecret, SiteSecrets};
 use control::{State, StateError};
 use futures::future::BoxFuture;
 use namespace::View;
@@ -46,7 +46,7 @@ impl Secrets {
     /// repositories whose read keys are no longer granted. Blocks.
     fn unused(&self, view: &View) -> Result<(Vec<u64>, Vec<RepositoryId>), Failure> {
         let sites = view.sites().map_err(StateError::from)?;
-        let others = [notification_secrets(view)?, tiering_keys(view)?].concat();
+        let others = [configured_secrets(view)?, tiering_keys(view)?].concat();
         let now = self.clock.now();
         let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
         let mut expiries = self.expiry.lock();
@@ -101,7 +101,7 @@ impl SiteSecrets for Secrets {
         Ok(match name {
             SharedSecret::Authority | SharedSecret::NextAuthority => None,
             SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
-            SharedSecret::Notification(id) => {
+            SharedSecret::Notification(id) | SharedSecret::Smb(id) => {
                 keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
             }
             SharedSecret::TieringKey(id) => self.tiering_key(id).as_ref().map(TieringKey::encode_secret),
@@ -132,7 +132,7 @@ impl SiteSecrets for Secrets {
                 }
                 keystore.put_site_credentials(id, &offered.encode())
             }
-            SharedSecret::Notification(id) => {
+            SharedSecret::Notification(id) | SharedSecret::Smb(id) => {
                 if self.export(name).ok().flatten().is_some_and(|stored| stored != bytes) {
                     return Err(name.mismatch());
                 }
@@ -241,9 +241,13 @@ fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
     Credentials::decode(json.expose().as_bytes())
 }
 
-/// Returns the IDs of the secrets of notifications. They are stored and deleted like credentials.
-fn notification_secrets(view: &View) -> Result<Vec<u64>, StateError> {
-    Ok(view.records::<NotificationSecret>()?.into_iter().map(|record| record.value.id).collect())
+/// Returns the IDs of the secrets of notifications and of SMB. They are stored and deleted like credentials.
+fn configured_secrets(view: &View) -> Result<Vec<u64>, StateError> {
+    let id = |secret| match secret {
+        SharedSecret::Notification(id) | SharedSecret::Smb(id) => Some(id),
+        _ => None,
+    };
+    Ok(SharedSecret::configured(view)?.into_iter().filter_map(id).collect())
 }
 
 /// Returns the IDs of all versions of tiering keys. They are stored and deleted like credentials.

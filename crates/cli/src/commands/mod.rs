@@ -23,7 +23,7 @@ use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
-use self::sharing::{address, billing, export, share, user};
+use self::sharing::{address, billing, export, share, smb, user};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;
@@ -118,10 +118,14 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast export create home /home --nfs --clients 192.0.2.0/24"]))]
     Export(export::Command),
-    /// Manage floating addresses: IP addresses for NFS clients that move to another node when theirs fails
+    /// Manage floating addresses: IP addresses for NFS and SMB clients that move to another node when theirs fails
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast address create 192.0.2.50/24 --interface eth0"]))]
     Address(address::Command),
+    /// Manage the accounts of SMB clients: local ones, or those of an Active Directory domain
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast smb user create ann"]))]
+    Smb(smb::Command),
     /// Publish files and directories by link, and manage their sponsor slots
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
@@ -227,6 +231,7 @@ impl Command {
             Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
             Self::Address(command) => Box::pin(address::run(command, invocation)).await,
+            Self::Smb(command) => Box::pin(smb::run(command, invocation)).await,
             Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
@@ -326,7 +331,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 152, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 159, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();
@@ -343,7 +348,7 @@ mod tests {
                 assert!(has("list") && (has("delete") || has("revoke")), "{group}");
             }
             // The lists of these show everything.
-            let needs_show = has("list") && !["disk", "backup", "share slot", "repo key"].contains(&&*group);
+            let needs_show = has("list") && !["disk", "backup", "share slot", "smb user", "repo key"].contains(&&*group);
             assert!(has("show") || !needs_show, "{group}");
         }
     }

@@ -65,6 +65,16 @@ pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>
     read(file, "HOLDFAST_SMTP_PASSWORD", "SMTP password: ", Prompt::Once).await
 }
 
+/// Reads the password of an SMB user, or of a domain's administrator.
+pub async fn read_smb_password(file: Option<&Path>, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", prompt).await.map_err(|error| match error {
+        CliError::Passphrase { reason: NO_TERMINAL } => {
+            CliError::Passphrase { reason: "no terminal to prompt on; use --password-file or $HOLDFAST_SMB_PASSWORD" }
+        }
+        error => error,
+    })
+}
+
 async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
     let found = match (file, std::env::var(variable)) {
         (Some(file), _) => from_file(file)?,

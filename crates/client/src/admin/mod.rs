@@ -15,6 +15,7 @@ mod repositories;
 mod restores;
 pub(crate) mod schedules;
 mod shares;
+mod smb;
 mod tiering;
 pub(crate) mod verification;
 

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Name, RenameMode};
+use types::{AttributeChanges, FileKind, Lin, Name, RenameMode};
 use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
 
 use self::call::Process;
@@ -128,9 +128,9 @@ struct Found {
 }
 
 impl Filesystem {
-    pub fn new(vfs: Arc<Vfs>, tasks: Tasks) -> Self {
+    pub fn new(vfs: Arc<Vfs>, root: Lin, tasks: Tasks) -> Self {
         Self(Arc::new(State {
-            numbers: InodeNumbers::new(vfs.root()),
+            numbers: InodeNumbers::new(root),
             vfs,
             tasks,
             runtime: tokio::runtime::Handle::current(),

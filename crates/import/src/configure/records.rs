@@ -1,11 +1,11 @@
-//! Restores the records that need no conversion, and the secrets of notifications.
+//! Restores the records that need no conversion, and the secrets of notifications and SMB.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
-use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, User};
+use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, SmbDomain, SmbUser, User};
 
 use super::Configurer;
 use crate::ImportError;
@@ -38,10 +38,12 @@ impl Configurer<'_> {
             self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
         }
         let addresses = self.choose_addresses(saved);
+        let smb = self.distribute_smb_secrets(saved, secrets).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             User::KIND => false,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
+            kind @ (SmbUser::KIND | SmbDomain::KIND) => smb.contains(&(kind, record.name.as_str())),
             SHARE_LINK | SHARE_FIGURES => keeps_links,
             _ => true,
         };
@@ -86,6 +88,35 @@ impl Configurer<'_> {
             self.job.warn(format!("notification {name:?} was not restored: {reason}"));
         }
         Ok(names)
+    }
+
+    /// Returns the kinds and names of the SMB records whose secrets the nodes now have.
+    async fn distribute_smb_secrets<'a>(
+        &mut self,
+        saved: &'a Configuration,
+        secrets: &BTreeMap<SharedSecret, String>,
+    ) -> Result<BTreeSet<(&'a str, &'a str)>, ImportError> {
+        let users = saved_records::<SmbUser>(saved).map(|(name, user)| (SmbUser::KIND, name, user.secret));
+        let domains = saved_records::<SmbDomain>(saved).map(|(name, domain)| (SmbDomain::KIND, name, domain.secret));
+        let wanted = Vec::from_iter(users.chain(domains));
+        let mut restored = BTreeSet::new();
+        for (kind, name, id) in wanted {
+            let secret = SharedSecret::Smb(id);
+            let reason = match secrets.get(&secret) {
+                _ if kind == SmbDomain::KIND && !self.job.scope.adopts() => {
+                    "a rehearsal must not use the live cluster's computer account"
+                }
+                _ if self.job.scope.has_new_authority() => UNTRUSTED,
+                None => "the backup lacks its secret, so create it again",
+                Some(text) => {
+                    self.context.host.distribute(secret, text.clone().into_bytes()).await?;
+                    restored.insert((kind, name));
+                    continue;
+                }
+            };
+            self.job.warn(format!("{kind} {name:?} was not restored: {reason}"));
+        }
+        Ok(restored)
     }
 
     /// Returns the names of the floating addresses to restore.

@@ -126,6 +126,16 @@ impl Member {
         }
     }
 
+    /// Returns a handle to the SMB users and the domain.
+    pub fn smb(&self) -> smb::Smb {
+        smb::Smb {
+            state: self.state.clone(),
+            distributor: Arc::new(self.keyring.clone()),
+            clock: self.platform.clock.clone(),
+            seed: self.platform.seed.clone(),
+        }
+    }
+
     /// Returns a handle to the notifications.
     pub fn notifications(&self) -> notify::Notifications {
         notify::Notifications {

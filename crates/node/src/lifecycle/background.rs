@@ -95,13 +95,16 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
 }
 
-/// Starts the tasks that move floating addresses. The node hosts them while `is_serving` is true.
+/// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while `is_serving` is true.
 pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver<bool>) {
     let Member { state, gateway, machine, .. } = member;
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner
         .spawn("address holder", address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving));
     runner.spawn("address controller", address::Controller::new(state.clone()));
+    let secrets = member.secrets.clone();
+    let socket = member.config.admin.socket.clone();
+    runner.spawn("smb", smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, socket));
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {

@@ -32,6 +32,9 @@ pub struct Export {
     /// Whether NFS clients may use unprivileged source ports, like `insecure` in `exports(5)`.
     #[serde(default)]
     pub insecure: bool,
+    /// The floating address at which it is an SMB share, if it is one.
+    #[serde(default)]
+    pub smb_address: Option<IpAddr>,
 }
 
 /// Why an export does not admit an NFS client.

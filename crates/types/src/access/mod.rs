@@ -5,4 +5,5 @@ pub(crate) mod credentials;
 pub(crate) mod export;
 pub(crate) mod network;
 pub(crate) mod permission;
+pub(crate) mod smb;
 pub(crate) mod user;

@@ -16,6 +16,11 @@ pub struct Network {
 }
 
 impl Network {
+    /// Returns the address before the prefix length.
+    pub const fn address(&self) -> IpAddr {
+        self.address
+    }
+
     /// Returns the number of leading bits that the network's addresses have in common.
     pub const fn prefix_length(&self) -> u32 {
         self.prefix_length

@@ -1,22 +1,27 @@
 //! `holdfast export`: manages the directory trees that are shared with clients.
 
+use std::net::IpAddr;
+
 use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink, printable};
 use serde_json::{Value, json};
 use types::{FileKind, Lin, Network};
 use wire::v1;
 
+use super::address;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::{Format, notify, warn};
 use crate::ui::text;
 
 /// Export commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Share a directory with users in the client role, and optionally over NFS
+    /// Share a directory with users in the client role, and optionally over NFS and SMB
     #[command(after_help = examples(&[
         "holdfast export create home /home --nfs --clients 192.0.2.0/24",
+        "holdfast export create office /office --smb --address 192.0.2.51",
         "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
     ]))]
     Create(Create),
@@ -47,7 +52,7 @@ pub struct Create {
     name: String,
     /// Directory to share; the export follows it if it is renamed
     path: String,
-    /// Admit clients only from these networks [default: client certificates from anywhere]
+    /// Admit clients only from these networks [default: client certificates and SMB users from anywhere]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     clients: Vec<Network>,
     /// Reject changes
@@ -62,12 +67,32 @@ pub struct Create {
     /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
     #[arg(long, requires = "nfs")]
     insecure: bool,
+    #[command(flatten)]
+    smb: SmbOptions,
+}
+
+/// The options that make an export an SMB share.
+#[derive(Debug, Args)]
+struct SmbOptions {
+    /// Also serve it as an SMB share of the same name; see `holdfast smb`
+    #[arg(long, requires = "address")]
+    smb: bool,
+    /// Floating address of the SMB share; a new one is created if another is in its subnet
+    #[arg(long, value_name = "IP", requires = "smb")]
+    address: Option<IpAddr>,
+}
+
+impl SmbOptions {
+    fn address(&self) -> String {
+        self.address.map(|ip| ip.to_string()).unwrap_or_default()
+    }
 }
 
 /// Arguments of `export update`.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true, args = [
     "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
+    "smb", "no_smb",
 ])]
 pub struct Update {
     /// Export name
@@ -75,7 +100,7 @@ pub struct Update {
     /// Replace the networks that clients may connect from
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     clients: Vec<Network>,
-    /// Remove all networks: admit client certificates from anywhere
+    /// Remove all networks: admit client certificates and SMB users from anywhere
     #[arg(long, conflicts_with = "clients")]
     no_clients: bool,
     /// Reject changes
@@ -102,30 +127,68 @@ pub struct Update {
     /// Admit NFS calls only from privileged ports
     #[arg(long, conflicts_with = "insecure")]
     secure: bool,
+    #[command(flatten)]
+    smb: SmbOptions,
+    /// Stop serving it over SMB
+    #[arg(long, conflicts_with = "smb")]
+    no_smb: bool,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
+    let format = invocation.output.format();
     let exports = match command {
-        Command::Create(arguments) => vec![create(arguments, &client).await?],
-        Command::Update(arguments) => vec![client.update_export(arguments.into()).await?],
+        Command::Create(arguments) => {
+            vec![with_address(arguments.smb.address, &client, format, Box::pin(create(arguments, &client))).await?]
+        }
+        Command::Update(arguments) => {
+            let ip = arguments.smb.address;
+            vec![with_address(ip, &client, format, Box::pin(client.update_export(arguments.into()))).await?]
+        }
         Command::List => client.exports().await?,
         Command::Show { name } => return show(name, &client, invocation).await,
         Command::Delete { name } => {
             return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
         }
     };
+    for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
+        warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
+    }
     let rows: Vec<_> = exports.iter().map(|export| (cells(export), value(export))).collect();
     invocation.output.table(&HEADINGS, &rows)
 }
 
+/// Changes an export after creating its floating address, if that is new and another one tells its subnet and interface.
+async fn with_address<E: Into<CliError>>(
+    ip: Option<IpAddr>,
+    client: &Client,
+    format: Format,
+    change: impl Future<Output = Result<v1::Export, E>>,
+) -> Result<v1::Export, CliError> {
+    let Some(ip) = ip else { return change.await.map_err(Into::into) };
+    let existing = client.floating_addresses().await?;
+    let is_new = existing.iter().all(|other| address::ip(&other.address) != Some(ip));
+    let like = |other: &v1::Address| {
+        let subnet = other.address.parse::<Network>().ok().filter(|subnet| is_new && subnet.contains(ip))?;
+        let address = format!("{ip}/{}", subnet.prefix_length());
+        Some(v1::CreateAddressRequest { address, interface: other.interface.clone(), validate_only: false })
+    };
+    let Some(request) = existing.iter().find_map(like) else { return change.await.map_err(Into::into) };
+    let v1::Address { address, interface, .. } = client.create_address(request).await?;
+    let result = change.await.map_err(Into::into);
+    if result.is_ok() || client.delete_address(v1::DeleteAddressRequest { address: address.clone() }).await.is_err() {
+        notify(format, &format!("Created address {address} on {interface}."));
+    }
+    result
+}
+
 async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
-    let Create { name, path, clients, read_only, no_root_squash, nfs, insecure } = arguments;
+    let Create { name, path, clients, read_only, no_root_squash, nfs, insecure, smb } = arguments;
     let path = FilePath::new(path)?.absolute();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
     let root = directory(client, &text).await?.get();
     let clients = texts(clients);
-    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash, nfs, insecure };
+    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash, nfs, insecure, smb_address: smb.address() };
     client.create_export(request).await.map_err(CliError::at(&path))
 }
 
@@ -146,9 +209,10 @@ impl From<Update> for v1::UpdateExportRequest {
             ("root_squash", update.root_squash || update.no_root_squash),
             ("nfs", update.nfs || update.no_nfs),
             ("insecure", update.insecure || update.secure || update.no_nfs),
+            ("smb_address", update.smb.smb || update.no_smb),
         ];
         let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
-        let Update { name, clients, read_only, root_squash, nfs, insecure, .. } = update;
+        let Update { name, clients, read_only, root_squash, nfs, insecure, smb, .. } = update;
         let export = v1::Export {
             name,
             clients: texts(clients),
@@ -156,6 +220,7 @@ impl From<Update> for v1::UpdateExportRequest {
             root_squash,
             nfs,
             insecure,
+            smb_address: smb.address(),
             ..v1::Export::default()
         };
         Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
@@ -176,6 +241,13 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
+    if !export.smb_address.is_empty() {
+        let host = if export.smb_address.contains(':') { format!("[{}]", export.smb_address) } else { export.smb_address.clone() };
+        lines.push(format!("SMB clients connect to smb://{host}/{}.", export.name));
+    }
+    if !export.smb_problem.is_empty() {
+        lines.push(format!("The SMB share is unavailable: {}.", export.smb_problem));
+    }
     if !export.nfs {
         lines.push("NFS clients are not admitted: see `holdfast export update --nfs`.".to_owned());
     } else if nfs.is_empty() {
@@ -207,7 +279,7 @@ fn shell_word(word: String) -> String {
     if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-const HEADINGS: [&str; 6] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT", "NFS"];
+const HEADINGS: [&str; 7] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT", "NFS", "SMB"];
 
 fn cells(export: &v1::Export) -> Vec<String> {
     let path = match &export.current_path[..] {
@@ -220,6 +292,12 @@ fn cells(export: &v1::Export) -> Vec<String> {
         (true, false) => "privileged ports",
         (true, true) => "any port",
     };
+    let smb = match (export.smb_address.as_str(), export.smb_node.as_str()) {
+        ("", _) => "off".to_owned(),
+        (address, "") if export.smb_problem.is_empty() => format!("{address} (starting)"),
+        (address, "") => format!("{address} (unavailable)"),
+        (address, node) => format!("{address} on {node}"),
+    };
     vec![
         export.name.clone(),
         path,
@@ -227,10 +305,12 @@ fn cells(export: &v1::Export) -> Vec<String> {
         if export.read_only { "read-only" } else { "read-write" }.to_owned(),
         if export.root_squash { "squashed" } else { "trusted" }.to_owned(),
         nfs.to_owned(),
+        smb,
     ]
 }
 
 fn value(export: &v1::Export) -> Value {
+    let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     json!({
         "name": export.name,
         "id": format!("{:016x}", export.id),
@@ -242,6 +322,9 @@ fn value(export: &v1::Export) -> Value {
         "root_squash": export.root_squash,
         "nfs": export.nfs,
         "insecure": export.insecure,
+        "smb_address": known(&export.smb_address),
+        "smb_node": known(&export.smb_node),
+        "smb_problem": known(&export.smb_problem),
     })
 }
 

@@ -4,4 +4,5 @@ pub mod address;
 pub mod billing;
 pub mod export;
 pub mod share;
+pub mod smb;
 pub mod user;

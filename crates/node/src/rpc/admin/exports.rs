@@ -1,5 +1,7 @@
 //! The `Exports` service: manages exports, and tells their clients what they need to use them.
 
+use std::net::IpAddr;
+
 use cluster::ClusterError;
 use namespace::View;
 use tonic::{Request, Response};
@@ -22,18 +24,23 @@ impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure } =
+        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure, smb_address } =
             request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
         let id = member.platform.seed.u64();
         let root = Lin(root);
         let clients = networks(&clients)?;
-        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash, nfs, insecure };
+        let smb_address = parse_smb_address(&smb_address)?;
+        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash, nfs, insecure, smb_address };
         check_nfs_settings(&export)?;
+        member.smb().check_share(&export).await?;
         member.state.flush_holders().await?;
         let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
+        if smb_address.is_some() {
+            member.smb().settle().await?;
+        }
         show(member, export.name).await
     }
 
@@ -49,15 +56,23 @@ impl Exports for AdminService {
         };
         let (current, stored) = member.state.read(read).await?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        let v1::Export { clients, read_only, root_squash, nfs, insecure, .. } =
+        let v1::Export { clients, read_only, root_squash, nfs, insecure, smb_address, .. } =
             wire::apply_mask(&current, update, update_mask)?;
-        let export = Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, ..stored.value };
+        let former_address = stored.value.smb_address;
+        let smb_address = parse_smb_address(&smb_address)?;
+        let export = Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, smb_address, ..stored.value };
         check_nfs_settings(&export)?;
+        if smb_address != former_address {
+            member.smb().check_share(&export).await?;
+        }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders().await?;
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
         member.state.flush_holders().await?;
+        if smb_address.or(former_address).is_some() {
+            member.smb().settle().await?;
+        }
         show(member, export.name).await
     }
 
@@ -84,6 +99,7 @@ impl Exports for AdminService {
         // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
         self.daemon.member()?.state.flush_holders().await?;
         self.daemon.member()?.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
+        self.daemon.member()?.smb().settle().await?;
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 
@@ -121,7 +137,8 @@ async fn show(member: &Member, name: String) -> RpcResult<v1::Export> {
 }
 
 fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
-    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure } = export.value;
+    let smb = smb::ShareStatus::read(view, &export.value)?;
+    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address } = export.value;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
@@ -139,18 +156,27 @@ fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterErr
         root_squash,
         nfs,
         insecure,
+        smb_address: smb_address.map(|ip| ip.to_string()).unwrap_or_default(),
+        smb_node: smb.node.unwrap_or_default(),
+        smb_problem: smb.problem.unwrap_or_default(),
         etag: export.modified.to_string(),
     })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.
-fn summary(Export { name, path, clients, read_only, root_squash, nfs, insecure, .. }: &Export) -> String {
+fn summary(Export { name, path, clients, read_only, root_squash, nfs, insecure, smb_address, .. }: &Export) -> String {
     let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
     let access = if *read_only { "ro" } else { "rw" };
     let squash = if *root_squash { "" } else { ",no_root_squash" };
     let nfs = if *nfs { ",nfs" } else { "" };
     let insecure = if *insecure { ",insecure" } else { "" };
-    format!("{name}: {path} {}({access}{squash}{nfs}{insecure})", clients.join(","))
+    let smb = smb_address.map(|ip| format!(",smb={ip}")).unwrap_or_default();
+    format!("{name}: {path} {}({access}{squash}{nfs}{insecure}{smb})", clients.join(","))
+}
+
+fn parse_smb_address(text: &str) -> Result<Option<IpAddr>, Failure> {
+    let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
+    parsed.map_err(|_| invalid_setting("`smb_address` must be an IP address from `holdfast address list`"))
 }
 
 fn check_nfs_settings(export: &Export) -> Result<(), Failure> {

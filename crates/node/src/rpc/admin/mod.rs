@@ -15,6 +15,7 @@ mod pools;
 mod protection;
 mod quotas;
 mod shares;
+mod smb;
 mod users;
 
 pub(super) use self::users::certifiers;

@@ -11,7 +11,7 @@ use super::diff::Diff;
 use super::file::{Declarations, ExportEntry, Source, UserEntry};
 use super::{Desired, Steps, with_undeclared};
 use crate::commands::protection::settings::Fields;
-use crate::commands::sharing::{export, user};
+use crate::commands::sharing::{address, export, user};
 use crate::error::CliError;
 use crate::ui::output::{Format, warn};
 
@@ -24,9 +24,19 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
     let mut steps = Steps::new();
     for (name, entry) in &declared.export {
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
-        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure } = entry.get_ref();
+        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure, smb, address } = entry.get_ref();
         if (*nfs && clients.is_empty()) || (*insecure && !nfs) {
             return Err(invalid("`nfs` requires `clients`, and `insecure` requires `nfs`".to_owned()));
+        }
+        if *smb != address.is_some() {
+            return Err(invalid("`smb` and `address` require each other".to_owned()));
+        }
+        if let Some(ip) = *address {
+            let floating = client.floating_addresses().await?;
+            let mut known = floating.iter().map(|known| &known.address).chain(declared.address.keys());
+            if !known.any(|known| address::ip(known) == Some(ip)) {
+                return Err(invalid(format!("{ip} is not a floating address: declare it in an [address] table")));
+            }
         }
         let path = &path.0;
         if let Some((_, other)) = paths.iter().find(|(taken, other)| *taken == path && *other != name) {
@@ -42,6 +52,7 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
             root_squash: !no_root_squash,
             nfs: *nfs,
             insecure: *insecure,
+            smb_address: address.map(|ip| ip.to_string()).unwrap_or_default(),
             ..current.cloned().unwrap_or_default()
         };
         let diff = Diff::new("export", name, current.map(export_fields), export_fields(&wanted));
@@ -52,12 +63,12 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                 return Err(invalid(reason));
             }
             Some(_) => {
-                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure"]));
+                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"]));
                 Desired::UpdateExport(v1::UpdateExportRequest { export: Some(wanted), update_mask })
             }
             None => {
                 let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
-                let v1::Export { name, path, clients, read_only, nfs, insecure, .. } = wanted;
+                let v1::Export { name, path, clients, read_only, nfs, insecure, smb_address, .. } = wanted;
                 let no_root_squash = *no_root_squash;
                 Desired::CreateExport(v1::CreateExportRequest {
                     name,
@@ -68,6 +79,7 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                     no_root_squash,
                     nfs,
                     insecure,
+                    smb_address,
                 })
             }
         };
@@ -84,6 +96,8 @@ fn export_fields(export: &v1::Export) -> Fields {
         ("no_root_squash", json!(!export.root_squash)),
         ("nfs", json!(export.nfs)),
         ("insecure", json!(export.insecure)),
+        ("smb", json!(!export.smb_address.is_empty())),
+        ("address", json!(Some(&export.smb_address).filter(|address| !address.is_empty()))),
     ]
 }
 

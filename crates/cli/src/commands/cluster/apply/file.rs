@@ -56,6 +56,9 @@ pub struct ExportEntry {
     pub nfs: bool,
     #[serde(default)]
     pub insecure: bool,
+    #[serde(default)]
+    pub smb: bool,
+    pub address: Option<std::net::IpAddr>,
 }
 
 /// `[address."ADDRESS/LENGTH"]`

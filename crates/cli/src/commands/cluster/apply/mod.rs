@@ -127,8 +127,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
-    // A quota precedes the export that it limits, and an export its users.
-    let steps: Steps = [backups, quotas, exports, addresses, users, notifications].into_iter().flatten().collect();
+    // A quota precedes the export that it limits, an address its shares, and an export its users.
+    let steps: Steps = [backups, quotas, addresses, exports, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());

@@ -1,0 +1,276 @@
+//! The administration of users and of the domain, and the checks of exports.
+//!
+//! A secret is distributed before its record is committed. A crash in between leaves a secret that nothing refers to, which the
+//! nodes delete.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{ClusterError, ReplicatedState};
+use control::secrets::{Distributor, SharedSecret};
+use control::{By, State};
+use namespace::View;
+use runtime::{Clock, Seed, blocking};
+use serde::{Deserialize, Serialize};
+use types::{
+    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, OperationError, Principal, Record, RecordUpdate, SmbDomain,
+    SmbUser,
+};
+use wire::{Failure, v1};
+
+use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
+use crate::status::{self, DOMAIN, Host, Plan};
+use crate::{POLL_INTERVAL, Problem, settings};
+
+/// Each is a file in every keystore, and a line that Samba searches at every login.
+const USERS_MAX: usize = 1000;
+/// Each is a mount with a thread.
+const SHARES_MAX: usize = 256;
+/// In UTF-16 code units, as in Windows.
+const PASSWORD_LENGTH_MAX: usize = 256;
+/// Above the IDs of Debian's accounts.
+const FIRST_UID: u32 = 70_000;
+/// The group `users`.
+const DEFAULT_GID: u32 = 100;
+/// How long a request waits for the nodes' reports.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a request waits for its effect on the servers.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(8);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// Keeps a new user from inheriting the files of a deleted one. Every creation rewrites it, so two cannot choose the same UID.
+#[derive(Serialize, Deserialize)]
+struct NextUid(u32);
+
+impl Record for NextUid {
+    const KIND: &'static str = "SMB next UID";
+}
+
+/// The administration of SMB on one node.
+pub struct Smb {
+    /// The state with the records.
+    pub state: ReplicatedState,
+    /// Sends secrets to the nodes.
+    pub distributor: Arc<dyn Distributor>,
+    /// For timeouts.
+    pub clock: Clock,
+    /// For the IDs of secrets.
+    pub seed: Seed,
+}
+
+impl Smb {
+    /// Checks an export that is to become a share, or to change its address. Fails if no node can run Samba.
+    pub async fn check_share(&self, export: &Export) -> Result<(), ClusterError> {
+        let Some(ip) = export.smb_address else { return Ok(()) };
+        settings::check_share_name(&export.name).map_err(invalid)?;
+        let read = move |view: View| {
+            Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, status::shares(&view)?))
+        };
+        let (address, mut others) = self.state.read(read).await?;
+        if address.is_none() {
+            return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
+        }
+        others.retain(|other| other.name != export.name);
+        if let Some(other) = others.iter().find(|other| other.name.eq_ignore_ascii_case(&export.name)) {
+            return Err(invalid(format!("SMB ignores case, and the share {:?} exists: choose another name", other.name)));
+        }
+        if others.len() >= SHARES_MAX {
+            return Err(invalid(format!("a cluster has at most {SHARES_MAX} SMB shares: delete one")));
+        }
+        // The nodes report only once the cluster has an address.
+        let deadline = self.clock.now() + REPORT_TIMEOUT;
+        loop {
+            let obstacles = self.state.read_local(|view| obstacles(&view)).await?;
+            let is_complete = obstacles.iter().all(Option::is_some);
+            let reported: Vec<_> = obstacles.into_iter().flatten().collect();
+            if reported.iter().any(Result::is_ok) {
+                return Ok(());
+            }
+            if is_complete || self.clock.now() >= deadline {
+                let reasons: Vec<_> = reported.into_iter().filter_map(Result::err).collect();
+                let refusal = format!("no node can serve SMB: {}", reasons.join("; "));
+                return if reasons.is_empty() { Ok(()) } else { Err(invalid(refusal)) };
+            }
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits briefly until every server has applied the current records, or has failed.
+    pub async fn settle(&self) -> Result<(), ClusterError> {
+        let deadline = self.clock.now() + EFFECT_TIMEOUT;
+        while !self.state.read(|view| is_settled(&view)).await? && self.clock.now() < deadline {
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Creates a local account.
+    pub async fn create_user(&self, principal: Principal, request: v1::CreateSmbUserRequest) -> Result<v1::SmbUser, ClusterError> {
+        let v1::CreateSmbUserRequest { name, password, run_as, admin } = request;
+        settings::check_user_name(&name).map_err(invalid)?;
+        let run_as: Option<Credentials> = run_as.map(|text| text.parse()).transpose().map_err(invalid)?;
+        run_as.iter().try_for_each(settings::check_ids).map_err(invalid)?;
+        let secret = self.distribute_password(&password).await?;
+        let read = |view: &View| Ok::<_, ClusterError>((view.records::<SmbUser>()?, view.record::<NextUid>("next")?));
+        let state: &dyn State = &self.state;
+        let creating = state.transact(By::principal(principal.clone()), read, |(users, next)| {
+            if users.len() >= USERS_MAX {
+                return Err(invalid(format!("a cluster has at most {USERS_MAX} SMB users: delete one, or join a domain")));
+            }
+            let owner = |uid| users.iter().find(|user| user.value.run_as.uid == uid && user.name != name);
+            let mut free = next.as_ref().map_or(FIRST_UID, |next| next.value.0);
+            while owner(free).is_some() {
+                free += 1;
+            }
+            let run_as = run_as.clone().unwrap_or_else(|| Credentials::new(free, DEFAULT_GID));
+            if let Some(other) = owner(run_as.uid) {
+                return Err(invalid(format!("the SMB user {} has the UID {}: choose another", other.name, run_as.uid)));
+            }
+            let event = format!("{name} as {run_as}{}", if admin { ", admin" } else { "" });
+            let following = NextUid(free + u32::from(run_as.uid == free));
+            let update = RecordUpdate::default()
+                .put(&name, &SmbUser { run_as, is_admin: admin, secret }, Condition::Absent)
+                .put("next", &following, Condition::as_read(next.as_ref()))
+                .audited(Action::CreateSmbUser, event);
+            let exists = users.iter().any(|user| user.name == name);
+            Ok(if exists { (RecordUpdate::default(), Some(update)) } else { (update, None) })
+        });
+        if let Some(repeated) = creating.await? {
+            // The state machine tells a retry of this request from a duplicate.
+            self.state.propose_for(principal, repeated.into()).await?;
+        }
+        self.settle().await?;
+        Ok(message(name.clone(), &self.user(name).await?.value))
+    }
+
+    /// Replaces the password of a local account.
+    pub async fn set_password(&self, principal: Principal, name: String, password: &str) -> Result<v1::SmbUser, ClusterError> {
+        let stored = self.user(name).await?;
+        let user = SmbUser { secret: self.distribute_password(password).await?, ..stored.value };
+        let update = RecordUpdate::default().put(&stored.name, &user, Condition::Unchanged(stored.modified));
+        self.commit(principal, update.audited(Action::SetSmbPassword, &stored.name)).await?;
+        Ok(message(stored.name, &user))
+    }
+
+    /// Lists the local accounts by name.
+    pub async fn users(&self) -> Result<Vec<v1::SmbUser>, ClusterError> {
+        let users = self.state.read(|view| view.records::<SmbUser>()).await?;
+        Ok(users.into_iter().map(|stored| message(stored.name, &stored.value)).collect())
+    }
+
+    /// Deletes a local account.
+    pub async fn delete_user(&self, principal: Principal, name: String) -> Result<(), ClusterError> {
+        settings::check_user_name(&name).map_err(invalid)?;
+        let update = RecordUpdate::default().delete::<SmbUser>(&name, Condition::Present);
+        self.commit(principal, update.audited(Action::DeleteSmbUser, name)).await
+    }
+
+    /// Creates a computer account from this node, and makes the servers use it.
+    pub async fn join(&self, principal: Principal, request: v1::JoinDomainRequest) -> Result<v1::SmbDomain, ClusterError> {
+        let v1::JoinDomainRequest { realm, computer, server, user, password } = request;
+        let server = Some(server).filter(|server| !server.is_empty());
+        settings::check_join(&realm, &computer, server.as_deref()).map_err(invalid)?;
+        settings::check_domain_user(&user).and(check_password(&password)).map_err(invalid)?;
+        let current = self.domain().await?.realm;
+        if !current.is_empty() {
+            let message = format!("the cluster is a member of {current}: run `holdfast smb leave` first");
+            return Err(Failure::new(ErrorKind::AlreadyExists, "record_exists", message).into());
+        }
+        blocking(|| check_prerequisites(true)).await.map_err(invalid)?;
+        let domain = Box::new(SmbDomain {
+            realm: realm.to_ascii_uppercase(),
+            workgroup: "WORKGROUP".to_owned(),
+            sid: String::new(),
+            computer: computer.to_ascii_uppercase(),
+            server,
+            secret: self.seed.u64(),
+        });
+        let order = Order::Join { domain, user, password };
+        let joining = async { Process::spawn()?.call(&order).await };
+        let reply = self.clock.timeout(JOIN_TIMEOUT, Box::pin(joining)).await;
+        let reply = reply.unwrap_or_else(|_| Err("the domain controller does not respond".to_owned()));
+        let Reply::Joined(domain, secrets) = reply.map_err(invalid)? else { return Err(invalid(UNEXPECTED)) };
+        self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
+        let update = RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent);
+        self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer))).await?;
+        self.domain().await
+    }
+
+    /// Returns the domain, with empty fields if there is none.
+    pub async fn domain(&self) -> Result<v1::SmbDomain, ClusterError> {
+        let stored = self.state.read(|view| view.record::<SmbDomain>(DOMAIN)).await?;
+        let message = |SmbDomain { realm, workgroup, computer, server, .. }| v1::SmbDomain {
+            realm,
+            workgroup,
+            computer,
+            server: server.unwrap_or_default(),
+        };
+        Ok(stored.map(|stored| message(stored.value)).unwrap_or_default())
+    }
+
+    /// Forgets the computer account.
+    pub async fn leave(&self, principal: Principal) -> Result<(), ClusterError> {
+        let update = RecordUpdate::default().delete::<SmbDomain>(DOMAIN, Condition::Present);
+        self.commit(principal, update.audited(Action::LeaveDomain, self.domain().await?.realm)).await
+    }
+
+    async fn user(&self, name: String) -> Result<types::Stored<SmbUser>, ClusterError> {
+        settings::check_user_name(&name).map_err(invalid)?;
+        let missing = OperationError::ConditionFailed { kind: SmbUser::KIND.to_owned(), name: name.clone(), fault: ConditionFault::Missing };
+        Ok(self.state.read(move |view| view.record(&name)).await?.ok_or(missing)?)
+    }
+
+    async fn distribute_password(&self, password: &str) -> Result<u64, ClusterError> {
+        check_password(password).map_err(invalid)?;
+        let id = self.seed.u64();
+        self.distributor.distribute(SharedSecret::Smb(id), settings::password_hash(password).into_bytes()).await?;
+        Ok(id)
+    }
+
+    async fn commit(&self, principal: Principal, update: RecordUpdate) -> Result<(), ClusterError> {
+        self.state.propose_for(principal, update.into()).await?;
+        self.settle().await
+    }
+}
+
+fn check_password(password: &str) -> Result<(), Problem> {
+    if (1..=PASSWORD_LENGTH_MAX).contains(&password.encode_utf16().count()) && !password.contains('\0') {
+        return Ok(());
+    }
+    Err(format!("a password has 1 to {PASSWORD_LENGTH_MAX} characters, without NUL"))
+}
+
+/// Returns for each node whether it can run a server, if it has reported that.
+fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterError> {
+    let of_node = |node: &types::Node| {
+        let describe = |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
+        Ok(Host::read(view, node.id)?.map(describe))
+    };
+    view.nodes()?.iter().map(of_node).collect()
+}
+
+fn is_settled(view: &View) -> Result<bool, ClusterError> {
+    let addresses: BTreeSet<IpAddr> = status::shares(view)?.iter().filter_map(|share| share.smb_address).collect();
+    for address in view.records::<FloatingAddress>()? {
+        let ip = address.value.ip;
+        let is_settled = match status::server(view, ip)? {
+            Some((_, report)) if !addresses.contains(&ip) => report.is_none(),
+            Some((_, Some(report))) => report.applied.is_none() || report.applied == Some(Plan::read(view, ip)?.digest()),
+            _ => !addresses.contains(&ip),
+        };
+        if !is_settled {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn message(name: String, user: &SmbUser) -> v1::SmbUser {
+    v1::SmbUser { name, run_as: user.run_as.to_string(), admin: user.is_admin }
+}
+
+fn invalid(reason: impl ToString) -> ClusterError {
+    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string()).into()
+}

@@ -1,0 +1,42 @@
+//! SMB shares, served by Samba (docs/protocols.md#smb).
+//!
+//! The node that holds a floating address runs one server for the exports at that address. The server is a child process in
+//! mount and PID namespaces of its own, where it mounts those exports, generates all of Samba's files on a tmpfs, and runs `smbd`
+//! and `winbindd`. Nothing of it outlasts that process, so a successor needs only the replicated records and their secrets.
+//!
+//! | module | runs in | responsibility |
+//! | --- | --- | --- |
+//! | `admin` | the daemon | users, the domain, and the checks of exports |
+//! | `status` | the daemon | what each address should serve, what the nodes report, and the alert |
+//! | `supervisor` | the daemon | starts, updates and stops the servers |
+//! | `process` | the daemon | the prerequisites of a child, and the messages to and from it |
+//! | `settings` | both | validation, and the text of Samba's files |
+//! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
+
+mod admin;
+mod process;
+mod sandbox;
+mod server;
+mod settings;
+mod status;
+mod supervisor;
+
+use std::time::Duration;
+
+pub use admin::Smb;
+pub use process::SERVER_COMMAND;
+pub use server::run_server;
+pub use status::{ShareStatus, alerts};
+pub use supervisor::Servers;
+
+/// How often the local state is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PORT: u16 = 445;
+
+/// A sentence for the admin about what went wrong, without a final period.
+type Problem = String;
+
+/// Returns a function that describes the failure of an action.
+fn cannot<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> Problem {
+    move |error| format!("cannot {action}: {error}")
+}

@@ -1,0 +1,151 @@
+//! The child process as the daemon sees it: what it needs, how it starts, and the lines of JSON on its standard streams.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use runtime::Files;
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Split};
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
+use types::{SessionId, SmbDomain};
+
+use crate::settings::Settings;
+use crate::{Problem, cannot};
+
+/// The subcommand of the daemon's program that must call [`crate::run_server`].
+pub const SERVER_COMMAND: &str = "smb-server";
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+/// With their numbers from capabilities(7).
+const CAPABILITIES: [(&str, u32); 9] = [
+    ("CAP_CHOWN", 0),
+    ("CAP_DAC_OVERRIDE", 1),
+    ("CAP_FOWNER", 3),
+    ("CAP_FSETID", 4),
+    ("CAP_KILL", 5),
+    ("CAP_SETGID", 6),
+    ("CAP_SETUID", 7),
+    ("CAP_NET_BIND_SERVICE", 10),
+    ("CAP_SYS_ADMIN", 21),
+];
+
+/// A message to the child, which answers each with one [`Reply`].
+#[derive(Serialize, Deserialize)]
+pub enum Order {
+    /// Opens the session, through the node's admin socket.
+    Open { socket: PathBuf, label: String },
+    /// Starts Samba, or updates it. The address and the domain must stay the same.
+    Apply(Box<Settings>),
+    /// Creates a computer account. The domain's workgroup and SID are not known yet.
+    Join { domain: Box<SmbDomain>, user: String, password: String },
+}
+
+/// A message from the child.
+#[derive(Serialize, Deserialize)]
+pub enum Reply {
+    Opened(SessionId),
+    Applied,
+    /// With the dump of `secrets.tdb`.
+    Joined(Box<SmbDomain>, String),
+    /// The last message, at any time.
+    Failed(Problem),
+}
+
+/// Returns what this node lacks to run a server, as a member of a domain if `is_member`. Blocks.
+pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
+    let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
+    let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
+    let has_library = |name: &str| libraries.iter().any(|directory| Path::new(directory).join(name).is_file());
+    if !["smbd", "net", "tdbdump", "setpriv", "unshare"].into_iter().all(has_program) || !has_library("samba/vfs/fruit.so") {
+        return Err("Samba is missing: install the package holdfast-smb, or samba and samba-vfs-modules".to_owned());
+    }
+    if is_member && !(has_program("winbindd") && has_library("libnss_winbind.so.2")) {
+        return Err("winbind is missing: install the packages winbind and libnss-winbind".to_owned());
+    }
+    let status = Files::real().read(Path::new("/proc/self/status")).map_err(cannot("read the capabilities"))?;
+    let status = String::from_utf8_lossy(&status);
+    let effective = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    if let Some((name, _)) = CAPABILITIES.iter().find(|(_, number)| effective.unwrap_or(0) & (1 << number) == 0) {
+        return Err(format!("holdfastd lacks {name}: install the package holdfast-smb, and restart holdfastd"));
+    }
+    let device = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
+    device.map(drop).map_err(|errno| {
+        format!("cannot open /dev/fuse: {errno}: install the package holdfast-smb and restart holdfastd, or give its container the device")
+    })
+}
+
+/// A running child. Dropping it kills all processes of its PID namespace, which removes its mounts. The child also exits when
+/// its input is closed, as by the daemon's death.
+pub struct Process {
+    _child: Child,
+    orders: ChildStdin,
+    replies: Split<BufReader<ChildStdout>>,
+    log: Option<Split<BufReader<ChildStderr>>>,
+    last_line: String,
+}
+
+impl Process {
+    pub fn spawn() -> Result<Self, Problem> {
+        let program = std::env::current_exe().map_err(cannot("find holdfastd"))?;
+        let program = program.to_string_lossy();
+        let mut command = Command::new("setpriv");
+        command.args(["--reuid=0", "--regid=0", "--clear-groups"]);
+        command.args(["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+        // The shell stays as process 1, to reap the helpers that Samba leaves behind.
+        command.args(["sh", "-c", "\"$@\"; exit", "sh"]);
+        // An upgrade may have replaced the file.
+        command.args([program.trim_end_matches(" (deleted)"), SERVER_COMMAND]);
+        command.env_clear().env("PATH", PATH);
+        command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot("run setpriv"))?;
+        let (Some(orders), Some(replies), Some(log)) = (child.stdin.take(), child.stdout.take(), child.stderr.take()) else {
+            return Err("the SMB server has no pipes".to_owned());
+        };
+        Ok(Self {
+            _child: child,
+            orders,
+            replies: BufReader::new(replies).split(b'\n'),
+            log: Some(BufReader::new(log).split(b'\n')),
+            last_line: String::new(),
+        })
+    }
+
+    pub async fn call(&mut self, order: &Order) -> Result<Reply, Problem> {
+        let mut line = serde_json::to_vec(order).map_err(cannot("encode the settings"))?;
+        line.push(b'\n');
+        // If the child has exited, its output tells why.
+        let _ = self.orders.write_all(&line).await;
+        self.receive().await
+    }
+
+    /// Copies the child's log to the daemon's until the child replies or fails. Cancel-safe.
+    pub async fn receive(&mut self) -> Result<Reply, Problem> {
+        let mut has_exited = false;
+        let reply = loop {
+            let Some(log) = &mut self.log else { break self.replies.next_segment().await.ok().flatten() };
+            tokio::select! {
+                line = log.next_segment() => match line {
+                    Ok(Some(line)) => {
+                        self.last_line = String::from_utf8_lossy(&line).trim().replace(char::is_control, " ");
+                        tracing::info!("Samba: {}", self.last_line);
+                    }
+                    _ => self.log = None,
+                },
+                reply = self.replies.next_segment(), if !has_exited => match reply {
+                    Ok(Some(reply)) => break Some(reply),
+                    _ => has_exited = true,
+                },
+            }
+        };
+        let reply = reply.ok_or_else(|| format!("the SMB server has exited: {}", self.last_line))?;
+        // The parser's message might quote a secret.
+        match serde_json::from_slice(&reply).map_err(|_| UNEXPECTED)? {
+            Reply::Failed(problem) => Err(problem),
+            reply => Ok(reply),
+        }
+    }
+}
+
+/// The problem of a message that does not fit.
+pub const UNEXPECTED: &str = "the SMB server is of another version: restart holdfastd";

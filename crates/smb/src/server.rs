@@ -1,0 +1,242 @@
+//! The child process: mounts the shares, and runs Samba on them.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, Options};
+use fuse::{Mount, MountOptions};
+use runtime::{Clock, Files, OnError, Tasks, blocking};
+use rustix::process::{Pid, Signal};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
+use tokio::sync::mpsc;
+use types::{LeaseMode, SmbDomain};
+use vfs::Vfs;
+use wire::Endpoint;
+
+use crate::process::{Order, Reply, UNEXPECTED};
+use crate::sandbox::{self, run, samba};
+use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
+use crate::{PORT, Problem, cannot};
+
+const SECRETS: &str = "/run/samba/private/secrets.tdb";
+/// Longer than an SMB client waits.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
+const START_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a port in use is tried: a predecessor that has just been killed may still have it.
+const BIND_ATTEMPTS: u32 = 40;
+
+/// Follows the daemon's orders on standard input until that is closed or something fails. Then ends the process.
+pub fn run_server() -> ! {
+    tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).without_time().init();
+    let entered = sandbox::enter().map_err(cannot("set up the mount namespace"));
+    let threads = entered.and_then(|()| tokio::runtime::Runtime::new().map_err(cannot("start threads")));
+    let result = threads.as_ref().map_err(Clone::clone).and_then(|threads| threads.block_on(Box::pin(follow_orders())));
+    if let Err(problem) = &result {
+        reply(&Reply::Failed(problem.clone()));
+    }
+    // The kernel ends Samba and removes the mounts. Dropping the runtime would wait for them.
+    std::process::exit(result.is_err().into())
+}
+
+fn reply(reply: &Reply) {
+    // If the daemon is gone, so is the input.
+    let _ = writeln!(io::stdout(), "{}", serde_json::to_string(reply).unwrap_or_default());
+}
+
+async fn follow_orders() -> Result<(), Problem> {
+    let tasks = Tasks::new("smb");
+    let (exits, mut exited) = mpsc::channel(1);
+    let (sender, mut orders) = mpsc::channel(1);
+    let reading = async {
+        let mut lines = BufReader::new(tokio::io::stdin()).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            let _ = sender.send(serde_json::from_str(&line).map_err(|_| UNEXPECTED)?).await;
+        }
+        Ok(())
+    };
+    let following = async {
+        let mut server = None;
+        while let Some(order) = orders.recv().await {
+            reply(&match (order, &mut server) {
+                (Order::Open { socket, label }, None) => {
+                    let opened = Box::pin(Server::open(socket, label, tasks.clone(), exits.clone())).await?;
+                    Reply::Opened(server.insert(opened).vfs.session_id())
+                }
+                (Order::Apply(settings), Some(server)) => {
+                    Box::pin(server.apply(*settings)).await?;
+                    Reply::Applied
+                }
+                (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
+                _ => return Err(UNEXPECTED.to_owned()),
+            });
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = reading => result,
+        result = following => result,
+        Some(problem) = exited.recv() => Err(problem),
+    }
+}
+
+struct Server {
+    vfs: Arc<Vfs>,
+    tasks: Tasks,
+    /// Gets the problem when one of Samba's daemons exits.
+    exits: mpsc::Sender<Problem>,
+    /// By mount point.
+    mounts: BTreeMap<String, Mount>,
+    applied: Option<Settings>,
+}
+
+impl Server {
+    async fn open(socket: PathBuf, label: String, tasks: Tasks, exits: mpsc::Sender<Problem>) -> Result<Self, Problem> {
+        let options = Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
+        let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
+        // Without exclusive leases, whatever a client has closed is durable, and survives a failover.
+        let vfs = Vfs::new(client, label, Some(LeaseMode::Shared), Clock::real(), tasks.clone()).await;
+        let vfs = vfs.map_err(cannot("open a session"))?;
+        vfs.forbid_new_sessions();
+        vfs.rename_snapshots(settings::name_by_time);
+        Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None })
+    }
+
+    async fn apply(&mut self, settings: Settings) -> Result<(), Problem> {
+        settings.check()?;
+        for share in &settings.shares {
+            let path = settings::mount_point(share);
+            if !self.mounts.contains_key(&path) {
+                Files::real().create_dirs(Path::new(&path)).map_err(cannot("create a mount point"))?;
+                let source = "holdfast".to_owned();
+                let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
+                let mount = Mount::subtree(Arc::clone(&self.vfs), share.root, Path::new(&path), &options, &self.tasks);
+                self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
+            }
+        }
+        sandbox::write_settings(&settings)?;
+        match self.applied.take() {
+            None => self.start(&settings).await?,
+            Some(old) => self.reload(&old, &settings).await?,
+        }
+        self.applied = Some(settings);
+        Ok(())
+    }
+
+    async fn start(&self, settings: &Settings) -> Result<(), Problem> {
+        let clock = Clock::real();
+        let address = SocketAddr::new(settings.address.ip, PORT);
+        // Samba would share the port with another smbd.
+        let mut attempts = 1;
+        while let Err(error) = runtime::net::listen(address).await {
+            if attempts == BIND_ATTEMPTS {
+                let is_in_use = error.source.kind() == io::ErrorKind::AddrInUse;
+                let advice = if is_in_use { ": run `systemctl disable --now smbd` on the node" } else { "" };
+                return Err(format!("cannot listen on {address}: {}{advice}", error.source));
+            }
+            attempts += 1;
+            clock.sleep(START_INTERVAL).await;
+        }
+        if let Some((_, secrets)) = &settings.domain {
+            let dump = format!("{SECRETS}.dump");
+            sandbox::write(&dump, secrets, 0o600)?;
+            let input = rustix::fs::open(&dump, rustix::fs::OFlags::CLOEXEC, rustix::fs::Mode::empty()).map_err(cannot("read the computer account"))?;
+            run("restore the computer account", Command::new("tdbrestore").arg(SECRETS).stdin(input)).await?;
+        }
+        run("set the server's SID", &mut samba("net", &["setlocalsid", LOCAL_SID])).await?;
+        if settings.domain.is_some() {
+            self.spawn("winbindd")?;
+            while !Path::new(DIRECTORY).join("winbindd/pipe").exists() {
+                clock.sleep(START_INTERVAL).await;
+            }
+        }
+        self.spawn("smbd")?;
+        while runtime::net::connect(&address.to_string()).await.is_err() {
+            clock.sleep(START_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn spawn(&self, program: &'static str) -> Result<(), Problem> {
+        let mut command = samba(program, &["--foreground", "--debug-stdout"]);
+        // Samba would exit at the end of a pipe on its standard input, but ignores /dev/null.
+        let mut child = command.stdout(io::stderr()).spawn().map_err(cannot(&format!("run {program}")))?;
+        let exits = self.exits.clone();
+        self.tasks.spawn(program, OnError::Log, async move {
+            let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+            let _ = exits.send(format!("{program} has ended with {status}: see the node's log")).await;
+        });
+        Ok(())
+    }
+
+    /// Samba checks a client only when it connects, so those whose rights may have changed are disconnected.
+    async fn reload(&mut self, old: &Settings, new: &Settings) -> Result<(), Problem> {
+        let control = async |arguments: &[&str]| run("reload Samba", &mut samba("smbcontrol", arguments)).await;
+        control(&["smbd", "reload-config"]).await?;
+        for share in &old.shares {
+            let current = new.shares.iter().find(|current| current.id == share.id);
+            let rights = |of: &types::Export| (of.read_only, of.clients.clone(), of.root_squash);
+            if current.map(rights) != Some(rights(share)) {
+                control(&["smbd", "close-share", &share.name]).await?;
+            }
+            let path = settings::mount_point(share);
+            if current.is_none()
+                && let Some(mut mount) = self.mounts.remove(&path)
+            {
+                // Both may call the file system that this process serves.
+                let unmount = move || {
+                    mount.detach();
+                    drop(mount);
+                    std::fs::remove_dir(path)
+                };
+                blocking(unmount).await.map_err(cannot("remove a mount point"))?;
+            }
+        }
+        let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
+        let uids: Vec<_> = changed.map(|(_, (user, _))| user.run_as.uid.to_string()).collect();
+        if !uids.is_empty() {
+            for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines() {
+                if let [pid, uid, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+                    && uids.iter().any(|changed| changed == uid)
+                    && let Some(pid) = pid.parse().ok().and_then(Pid::from_raw)
+                {
+                    // It may have ended by itself.
+                    let _ = rustix::process::kill_process(pid, Signal::TERM);
+                }
+            }
+        }
+        // Messages are handled in order.
+        control(&["smbd", "ping"]).await.map(drop)
+    }
+}
+
+async fn join(mut domain: SmbDomain, user: &str, password: &str) -> Result<Reply, Problem> {
+    let server = domain.server.iter().map(|server| format!("--server={server}")).collect::<Vec<_>>();
+    let net = |arguments: &[&str]| {
+        let mut command = samba("net", arguments);
+        command.args(&server);
+        command
+    };
+    let after = |output: String, prefix: &str| {
+        let found = output.lines().find_map(|line| Some(line.strip_prefix(prefix)?.trim().to_owned()));
+        found.ok_or_else(|| format!("Samba's `net` has not printed {prefix:?}"))
+    };
+    sandbox::write(CONFIGURATION, &settings::global_section(Some(&domain)), 0o644)?;
+    let action = format!("find a domain controller of {} (check the node's DNS server, or use --server)", domain.realm);
+    domain.workgroup = after(run(&action, &mut net(&["ads", "workgroup"])).await?, "Workgroup:")?;
+    settings::check_workgroup(&domain.workgroup)?;
+
+    sandbox::write(CONFIGURATION, &settings::global_section(Some(&domain)), 0o644)?;
+    // DNS must name the floating addresses, not this node's.
+    let mut joining = net(&["ads", "join", "--no-dns-updates", &format!("--user={user}")]);
+    run("join the domain", joining.env("PASSWD", password)).await?;
+    let sids = run("read the domain's SID", &mut samba("net", &["getdomainsid"])).await?;
+    domain.sid = after(sids, &format!("SID for domain {} is:", domain.workgroup))?;
+    settings::check_domain(&domain)?;
+    let secrets = run("read the computer account", Command::new("tdbdump").arg(SECRETS)).await?;
+    Ok(Reply::Joined(Box::new(domain), secrets))
+}

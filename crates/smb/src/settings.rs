@@ -1,0 +1,316 @@
+//! What a server serves, and the text of Samba's files.
+//!
+//! Samba runs as root, and its configuration can name commands. So no path or free text goes into these files, and a server
+//! checks every name again, since a record may come from a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::RangeInclusive;
+
+use md4::{Digest as _, Md4};
+use serde::{Deserialize, Serialize};
+use types::{Credentials, Export, FloatingAddress, Network, SmbDomain, SmbUser, Snapshot};
+
+use crate::{PORT, Problem};
+
+/// A tmpfs. It is Samba's default, because `libnss_winbind` looks for its socket there.
+pub const DIRECTORY: &str = "/run/samba";
+pub const CONFIGURATION: &str = "/run/samba/smb.conf";
+/// Local users have the RID `2 * UID + 1000` in this domain. Like the UIDs, the SIDs in ACLs then mean the same on every node, and in
+/// every cluster that the files are restored to.
+pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
+/// A domain account has the first of these IDs plus its RID.
+const DOMAIN_IDS: RangeInclusive<u32> = 100_000_000..=199_999_999;
+/// The RID of a larger one would overflow.
+const UID_MAX: u32 = 2_000_000_000;
+const DOMAIN_ADMINS_RID: u32 = 512;
+
+/// Everything that a server needs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    pub address: FloatingAddress,
+    pub shares: Vec<Export>,
+    /// By name, each with the hash of its password.
+    pub users: BTreeMap<String, (SmbUser, String)>,
+    /// With the dump of `secrets.tdb`.
+    pub domain: Option<(SmbDomain, String)>,
+}
+
+fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || punctuation.contains(letter);
+    text.len() <= length_max && text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
+}
+
+fn require(is_valid: bool, problem: &str) -> Result<(), Problem> {
+    if is_valid { Ok(()) } else { Err(problem.to_owned()) }
+}
+
+pub fn check_share_name(name: &str) -> Result<(), Problem> {
+    let is_reserved = ["global", "globals", "homes", "printers"].contains(&name.to_ascii_lowercase().as_str());
+    require(!is_reserved, &format!("Samba reserves the share name {name:?}: choose another"))?;
+    require(is_word(name, 80, "._-@"), "the name of an SMB share has at most 80 letters, digits or `._-@`")
+}
+
+pub fn check_user_name(name: &str) -> Result<(), Problem> {
+    let is_lower_case = name.starts_with(char::is_alphabetic) && name == name.to_ascii_lowercase();
+    let rule = "the name of an SMB user has 1 to 20 lower-case letters, digits or `._-`, and starts with a letter";
+    require(is_word(name, 20, "._-") && is_lower_case, rule)?;
+    require(!["root", "nobody"].contains(&name), "the names root and nobody are reserved: choose another")
+}
+
+pub fn check_ids(Credentials { uid, gid, groups }: &Credentials) -> Result<(), Problem> {
+    let is_root = *uid == 0 || *gid == 0 || groups.contains(&0);
+    require(!is_root, "an SMB user cannot have the UID or GID 0: see `--admin`")?;
+    let is_reserved = *uid == Credentials::NOBODY.uid || *uid > UID_MAX || DOMAIN_IDS.contains(uid);
+    require(!is_reserved, &format!("the UID {uid} is reserved: choose one below {}", DOMAIN_IDS.start()))?;
+    require(*gid != u32::MAX && !groups.contains(&u32::MAX), "4294967295 is not a GID")
+}
+
+/// Checks the names that an admin supplies to join a domain.
+pub fn check_join(realm: &str, computer: &str, server: Option<&str>) -> Result<(), Problem> {
+    require(is_word(realm, 253, ".-"), "expected the DNS name of the domain, such as ad.example.org")?;
+    require(is_word(computer, 15, "-"), "a computer name has 1 to 15 letters, digits or hyphens")?;
+    require(server.is_none_or(|host| is_word(host, 253, ".-:")), "expected the host name of a domain controller")
+}
+
+pub fn check_domain_user(name: &str) -> Result<(), Problem> {
+    require(is_word(name, 256, "._-@"), "expected the name of a domain user, such as Administrator")
+}
+
+pub fn check_workgroup(name: &str) -> Result<(), Problem> {
+    require(is_word(name, 15, "._-"), "the domain's NetBIOS name has unsupported characters")
+}
+
+pub fn check_domain(domain: &SmbDomain) -> Result<(), Problem> {
+    check_join(&domain.realm, &domain.computer, domain.server.as_deref())?;
+    check_workgroup(&domain.workgroup)?;
+    require(is_word(&domain.sid, 64, "-"), "the domain's SID is invalid")
+}
+
+/// Returns the NT hash of a password, in hexadecimal.
+pub fn password_hash(password: &str) -> String {
+    hex::encode_upper(Md4::digest(password.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()))
+}
+
+/// Returns where an export is mounted.
+pub fn mount_point(share: &Export) -> String {
+    format!("{DIRECTORY}/shares/{:016x}", share.id)
+}
+
+/// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
+pub fn global_section(domain: Option<&SmbDomain>) -> String {
+    let role = domain.map_or_else(|| "server role = standalone server\nnetbios name = HOLDFAST\n".to_owned(), membership);
+    format!(
+        "[global]
+private dir = {DIRECTORY}/private
+state directory = {DIRECTORY}/state
+cache directory = {DIRECTORY}/cache
+lock directory = {DIRECTORY}/lock
+pid directory = {DIRECTORY}
+ncalrpc dir = {DIRECTORY}/ncalrpc
+log file = {DIRECTORY}/log
+max log size = 1000
+enable core files = no
+disable netbios = yes
+passdb backend = smbpasswd:{DIRECTORY}/private/smbpasswd
+{role}"
+    )
+}
+
+/// Every ID follows from a RID, and none is allocated, so all nodes agree. Only the nodes' keystores could keep a new password
+/// of the computer account, so Samba must not change it.
+fn membership(SmbDomain { realm, workgroup, computer, server, .. }: &SmbDomain) -> String {
+    let server = server.as_deref().unwrap_or("*");
+    let first = DOMAIN_IDS.start();
+    let last = DOMAIN_IDS.end();
+    format!(
+        "security = ads
+realm = {realm}
+workgroup = {workgroup}
+netbios name = {computer}
+password server = {server}
+machine password timeout = 0
+allow trusted domains = no
+winbind nested groups = no
+idmap config * : backend = tdb
+idmap config * : range = 99999000-99999999
+idmap config * : read only = yes
+idmap config {workgroup} : backend = rid
+idmap config {workgroup} : range = {first}-{last}
+"
+    )
+}
+
+/// Samba reads a prefix length of three digits as a mask.
+fn host_pattern(network: &Network) -> String {
+    match network.address() {
+        IpAddr::V4(_) => network.to_string(),
+        IpAddr::V6(address) => {
+            let mask = u128::MAX.checked_shl(128 - network.prefix_length()).unwrap_or(0);
+            format!("{address}/{}", Ipv6Addr::from_bits(mask).segments().map(|part| format!("{part:x}")).join(":"))
+        }
+    }
+}
+
+impl Settings {
+    pub fn check(&self) -> Result<(), Problem> {
+        self.shares.iter().try_for_each(|share| check_share_name(&share.name))?;
+        for (name, (user, hash)) in &self.users {
+            check_user_name(name).and(check_ids(&user.run_as))?;
+            require(is_word(hash, 32, ""), &format!("the password of {name} is damaged: set it again"))?;
+        }
+        self.domain.iter().try_for_each(|(domain, _)| check_domain(domain))
+    }
+
+    pub fn smb_conf(&self) -> String {
+        let global = global_section(self.domain.as_ref().map(|(domain, _)| domain));
+        let address = &self.address;
+        let shares: String = self.shares.iter().map(|share| self.share_section(share)).collect();
+        format!(
+            "{global}server string = Holdfast
+interfaces = {address}
+bind interfaces only = yes
+smb ports = {PORT}
+server min protocol = SMB2_10
+server multi channel support = no
+restrict anonymous = 2
+max smbd processes = 1024
+load printers = no
+disable spoolss = yes
+printcap name = /dev/null
+usershare max shares = 0
+# A password that a client changed here would not reach the other nodes.
+unix password sync = yes
+passwd program = /bin/false
+# Samba learns nothing of changes through NFS or mounts, so clients must not cache files.
+oplocks = no
+level2 oplocks = no
+smb2 leases = no
+durable handles = no
+kernel change notify = no
+map archive = no
+create mask = 0664
+directory mask = 0775
+vfs objects = fruit streams_xattr acl_xattr shadow_copy2
+fruit:metadata = stream
+fruit:nfs_aces = no
+shadow:snapdir = .snapshot
+shadow:snapdirseverywhere = yes
+shadow:sort = desc
+{shares}"
+        )
+    }
+
+    /// Returns who acts as root in a share.
+    pub fn admins(&self, share: &Export) -> Vec<String> {
+        if share.root_squash {
+            return Vec::new();
+        }
+        let local = self.users.values().filter(|(user, _)| user.is_admin);
+        let local = local.map(|(user, _)| format!("{LOCAL_SID}-{}", 2 * user.run_as.uid + 1000));
+        local.chain(self.domain.iter().map(|(domain, _)| format!("{}-{DOMAIN_ADMINS_RID}", domain.sid))).collect()
+    }
+
+    /// Names every option, because a reload keeps those that are left out.
+    fn share_section(&self, share: &Export) -> String {
+        let clients: Vec<_> = share.clients.iter().map(host_pattern).collect();
+        format!(
+            "\n[{}]\npath = {}\nread only = {}\nhosts allow = {}\nhosts deny = ALL\nadmin users = {}\n",
+            share.name,
+            mount_point(share),
+            share.read_only,
+            if clients.is_empty() { "ALL".to_owned() } else { clients.join(" ") },
+            self.admins(share).join(" "),
+        )
+    }
+
+    pub fn smbpasswd(&self) -> String {
+        let no_lanman_hash = "X".repeat(32);
+        let line = |(name, (user, hash)): (&String, &(SmbUser, String))| {
+            format!("{name}:{}:{no_lanman_hash}:{hash}:[UX         ]:LCT-60000000:\n", user.run_as.uid)
+        };
+        self.users.iter().map(line).collect()
+    }
+
+    pub fn passwd(&self) -> String {
+        let users = self.users.iter().map(|(name, (user, _))| (name.as_str(), user.run_as.clone()));
+        let all = [("root", Credentials::ROOT), ("nobody", Credentials::NOBODY)].into_iter().chain(users);
+        all.map(|(name, ids)| format!("{name}:x:{}:{}::/nonexistent:/bin/false\n", ids.uid, ids.gid)).collect()
+    }
+
+    /// Takes only the names of groups from `host`, which is the text of the host's `/etc/group`.
+    pub fn group(&self, host: &str) -> String {
+        let parse = |line: &str| match line.split(':').collect::<Vec<_>>()[..] {
+            [name, _, gid, _] => Some((gid.parse::<u32>().ok()?, name.to_owned())),
+            _ => None,
+        };
+        let names: BTreeMap<_, _> = host.lines().filter_map(parse).collect();
+        let mut members: BTreeMap<_, BTreeSet<&str>> = names.keys().map(|gid| (*gid, BTreeSet::new())).collect();
+        for (name, (user, _)) in &self.users {
+            for gid in user.run_as.groups.iter().chain([&user.run_as.gid]) {
+                members.entry(*gid).or_default().insert(name);
+            }
+        }
+        let line = |(gid, members): (u32, BTreeSet<&str>)| {
+            let name = names.get(&gid).cloned().unwrap_or_else(|| format!("group{gid}"));
+            format!("{name}:x:{gid}:{}\n", Vec::from_iter(members).join(","))
+        };
+        members.into_iter().map(line).collect()
+    }
+}
+
+/// Names snapshots as Previous Versions requires.
+pub fn name_by_time(snapshots: &mut [Snapshot]) {
+    snapshots.sort_by_key(|snapshot| (snapshot.created.seconds, snapshot.id));
+    let mut previous = i64::MIN;
+    for snapshot in snapshots {
+        // SMB identifies a version by its second, so one that is taken moves the snapshot to the next.
+        previous = snapshot.created.seconds.max(previous.saturating_add(1));
+        if let Ok(time) = jiff::Timestamp::from_second(previous) {
+            snapshot.name = time.strftime("@GMT-%Y.%m.%d-%H.%M.%S").to_string();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Revision, SnapshotId, SnapshotState, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn password_hash_matches_the_example_of_ms_nlmp() {
+        assert_eq!(password_hash("Password"), "A4F49C406510BDCAB6824EE7C30FD852");
+    }
+
+    #[test]
+    fn names_cannot_carry_directives_or_substitutions() {
+        for name in ["", "a\nroot preexec = id", "a]", "a%U", "a:0", "a\\", "a b", "-a", "a,b", "a/b"] {
+            assert!(check_share_name(name).is_err(), "{name}");
+            assert!(check_user_name(name).is_err(), "{name}");
+            assert!(check_domain_user(name).is_err(), "{name}");
+            assert!(check_workgroup(name).is_err(), "{name}");
+            assert!(check_join(name, "nas", None).is_err(), "{name}");
+            assert!(check_join("example.org", name, None).is_err(), "{name}");
+        }
+        assert!(check_join("example.org", "nas", Some("dc\ninclude = /x")).is_err());
+        assert!(check_share_name("Global").is_err());
+    }
+
+    #[test]
+    fn snapshots_of_one_second_get_distinct_names() {
+        let snapshot = |(id, seconds)| Snapshot {
+            id: SnapshotId(id),
+            name: String::new(),
+            revision: Revision(id),
+            created: Timestamp { seconds, nanoseconds: 0 },
+            state: SnapshotState::Live,
+            pins: 0,
+            locked_until: None,
+        };
+        let mut snapshots = [(4, 9), (2, 5), (1, 5), (3, 6)].map(snapshot);
+        name_by_time(&mut snapshots);
+        let expected = [(1, 5), (2, 6), (3, 7), (4, 9)].map(|(id, second)| (id, format!("@GMT-1970.01.01-00.00.0{second}")));
+        assert_eq!(snapshots.map(|snapshot| (snapshot.id.0, snapshot.name)), expected);
+    }
+}

@@ -1,0 +1,118 @@
+//! What each address should serve, and what the nodes report.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use cluster::ClusterError;
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{Export, FloatingAddress, Node, NodeId, Record, SmbDomain, SmbUser};
+use wire::{AlertCode, v1};
+
+use crate::Problem;
+
+/// The name of the only [`SmbDomain`] record.
+pub const DOMAIN: &str = "membership";
+
+/// A node's report. Only that node writes it, and only when it changes.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// What the node lacks to run a server.
+    pub obstacle: Option<Problem>,
+    pub servers: BTreeMap<IpAddr, Report>,
+}
+
+impl Record for Host {
+    const KIND: &'static str = "SMB host";
+}
+
+impl Host {
+    pub fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
+        Ok(view.record(&node.to_string())?.map(|stored| stored.value))
+    }
+}
+
+/// The state of one server.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The [`Plan::digest`] that it has applied last; `None` if it has failed.
+    pub applied: Option<String>,
+    pub problem: Option<Problem>,
+}
+
+/// The records that a server follows.
+#[derive(Serialize)]
+pub struct Plan {
+    pub shares: Vec<Export>,
+    pub users: BTreeMap<String, SmbUser>,
+    pub domain: Option<SmbDomain>,
+}
+
+impl Plan {
+    pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
+        Ok(Self {
+            shares: shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect(),
+            users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
+            domain: view.record(DOMAIN)?.map(|stored| stored.value),
+        })
+    }
+
+    pub fn digest(&self) -> String {
+        blake3::hash(&serde_json::to_vec(self).unwrap_or_default()).to_string()
+    }
+}
+
+/// Returns the exports that are SMB shares.
+pub fn shares(view: &View) -> Result<Vec<Export>, ClusterError> {
+    let exports = view.records::<Export>()?.into_iter().map(|stored| stored.value);
+    Ok(exports.filter(|export| export.smb_address.is_some()).collect())
+}
+
+/// Returns the node that has an address, and its report on that server.
+pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>, ClusterError> {
+    let Some(address) = view.record::<FloatingAddress>(&ip.to_string())? else { return Ok(None) };
+    let holder = address::serving_node(view, &address.value)?;
+    let Some(node) = view.nodes()?.into_iter().find(|node| Some(node.id) == holder) else { return Ok(None) };
+    let report = Host::read(view, node.id)?.and_then(|mut host| host.servers.remove(&ip));
+    Ok(Some((node, report)))
+}
+
+/// Whether an export is served over SMB. Both fields are empty while its server starts, and if it is no share.
+#[derive(Default)]
+pub struct ShareStatus {
+    /// The name of the node that serves it.
+    pub node: Option<String>,
+    /// Why it is not served, or not to all users.
+    pub problem: Option<String>,
+}
+
+impl ShareStatus {
+    /// Reads the status of an export.
+    pub fn read(view: &View, export: &Export) -> Result<Self, ClusterError> {
+        let Some(ip) = export.smb_address else { return Ok(Self::default()) };
+        let failed = |problem| Ok(Self { node: None, problem: Some(problem) });
+        if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
+            return failed("its directory has been removed: delete the export".to_owned());
+        }
+        match server(view, ip)? {
+            None => failed(format!("no node has the address {ip}: see `holdfast address list`")),
+            Some((_, None)) => Ok(Self::default()),
+            Some((node, Some(Report { applied, problem }))) => Ok(Self {
+                problem: problem.map(|problem| format!("on node {}, {problem}", node.name)),
+                node: applied.map(|_| node.name),
+            }),
+        }
+    }
+}
+
+/// Returns an alert for each share that has a problem.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+    let mut alerts = Vec::new();
+    for share in shares(view)? {
+        if let Some(problem) = ShareStatus::read(view, &share)?.problem {
+            let summary = format!("The SMB share {} is unavailable: {problem}.", share.name);
+            alerts.push(AlertCode::SmbUnavailable.alert(&share.name, summary));
+        }
+    }
+    Ok(alerts)
+}

@@ -1,0 +1,271 @@
+//! The task on every node that runs a server for each of its addresses that has shares.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::membership::{Health, Mode, NodeStates};
+use cluster::{ClusterError, ReplicatedState};
+use control::secrets::{SharedSecret, SiteSecrets};
+use control::{Supervisor, Task, TaskRunner};
+use gateway::{AddressLease, Gateway};
+use namespace::View;
+use runtime::{Clock, Files, blocking};
+use tokio::sync::watch;
+use types::{Condition, FloatingAddress, NodeId, Operation, RecordUpdate, SessionId, SmbDomain};
+
+use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
+use crate::settings::Settings;
+use crate::status::{self, DOMAIN, Host, Plan, Report};
+use crate::{POLL_INTERVAL, PORT, Problem, cannot};
+
+const RESTART_PAUSE: Duration = Duration::from_secs(3);
+/// For a server's start, and for each update.
+const ORDER_TIMEOUT: Duration = Duration::from_mins(1);
+/// Between the checks of a running server. Each reads all users and the kernel's table of connections.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// While the cluster has no floating addresses.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts and stops this node's servers, and publishes their state.
+pub struct Servers {
+    context: Context,
+    machine: address::Machine,
+    children: Supervisor<FloatingAddress>,
+}
+
+#[derive(Clone)]
+struct Context {
+    state: ReplicatedState,
+    gateway: Arc<Gateway>,
+    secrets: Arc<dyn SiteSecrets>,
+    socket: PathBuf,
+    clock: Clock,
+    reports: watch::Sender<BTreeMap<IpAddr, Report>>,
+}
+
+/// What a step needs from the replicated state.
+struct Situation {
+    /// The addresses that have shares.
+    addresses: Vec<FloatingAddress>,
+    is_member: bool,
+    /// Whether another node is in service and can run a server.
+    has_substitute: bool,
+    published: Option<Host>,
+}
+
+impl Situation {
+    /// Returns `None` if the cluster has no addresses, and this node reports no server.
+    fn read(view: &View, node: NodeId) -> Result<Option<Self>, ClusterError> {
+        let published = Host::read(view, node)?;
+        let mut addresses: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
+        if addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty()) {
+            return Ok(None);
+        }
+        let shares = status::shares(view)?;
+        addresses.retain(|address| shares.iter().any(|share| share.smb_address == Some(address.ip)));
+        let states = NodeStates::read(view)?;
+        let mut has_substitute = false;
+        for other in view.nodes()?.iter().filter(|other| other.id != node) {
+            let state = states.of(other.id);
+            let is_able = Host::read(view, other.id)?.is_some_and(|host| host.obstacle.is_none());
+            has_substitute |= is_able && state.health == Health::Up && state.mode == Mode::InService;
+        }
+        let is_member = view.record::<SmbDomain>(DOMAIN)?.is_some();
+        Ok(Some(Self { addresses, is_member, has_substitute, published }))
+    }
+}
+
+impl Servers {
+    /// Creates the task. The servers reach the cluster through `socket`, the node's admin socket.
+    pub fn new(
+        runner: &TaskRunner,
+        state: ReplicatedState,
+        gateway: Arc<Gateway>,
+        machine: address::Machine,
+        secrets: Arc<dyn SiteSecrets>,
+        socket: PathBuf,
+    ) -> Self {
+        let clock = runner.clock.clone();
+        let context = Context { state, gateway, secrets, socket, clock, reports: watch::Sender::default() };
+        Self { context, machine, children: runner.supervisor(RESTART_PAUSE) }
+    }
+}
+
+impl Task for Servers {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let Context { state, gateway, reports, .. } = &self.context;
+        let node = state.node;
+        let Some(situation) = state.read_local(move |view| Situation::read(&view, node)).await? else {
+            self.children.reconcile(BTreeMap::new(), |address, lease| self.context.child(address, lease));
+            return Ok(IDLE_INTERVAL);
+        };
+        let Situation { addresses, is_member, has_substitute, published } = situation;
+        let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
+        // Without a substitute the address stays, for its NFS clients.
+        let reason = obstacle.as_ref().filter(|_| has_substitute);
+        self.machine.decline(addresses.iter().filter_map(|address| Some((address.ip, reason?.clone()))).collect());
+
+        let held = |address: FloatingAddress| gateway.lease(address.ip).map(|lease| (address, lease));
+        let wanted: BTreeMap<_, _> = addresses.into_iter().filter_map(held).collect();
+        let stopped = self.children.keys().filter(|address| !wanted.contains_key(address));
+        let stopped: Vec<_> = stopped.map(|address| address.ip).collect();
+        reports.send_modify(|reports| reports.retain(|ip, _| wanted.keys().any(|address| address.ip == *ip)));
+        self.children.reconcile(wanted, |address, lease| self.context.child(address, lease));
+        for ip in stopped {
+            // Otherwise their locks and leases would delay other clients until they expire.
+            let sessions = state.read(move |view| sessions_at(&view, ip, &[node])).await?;
+            self.context.close(sessions).await?;
+        }
+
+        let host = Host { obstacle, servers: reports.borrow().clone() };
+        if published.as_ref() != Some(&host) {
+            state.propose(RecordUpdate::default().put(&node.to_string(), &host, Condition::Any).into()).await?;
+        }
+        Ok(POLL_INTERVAL)
+    }
+}
+
+impl Context {
+    fn child(&self, address: &FloatingAddress, lease: AddressLease) -> (String, impl Future<Output = Result<(), Problem>> + use<>) {
+        let this = self.clone();
+        let address = address.clone();
+        let name = format!("SMB at {}", address.ip);
+        let serving = async move {
+            let result = AddressLease::unless_ended(Some(&lease), Box::pin(this.serve(&address, &lease))).await;
+            let result = result.unwrap_or(Ok(()));
+            this.reports.send_modify(|reports| match &result {
+                Ok(()) => drop(reports.remove(&address.ip)),
+                Err(problem) => drop(reports.insert(address.ip, Report { applied: None, problem: Some(problem.clone()) })),
+            });
+            result
+        };
+        (name, serving)
+    }
+
+    /// Runs a server until it fails, or must start again.
+    async fn serve(&self, address: &FloatingAddress, lease: &AddressLease) -> Result<(), Problem> {
+        let ip = address.ip;
+        let mut plan = self.plan(ip).await?;
+        let domain = plan.domain.clone();
+        let is_member = domain.is_some();
+        blocking(move || check_prerequisites(is_member)).await?;
+
+        let former = move |view: View| {
+            let nodes: Vec<_> = view.nodes()?.iter().map(|node| node.id).collect();
+            sessions_at(&view, ip, &nodes)
+        };
+        let former = self.state.read(former).await.map_err(cannot("find the former server's session"))?;
+        let mut process = Process::spawn()?;
+        let label = gateway::address_session_label(self.state.node, ip);
+        let Reply::Opened(session) = self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await? else {
+            return Err(UNEXPECTED.to_owned());
+        };
+        // In this order: the address's move then fences the session, and no successor's session is among the former ones.
+        while lease.remaining().is_zero() {
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+        self.close(former).await.map_err(cannot("close the former server's session"))?;
+
+        let mut applied = None;
+        let mut report = Report { applied: None, problem: None };
+        let mut _connections = Vec::new();
+        while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
+            let digest = Some(plan.digest());
+            if digest != report.applied || report.problem.is_some() {
+                let (settings, problem) = self.settings(address.clone(), plan).await?;
+                if applied.as_ref() != Some(&settings) {
+                    self.call(&mut process, Order::Apply(Box::new(settings.clone()))).await?;
+                    applied = Some(settings);
+                }
+                report = Report { applied: digest, problem };
+                self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
+            }
+            let clients = blocking(move || clients_of(ip)).await;
+            _connections = clients.into_iter().map(|client| lease.for_connection((PORT, client))).collect();
+            if let Ok(unasked) = self.clock.timeout(CHECK_INTERVAL, process.receive()).await {
+                return unasked.and(Err(UNEXPECTED.to_owned()));
+            }
+            plan = self.plan(ip).await?;
+        }
+        Ok(())
+    }
+
+    async fn plan(&self, ip: IpAddr) -> Result<Plan, Problem> {
+        self.state.read_local(move |view| Plan::read(&view, ip)).await.map_err(cannot("read the shares"))
+    }
+
+    async fn call(&self, process: &mut Process, order: Order) -> Result<Reply, Problem> {
+        let reply = self.clock.timeout(ORDER_TIMEOUT, Box::pin(process.call(&order))).await;
+        reply.map_err(|_| "Samba does not respond: see the node's log")?
+    }
+
+    /// Adds the secrets to a plan. A user whose password has not reached this node is left out, and is the problem returned.
+    async fn settings(&self, address: FloatingAddress, plan: Plan) -> Result<(Settings, Option<Problem>), Problem> {
+        let secrets = Arc::clone(&self.secrets);
+        blocking(move || {
+            let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
+            let mut settings = Settings { address, shares: plan.shares, users: BTreeMap::new(), domain: None };
+            if let Some(domain) = plan.domain {
+                let missing = "the computer account has not arrived: if that persists, leave the domain and join it again";
+                let dump = secret(domain.secret).ok_or(missing)?;
+                settings.domain = Some((domain, dump));
+            }
+            let mut problem = None;
+            for (name, user) in plan.users {
+                match secret(user.secret) {
+                    Some(hash) => drop(settings.users.insert(name, (user, hash))),
+                    None => problem = Some(format!("the password of {name} has not arrived: if that persists, set it again")),
+                }
+            }
+            Ok((settings, problem))
+        })
+        .await
+    }
+
+    async fn close(&self, sessions: Vec<SessionId>) -> Result<(), ClusterError> {
+        let closings = sessions.into_iter().map(|session| Operation::CloseSession { session }).collect();
+        control::State::submit_all(&self.state, closings).await?;
+        Ok(())
+    }
+}
+
+/// Returns the sessions that servers on some nodes have opened for an address, including fenced ones.
+fn sessions_at(view: &View, ip: IpAddr, nodes: &[NodeId]) -> Result<Vec<SessionId>, ClusterError> {
+    const PAGE: usize = 1024;
+    let labels: BTreeSet<_> = nodes.iter().map(|node| gateway::address_session_label(*node, ip)).collect();
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let page = view.sessions(after, PAGE)?;
+        let Some(last) = page.last() else { return Ok(found) };
+        after = Some(last.id);
+        found.extend(page.iter().filter(|session| labels.contains(&session.label)).map(|session| session.id));
+    }
+}
+
+/// Returns the clients that are connected to the SMB port of an address. Blocks.
+fn clients_of(ip: IpAddr) -> Vec<SocketAddr> {
+    const ESTABLISHED: &str = "01";
+    let path = if ip.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" };
+    let table = Files::real().read(Path::new(path)).unwrap_or_default();
+    let client = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+        [_, local, remote, ESTABLISHED] if parse_socket(local)? == SocketAddr::new(ip, PORT) => parse_socket(remote),
+        _ => None,
+    };
+    String::from_utf8_lossy(&table).lines().filter_map(client).collect()
+}
+
+/// Parses an address of proc_net(5): words of 32 bits in the machine's byte order, and a port.
+fn parse_socket(text: &str) -> Option<SocketAddr> {
+    let (words, port) = text.split_once(':')?;
+    let words = hex::decode(words).ok()?;
+    let octets: Vec<_> = words.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
+    let v4 = <[u8; 4]>::try_from(octets.as_slice()).map(IpAddr::from);
+    let ip = v4.or_else(|_| <[u8; 16]>::try_from(octets.as_slice()).map(IpAddr::from)).ok()?;
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}

@@ -1,0 +1,41 @@
+//! The accounts that SMB clients log in with. Their secrets are in the nodes' keystores.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Credentials, Record};
+
+/// A local account. Its record has the login name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmbUser {
+    /// The IDs with which it accesses files. Its SID follows from the UID.
+    pub run_as: Credentials,
+    /// Whether it acts as root in exports that do not squash root.
+    pub is_admin: bool,
+    /// The random ID of its password's hash.
+    pub secret: u64,
+}
+
+impl Record for SmbUser {
+    const KIND: &'static str = "SMB user";
+}
+
+/// The cluster's membership of an Active Directory domain. There is at most one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmbDomain {
+    /// The domain's DNS name, in upper case.
+    pub realm: String,
+    /// Its NetBIOS name.
+    pub workgroup: String,
+    /// Its security identifier.
+    pub sid: String,
+    /// The name of the cluster's computer account.
+    pub computer: String,
+    /// The domain controller to use, instead of those that DNS names.
+    pub server: Option<String>,
+    /// The random ID of the computer account's secrets.
+    pub secret: u64,
+}
+
+impl Record for SmbDomain {
+    const KIND: &'static str = "SMB domain";
+}

@@ -1,0 +1,323 @@
+//! SMB shares, through Samba's own clients.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use testkit::cluster::{Cli, Cluster, eventually, wait_for};
+
+use super::lan::{Lan, NFS, ip, is_isolated_by};
+use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
+
+const ADDRESS: &str = "192.0.2.51";
+const CREATE_SHARE: &str = "export create office /office --smb --address 192.0.2.51";
+const ANN: &str = "ann%sécret one";
+const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
+
+/// Samba changes its user, which a user namespace with one ID does not allow.
+fn is_isolated(test: &str) -> bool {
+    let files = ["/usr/sbin/smbd", "/usr/bin/smbclient", "/dev/fuse"];
+    if !rustix::process::geteuid().is_root() || !files.iter().all(|file| Path::new(file).exists()) {
+        testkit::skip("needs root, /dev/fuse, and the packages samba, samba-vfs-modules and smbclient");
+        return false;
+    }
+    is_isolated_by("-n", &format!("smb::{test}"))
+}
+
+/// A share as one user sees it.
+#[derive(Clone, Copy)]
+struct Share<'a> {
+    dir: &'a Path,
+    address: &'a str,
+    name: &'a str,
+    login: &'a str,
+}
+
+impl Share<'_> {
+    fn command(self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.args(["--configfile=/dev/null", "-U", self.login, &format!("//{}/{}", self.address, self.name)]);
+        command.current_dir(self.dir).env("TZ", "UTC").env("LC_ALL", "C.UTF-8");
+        command
+    }
+
+    fn run(self, program: &str, arguments: &[&str]) -> Result<String, String> {
+        let output = self.command(program).args(arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() && !text.contains("NT_STATUS_") { Ok(text) } else { Err(text) }
+    }
+
+    #[track_caller]
+    fn ok(self, commands: &str) -> String {
+        self.run("smbclient", &["-c", commands]).unwrap()
+    }
+
+    #[track_caller]
+    fn fails(self, commands: &str, status: &str) {
+        let text = self.run("smbclient", &["-c", commands]).unwrap_err();
+        assert!(text.contains(status), "{text}");
+    }
+
+    fn wait(self) {
+        wait_for("the share", Duration::from_mins(2), || self.run("smbclient", &["-c", "ls"])).unwrap();
+    }
+
+    #[track_caller]
+    fn read(self, path: &str) -> Vec<u8> {
+        self.ok(&format!("get {path} copy"));
+        fs::read(self.dir.join("copy")).unwrap()
+    }
+
+    /// Starts a client that reads commands from its input, and waits until it has connected.
+    fn connect(self) -> Child {
+        let mut client = self.command("smbclient");
+        let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        writeln!(client.stdin.as_ref().unwrap(), "!echo connected").unwrap();
+        let mut lines = BufReader::new(client.stdout.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("connected")));
+        client
+    }
+}
+
+fn finish(client: Child, command: &str) {
+    // It may have noticed that it is disconnected.
+    let _ = writeln!(client.stdin.as_ref().unwrap(), "{command}");
+    client.wait_with_output().unwrap();
+}
+
+fn with_password(cli: &Cli, password: &str) -> Cli {
+    cli.with_variables(&[("HOLDFAST_SMB_PASSWORD", password.to_owned())])
+}
+
+/// Returns a wrapper that runs a node as the packages do: as a user with the capabilities of the unit and its drop-in.
+fn as_packaged() -> String {
+    let units = [include_str!("../../../packaging/debian/holdfastd.service"), include_str!("../../../packaging/debian-smb/smb.conf")];
+    let lists = units.iter().flat_map(|unit| unit.lines()).filter_map(|line| line.strip_prefix("AmbientCapabilities="));
+    let set = lists.collect::<Vec<_>>().join(" ").to_lowercase().replace("cap_", ",+").replace(' ', "");
+    format!("setpriv --reuid 999 --regid 999 --clear-groups --no-new-privs --inh-caps -all{set} --ambient-caps -all{set} --bounding-set -all{set}")
+}
+
+/// Returns a wrapper that runs a node as if Samba were not installed.
+fn without_samba(cluster: &Cluster) -> String {
+    let script = cluster.path("without-samba");
+    fs::write(&script, "mount --bind /dev/null /usr/sbin/smbd && exec \"$@\"").unwrap();
+    format!("unshare -m sh {}", script.display())
+}
+
+fn single_node() -> Cluster {
+    for arguments in ["link add eth0 up type veth peer name far", "link set far up", "address add 192.0.2.1/24 dev eth0"] {
+        ip(arguments);
+    }
+    let cluster = Cluster::formed_with(1, &format!("{PROMPT_ALERTS}\n{NFS}")).unwrap();
+    cluster.cli(1).all_ok(&["fs mkdir -m 777 /office", CREATE_V4]);
+    with_password(&cluster.cli(1), "sécret one").ok("smb user create ann");
+    cluster
+}
+
+#[test]
+fn shares_follow_exports_and_users() {
+    if !is_isolated("shares_follow_exports_and_users") {
+        return;
+    }
+    let mut cluster = single_node();
+    let wrapper = as_packaged();
+    restart(&mut cluster, &wrapper);
+    let cli = with_password(&cluster.cli(1), "two");
+    cli.all_ok(&[CREATE_SHARE, "smb user create bob --run-as 1001:100:2000", "smb user create boss --admin"]);
+    let applied = |share: Share, commands: &str| {
+        wait_for(commands, Duration::from_mins(2), || share.run("smbclient", &["-c", commands])).unwrap()
+    };
+    let refused = |share: Share, commands: &str, status: &str| {
+        eventually(status, || share.run("smbclient", &["-c", commands]).is_err_and(|text| text.contains(status)));
+    };
+    let ann = Share { dir: cluster.dir(), address: ADDRESS, name: "office", login: ANN };
+    let bob = Share { login: "bob%two", ..ann };
+    let boss = Share { login: "boss%two", ..ann };
+    boss.wait();
+    eventually("the report", || cli.json("export show office")["smb_node"] == "n1");
+    Share { login: "ann%two", ..ann }.fails("ls", "NT_STATUS_LOGON_FAILURE");
+    Share { login: "%", ..ann }.fails("ls", DENIED);
+    assert!(ann.run("smbclient", &["-L", ADDRESS]).unwrap().contains("office"));
+    assert!(TcpStream::connect("192.0.2.50:445").is_err() && TcpStream::connect("192.0.2.1:445").is_err());
+
+    // Files, streams and ACLs.
+    fs::write(cluster.path("old"), "old").unwrap();
+    write_random(&cluster.path("new"), 2_000_000);
+    ann.ok("mkdir docs; put old docs/report; put old docs/report:note");
+    assert_eq!(cli.json("fs stat /office/docs/report")["uid"], 70_000);
+    assert_eq!(bob.read("DOCS/Report:note"), b"old");
+    ann.run("smbcacls", &["docs/report", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
+    bob.fails("get docs/report copy", DENIED);
+    ann.run("smbcacls", &["docs/report", "--add", "ACL:S-1-22-2-2000:ALLOWED/0/READ"]).unwrap();
+    assert_eq!(bob.read("docs/report"), b"old");
+    bob.fails("put old docs/report", DENIED);
+    boss.fails("get docs/report copy", DENIED);
+
+    // Previous Versions, after a save as office programs do it.
+    cli.all_ok(&["snapshot create by-hand", "snapshot create again"]);
+    ann.ok("cd docs; put new temporary; rename report backup; rename temporary report; del backup");
+    assert_eq!(cli.bytes("fs cat /office/docs/report"), fs::read(cluster.path("new")).unwrap());
+    let details = ann.run("smbclient", &["-c", "allinfo docs/report"]).unwrap_or_else(|text| text);
+    let versions: Vec<_> = details.lines().filter(|line| line.starts_with("@GMT-")).collect();
+    assert_eq!(versions.len(), 2, "{details}");
+    for version in versions {
+        assert_eq!(ann.read(&format!("{version}/docs/report")), b"old");
+    }
+    cli.ok("quota set /office --bytes 64MiB");
+    eventually("the quota", || ann.ok("ls").contains("65536 blocks of size 1024"));
+
+    // A link must not lead Samba to the node's files.
+    std::os::unix::fs::symlink("/etc/passwd", cluster.path("link")).unwrap();
+    cli.ok("fs put -r DIR/link /office/link");
+    ann.fails("get link copy", "NT_STATUS_OBJECT_NAME_NOT_FOUND");
+
+    // Changes reach clients that are connected.
+    let connected = ann.connect();
+    cli.ok("export update office --read-only");
+    refused(ann, "put old probe", DENIED);
+    finish(connected, "mkdir late");
+    cli.ok("export update office --read-write --clients 198.51.100.0/24,2001:db8::1");
+    refused(ann, "ls", DENIED);
+    cli.ok("export update office --clients 192.0.2.0/24 --no-root-squash");
+    applied(boss, "put old by-root");
+    assert_eq!(cli.json("fs stat /office/by-root")["uid"], 0);
+    let connected = bob.connect();
+    let unaffected = ann.connect();
+    cli.ok("smb user delete bob");
+    refused(bob, "ls", "NT_STATUS_LOGON_FAILURE");
+    cli.all_ok(&["fs mkdir /other", "export create other /other --smb --address 192.0.2.51"]);
+    Share { name: "other", ..ann }.wait();
+    finish(connected, "mkdir late");
+    cli.ok("export delete other");
+    refused(Share { name: "other", ..ann }, "ls", "NT_STATUS_BAD_NETWORK_NAME");
+    finish(unaffected, "mkdir kept");
+    cli.ok("fs stat /office/kept");
+    cli.exits(3, "fs stat /office/late");
+    cli.ok("smb user passwd ann");
+    Share { login: "ann%two", ..ann }.wait();
+    ann.fails("ls", "NT_STATUS_LOGON_FAILURE");
+
+    for (command, message) in [
+        ("smb user create ann", "already exists"),
+        ("smb user create eve --run-as 0:0", "cannot have the UID or GID 0"),
+        ("smb user create eve --run-as 70000:100", "ann has the UID"),
+        ("export create global /other --smb --address 192.0.2.51", "reserves"),
+        ("export create OFFICE /other --smb --address 192.0.2.52", "ignores case"),
+        ("export create other /other --smb --address 198.51.100.1", "not a floating address"),
+        ("address delete 192.0.2.51", "--no-smb"),
+    ] {
+        cli.fails(command, message);
+    }
+    assert_eq!(cli.rows("address list").len(), 2);
+    let audit = cli.ok("audit");
+    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
+    cli.ok("export update office --no-smb");
+    eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());
+}
+
+#[test]
+fn obstacles_are_reported_and_recovery_brings_shares_back() {
+    if !is_isolated("obstacles_are_reported_and_recovery_brings_shares_back") {
+        return;
+    }
+    let mut lost = single_node();
+    let cli = with_password(&lost.cli(1), "password");
+    cli.ok("user create ada --role admin --output DIR/ada");
+    let remote = with_password(lost.cli_without_cluster(), "password");
+    remote.fails("--config DIR/ada/config.toml smb join example.org --user me", "may not join a domain");
+    let webhook = Webhook::subscribe(&cli, "hook");
+    let other_smbd = std::net::TcpListener::bind("0.0.0.0:445").unwrap();
+    cli.ok(CREATE_SHARE);
+    let alert = webhook.wait_for("firing", "smb_unavailable office");
+    let has_problem = |text: &str| cli.json("export show office")["smb_problem"].to_string().contains(text);
+    eventually(&alert.to_string(), || has_problem("systemctl disable --now smbd"));
+    drop(other_smbd);
+    let dir = lost.dir().to_owned();
+    let ann = Share { dir: &dir, address: ADDRESS, name: "office", login: ANN };
+    ann.wait();
+    fs::write(lost.path("data"), "data").unwrap();
+    ann.ok("put data file");
+    ann.run("smbcacls", &["file", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
+    let acl = ann.run("smbcacls", &["file"]).unwrap();
+    fs::create_dir(lost.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["policy create p --site cloud /", "backup run p", "fs mkdir /other"]);
+
+    for (wrapper, advice) in [
+        (without_samba(&lost), "Samba is missing: install the package holdfast-smb"),
+        ("setpriv --bounding-set -sys_admin".to_owned(), "lacks CAP_SYS_ADMIN: install the package holdfast-smb"),
+    ] {
+        restart(&mut lost, &wrapper);
+        eventually(advice, || has_problem(advice));
+        cli.fails("export create other /other --smb --address 192.0.2.51", advice);
+    }
+    lost.node(1).terminate(Duration::from_mins(1)).unwrap();
+
+    let recovered = Cluster::formed_with(1, NFS).unwrap();
+    let cli = with_password(&recovered.cli(1).in_dir(lost.dir()), "password");
+    cli.ok("cluster recover --kit DIR/kit");
+    ann.wait();
+    assert_eq!(ann.read("file"), b"data");
+    assert_eq!(ann.run("smbcacls", &["file"]).unwrap(), acl);
+    cli.ok("smb user delete ann");
+    assert_eq!(cli.json("smb user create bob")["run_as"], "70001:100");
+}
+
+#[test]
+fn share_fails_over_with_its_address() {
+    if !is_isolated("share_fails_over_with_its_address") {
+        return;
+    }
+    let mut lan = Lan::new();
+    let dir = lan.cluster.dir().to_owned();
+    let cli = with_password(&lan.cluster.cli(1), "sécret one");
+    cli.all_ok(&["fs mkdir -m 777 /office", "smb user create ann", CREATE_V6]);
+    cli.ok(&format!("export create office /office --smb --address {V6} --clients 2001:db8::100"));
+    let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };
+    ann.wait();
+    fs::write(dir.join("data"), "new").unwrap();
+    ann.ok("put data file");
+    let acl = ann.run("smbcacls", &["file"]).unwrap();
+
+    // The hung daemon's server is sent a change, and is still running when its successor has made another.
+    let hung = lan.wait_for_holder(V6);
+    wait_for_connections(&cli, V6, 0);
+    let mut idle = TcpStream::connect((V6, 445)).unwrap();
+    let mut stale = ann.connect();
+    wait_for_connections(&cli, V6, 2);
+    lan.cluster.node(hung).signal(Signal::STOP).unwrap();
+    let started = Instant::now();
+    writeln!(stale.stdin.as_ref().unwrap(), "del file").unwrap();
+    let successor = lan.wait_for_move(&[V6], hung);
+    ann.wait();
+    ann.ok("put data file");
+    eprintln!("the share was writable {:?} after its node hung", started.elapsed());
+    assert_eq!(ann.run("smbcacls", &["file"]).unwrap(), acl);
+    idle.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+    assert_eq!(idle.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    lan.cluster.node(hung).signal(Signal::CONT).unwrap();
+    eventually("the deposed server to stop", || !is_listening(&lan, hung));
+    stale.kill().and_then(|()| stale.wait()).unwrap();
+    assert_eq!(ann.read("file"), b"new");
+
+    lan.cluster.wait_until_ready().unwrap();
+    assert!(is_listening(&lan, successor));
+    lan.cluster.node(successor).kill().unwrap();
+    let started = Instant::now();
+    eventually("the server to die with its daemon", || !is_listening(&lan, successor));
+    lan.wait_for_move(&[V6], successor);
+    ann.wait();
+    ann.ok("put data another");
+    eprintln!("the share was writable {:?} after its node was killed", started.elapsed());
+    assert_eq!(ann.read("file"), b"new");
+}
+
+/// Returns whether a node's namespace has a socket that listens on the SMB port.
+fn is_listening(lan: &Lan, node: usize) -> bool {
+    !lan.run(node, "ss -Hltn sport = 445").is_empty()
+}
