@@ -94,7 +94,8 @@ impl Addresses {
     pub async fn delete(&self, principal: Principal, ip: IpAddr) -> Result<(), ClusterError> {
         let exports = self.state.read(|view| view.records::<Export>()).await?;
         if let Some(Stored { name, .. }) = exports.iter().find(|export| export.value.smb_address == Some(ip)) {
-            let message = format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
+            let message =
+                format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
             return Err(Failure::new(ErrorKind::Conflict, "address_in_use", message).into());
         }
         let name = ip.to_string();

@@ -129,7 +129,12 @@ pub fn serving_node(view: &View, address: &FloatingAddress) -> Result<Option<Nod
 
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
 /// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`.
-pub async fn free(state: &cluster::ReplicatedState, node: NodeId, kept: &[Holding], update: RecordUpdate) -> Result<(), ClusterError> {
+pub async fn free(
+    state: &cluster::ReplicatedState,
+    node: NodeId,
+    kept: &[Holding],
+    update: RecordUpdate,
+) -> Result<(), ClusterError> {
     let kept: Vec<_> = kept.iter().map(|holding| holding.address.ip).collect();
     let sessions = state.read(move |view| gateway::sessions_of(&view, node, &kept)).await?;
     state.propose(types::Operation::FenceSessions { sessions, update }).await.map(drop)

@@ -79,7 +79,13 @@ impl Mount {
     }
 
     /// Like [`Self::new`], for the tree beneath the directory `root`.
-    pub fn subtree(vfs: Arc<Vfs>, root: Lin, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
+    pub fn subtree(
+        vfs: Arc<Vfs>,
+        root: Lin,
+        path: &Path,
+        options: &MountOptions,
+        tasks: &Tasks,
+    ) -> Result<Self, MountError> {
         Self::start(vfs, root, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
     }
 

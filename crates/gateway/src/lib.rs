@@ -34,7 +34,9 @@ use wire::{Failure, Requester};
 
 pub use self::access::Access;
 pub use self::client_session::{ClientSession, SessionError};
-pub use self::fence::{AddressConnection, AddressLease, address_session_label, is_unusable, session_label, sessions_of};
+pub use self::fence::{
+    AddressConnection, AddressLease, address_session_label, is_unusable, session_label, sessions_of,
+};
 use self::managed_gids::ManagedGids;
 use self::open_files::OpenFiles;
 
@@ -122,7 +124,7 @@ impl Gateway {
         let mut current = self.files.lock().await;
         if let Some(files) = current.as_ref() {
             let session = files.vfs.session_id();
-            if !self.state.peek(|view| fence::is_unusable(&view, session)).map_err(errno)? {
+            if !self.state.peek(|view| is_unusable(&view, session)).map_err(errno)? {
                 return Ok(Arc::clone(files));
             }
             tracing::info!(%session, "the gateway's session has ended or been fenced; opening another");

@@ -15,8 +15,8 @@ use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
 use types::{
-    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, OperationError, Principal, Record, RecordUpdate, SmbDomain,
-    SmbUser,
+    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, OperationError, Principal,
+    Record, RecordUpdate, SmbDomain, SmbUser,
 };
 use wire::{Failure, v1};
 
@@ -74,7 +74,10 @@ impl Smb {
         }
         others.retain(|other| other.name != export.name);
         if let Some(other) = others.iter().find(|other| other.name.eq_ignore_ascii_case(&export.name)) {
-            return Err(invalid(format!("SMB ignores case, and the share {:?} exists: choose another name", other.name)));
+            return Err(invalid(format!(
+                "SMB ignores case, and the share {:?} exists: choose another name",
+                other.name
+            )));
         }
         if others.len() >= SHARES_MAX {
             return Err(invalid(format!("a cluster has at most {SHARES_MAX} SMB shares: delete one")));
@@ -107,7 +110,11 @@ impl Smb {
     }
 
     /// Creates a local account.
-    pub async fn create_user(&self, principal: Principal, request: v1::CreateSmbUserRequest) -> Result<v1::SmbUser, ClusterError> {
+    pub async fn create_user(
+        &self,
+        principal: Principal,
+        request: v1::CreateSmbUserRequest,
+    ) -> Result<v1::SmbUser, ClusterError> {
         let v1::CreateSmbUserRequest { name, password, run_as, admin } = request;
         settings::check_user_name(&name).map_err(invalid)?;
         let run_as: Option<Credentials> = run_as.map(|text| text.parse()).transpose().map_err(invalid)?;
@@ -117,7 +124,9 @@ impl Smb {
         let state: &dyn State = &self.state;
         let creating = state.transact(By::principal(principal.clone()), read, |(users, next)| {
             if users.len() >= USERS_MAX {
-                return Err(invalid(format!("a cluster has at most {USERS_MAX} SMB users: delete one, or join a domain")));
+                return Err(invalid(format!(
+                    "a cluster has at most {USERS_MAX} SMB users: delete one, or join a domain"
+                )));
             }
             let owner = |uid| users.iter().find(|user| user.value.run_as.uid == uid && user.name != name);
             let mut free = next.as_ref().map_or(FIRST_UID, |next| next.value.0);
@@ -146,7 +155,12 @@ impl Smb {
     }
 
     /// Replaces the password of a local account.
-    pub async fn set_password(&self, principal: Principal, name: String, password: &str) -> Result<v1::SmbUser, ClusterError> {
+    pub async fn set_password(
+        &self,
+        principal: Principal,
+        name: String,
+        password: &str,
+    ) -> Result<v1::SmbUser, ClusterError> {
         let stored = self.user(name).await?;
         let user = SmbUser { secret: self.distribute_password(password).await?, ..stored.value };
         let update = RecordUpdate::default().put(&stored.name, &user, Condition::Unchanged(stored.modified));
@@ -168,7 +182,11 @@ impl Smb {
     }
 
     /// Creates a computer account from this node, and makes the servers use it.
-    pub async fn join(&self, principal: Principal, request: v1::JoinDomainRequest) -> Result<v1::SmbDomain, ClusterError> {
+    pub async fn join(
+        &self,
+        principal: Principal,
+        request: v1::JoinDomainRequest,
+    ) -> Result<v1::SmbDomain, ClusterError> {
         let v1::JoinDomainRequest { realm, computer, server, user, password } = request;
         let server = Some(server).filter(|server| !server.is_empty());
         settings::check_join(&realm, &computer, server.as_deref()).map_err(invalid)?;
@@ -194,7 +212,8 @@ impl Smb {
         let Reply::Joined(domain, secrets) = reply.map_err(invalid)? else { return Err(invalid(UNEXPECTED)) };
         self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
         let update = RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent);
-        self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer))).await?;
+        self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer)))
+            .await?;
         self.domain().await
     }
 
@@ -218,7 +237,11 @@ impl Smb {
 
     async fn user(&self, name: String) -> Result<types::Stored<SmbUser>, ClusterError> {
         settings::check_user_name(&name).map_err(invalid)?;
-        let missing = OperationError::ConditionFailed { kind: SmbUser::KIND.to_owned(), name: name.clone(), fault: ConditionFault::Missing };
+        let missing = OperationError::ConditionFailed {
+            kind: SmbUser::KIND.to_owned(),
+            name: name.clone(),
+            fault: ConditionFault::Missing,
+        };
         Ok(self.state.read(move |view| view.record(&name)).await?.ok_or(missing)?)
     }
 
@@ -245,7 +268,8 @@ fn check_password(password: &str) -> Result<(), Problem> {
 /// Returns for each node whether it can run a server, if it has reported that.
 fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterError> {
     let of_node = |node: &types::Node| {
-        let describe = |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
+        let describe =
+            |host: Host| host.obstacle.map_or(Ok(()), |obstacle| Err(format!("on node {}, {obstacle}", node.name)));
         Ok(Host::read(view, node.id)?.map(describe))
     };
     view.nodes()?.iter().map(of_node).collect()
@@ -257,7 +281,9 @@ fn is_settled(view: &View) -> Result<bool, ClusterError> {
         let ip = address.value.ip;
         let is_settled = match status::server(view, ip)? {
             Some((_, report)) if !addresses.contains(&ip) => report.is_none(),
-            Some((_, Some(report))) => report.applied.is_none() || report.applied == Some(Plan::read(view, ip)?.digest()),
+            Some((_, Some(report))) => {
+                report.applied.is_none() || report.applied == Some(Plan::read(view, ip)?.digest())
+            }
             _ => !addresses.contains(&ip),
         };
         if !is_settled {

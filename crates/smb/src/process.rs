@@ -56,7 +56,9 @@ pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
     let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
     let has_library = |name: &str| libraries.iter().any(|directory| Path::new(directory).join(name).is_file());
-    if !["smbd", "net", "tdbdump", "setpriv", "unshare"].into_iter().all(has_program) || !has_library("samba/vfs/fruit.so") {
+    if !["smbd", "net", "tdbdump", "setpriv", "unshare"].into_iter().all(has_program)
+        || !has_library("samba/vfs/fruit.so")
+    {
         return Err("Samba is missing: install the package holdfast-smb, or samba and samba-vfs-modules".to_owned());
     }
     if is_member && !(has_program("winbindd") && has_library("libnss_winbind.so.2")) {
@@ -99,7 +101,8 @@ impl Process {
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot("run setpriv"))?;
-        let (Some(orders), Some(replies), Some(log)) = (child.stdin.take(), child.stdout.take(), child.stderr.take()) else {
+        let (Some(orders), Some(replies), Some(log)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
             return Err("the SMB server has no pipes".to_owned());
         };
         Ok(Self {

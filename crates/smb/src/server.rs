@@ -96,7 +96,8 @@ struct Server {
 
 impl Server {
     async fn open(socket: PathBuf, label: String, tasks: Tasks, exits: mpsc::Sender<Problem>) -> Result<Self, Problem> {
-        let options = Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
+        let options =
+            Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
         let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
         // Without exclusive leases, whatever a client has closed is durable, and survives a failover.
         let vfs = Vfs::new(client, label, Some(LeaseMode::Shared), Clock::real(), tasks.clone()).await;
@@ -144,7 +145,8 @@ impl Server {
         if let Some((_, secrets)) = &settings.domain {
             let dump = format!("{SECRETS}.dump");
             sandbox::write(&dump, secrets, 0o600)?;
-            let input = rustix::fs::open(&dump, rustix::fs::OFlags::CLOEXEC, rustix::fs::Mode::empty()).map_err(cannot("read the computer account"))?;
+            let input = rustix::fs::open(&dump, rustix::fs::OFlags::CLOEXEC, rustix::fs::Mode::empty())
+                .map_err(cannot("read the computer account"))?;
             run("restore the computer account", Command::new("tdbrestore").arg(SECRETS).stdin(input)).await?;
         }
         run("set the server's SID", &mut samba("net", &["setlocalsid", LOCAL_SID])).await?;
@@ -199,7 +201,8 @@ impl Server {
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
         let uids: Vec<_> = changed.map(|(_, (user, _))| user.run_as.uid.to_string()).collect();
         if !uids.is_empty() {
-            for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines() {
+            for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines()
+            {
                 if let [pid, uid, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
                     && uids.iter().any(|changed| changed == uid)
                     && let Some(pid) = pid.parse().ok().and_then(Pid::from_raw)
@@ -233,7 +236,7 @@ async fn join(mut domain: SmbDomain, user: &str, password: &str) -> Result<Reply
     sandbox::write(CONFIGURATION, &settings::global_section(Some(&domain)), 0o644)?;
     // DNS must name the floating addresses, not this node's.
     let mut joining = net(&["ads", "join", "--no-dns-updates", &format!("--user={user}")]);
-    run("join the domain", joining.env("PASSWD", password)).await?;
+    run("create the computer account", joining.env("PASSWD", password)).await?;
     let sids = run("read the domain's SID", &mut samba("net", &["getdomainsid"])).await?;
     domain.sid = after(sids, &format!("SID for domain {} is:", domain.workgroup))?;
     settings::check_domain(&domain)?;

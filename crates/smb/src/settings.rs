@@ -38,7 +38,9 @@ pub struct Settings {
 
 fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || punctuation.contains(letter);
-    text.len() <= length_max && text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
+    text.len() <= length_max
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.chars().all(is_allowed)
 }
 
 fn require(is_valid: bool, problem: &str) -> Result<(), Problem> {
@@ -99,7 +101,8 @@ pub fn mount_point(share: &Export) -> String {
 
 /// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
 pub fn global_section(domain: Option<&SmbDomain>) -> String {
-    let role = domain.map_or_else(|| "server role = standalone server\nnetbios name = HOLDFAST\n".to_owned(), membership);
+    let role =
+        domain.map_or_else(|| "server role = standalone server\nnetbios name = HOLDFAST\n".to_owned(), membership);
     format!(
         "[global]
 private dir = {DIRECTORY}/private
@@ -310,7 +313,8 @@ mod tests {
         };
         let mut snapshots = [(4, 9), (2, 5), (1, 5), (3, 6)].map(snapshot);
         name_by_time(&mut snapshots);
-        let expected = [(1, 5), (2, 6), (3, 7), (4, 9)].map(|(id, second)| (id, format!("@GMT-1970.01.01-00.00.0{second}")));
+        let expected =
+            [(1, 5), (2, 6), (3, 7), (4, 9)].map(|(id, second)| (id, format!("@GMT-1970.01.01-00.00.0{second}")));
         assert_eq!(snapshots.map(|snapshot| (snapshot.id.0, snapshot.name)), expected);
     }
 }

@@ -131,7 +131,11 @@ impl Task for Servers {
 }
 
 impl Context {
-    fn child(&self, address: &FloatingAddress, lease: AddressLease) -> (String, impl Future<Output = Result<(), Problem>> + use<>) {
+    fn child(
+        &self,
+        address: &FloatingAddress,
+        lease: AddressLease,
+    ) -> (String, impl Future<Output = Result<(), Problem>> + use<>) {
         let this = self.clone();
         let address = address.clone();
         let name = format!("SMB at {}", address.ip);
@@ -140,7 +144,9 @@ impl Context {
             let result = result.unwrap_or(Ok(()));
             this.reports.send_modify(|reports| match &result {
                 Ok(()) => drop(reports.remove(&address.ip)),
-                Err(problem) => drop(reports.insert(address.ip, Report { applied: None, problem: Some(problem.clone()) })),
+                Err(problem) => {
+                    drop(reports.insert(address.ip, Report { applied: None, problem: Some(problem.clone()) }))
+                }
             });
             result
         };
@@ -162,7 +168,9 @@ impl Context {
         let former = self.state.read(former).await.map_err(cannot("find the former server's session"))?;
         let mut process = Process::spawn()?;
         let label = gateway::address_session_label(self.state.node, ip);
-        let Reply::Opened(session) = self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await? else {
+        let Reply::Opened(session) =
+            self.call(&mut process, Order::Open { socket: self.socket.clone(), label }).await?
+        else {
             return Err(UNEXPECTED.to_owned());
         };
         // In this order: the address's move then fences the session, and no successor's session is among the former ones.
@@ -211,7 +219,8 @@ impl Context {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
             let mut settings = Settings { address, shares: plan.shares, users: BTreeMap::new(), domain: None };
             if let Some(domain) = plan.domain {
-                let missing = "the computer account has not arrived: if that persists, leave the domain and join it again";
+                let missing =
+                    "the computer account has not arrived: if that persists, leave the domain and join it again";
                 let dump = secret(domain.secret).ok_or(missing)?;
                 settings.domain = Some((domain, dump));
             }
@@ -219,7 +228,10 @@ impl Context {
             for (name, user) in plan.users {
                 match secret(user.secret) {
                     Some(hash) => drop(settings.users.insert(name, (user, hash))),
-                    None => problem = Some(format!("the password of {name} has not arrived: if that persists, set it again")),
+                    None => {
+                        problem =
+                            Some(format!("the password of {name} has not arrived: if that persists, set it again"))
+                    }
                 }
             }
             Ok((settings, problem))

@@ -101,7 +101,12 @@ impl Lan {
 
     /// Runs a command in a node's namespace.
     pub fn run(&self, node: usize, line: &str) -> String {
-        run(&format!("nsenter -t {} -n {line}", self.namespaces[node - 1].id()))
+        run(&format!("{} {line}", self.entering(node)))
+    }
+
+    /// Returns the wrapper that enters a node's namespace.
+    pub fn entering(&self, node: usize) -> String {
+        format!("nsenter -t {} -n", self.namespaces[node - 1].id())
     }
 
     /// Returns the node whose kernel has an address. Panics if two have it.

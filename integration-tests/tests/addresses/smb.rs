@@ -96,10 +96,15 @@ fn with_password(cli: &Cli, password: &str) -> Cli {
 
 /// Returns a wrapper that runs a node as the packages do: as a user with the capabilities of the unit and its drop-in.
 fn as_packaged() -> String {
-    let units = [include_str!("../../../packaging/debian/holdfastd.service"), include_str!("../../../packaging/debian-smb/smb.conf")];
+    let units = [
+        include_str!("../../../packaging/debian/holdfastd.service"),
+        include_str!("../../../packaging/debian-smb/smb.conf"),
+    ];
     let lists = units.iter().flat_map(|unit| unit.lines()).filter_map(|line| line.strip_prefix("AmbientCapabilities="));
     let set = lists.collect::<Vec<_>>().join(" ").to_lowercase().replace("cap_", ",+").replace(' ', "");
-    format!("setpriv --reuid 999 --regid 999 --clear-groups --no-new-privs --inh-caps -all{set} --ambient-caps -all{set} --bounding-set -all{set}")
+    format!(
+        "setpriv --reuid 999 --regid 999 --clear-groups --no-new-privs --inh-caps -all{set} --ambient-caps -all{set} --bounding-set -all{set}"
+    )
 }
 
 /// Returns a wrapper that runs a node as if Samba were not installed.
@@ -110,7 +115,9 @@ fn without_samba(cluster: &Cluster) -> String {
 }
 
 fn single_node() -> Cluster {
-    for arguments in ["link add eth0 up type veth peer name far", "link set far up", "address add 192.0.2.1/24 dev eth0"] {
+    for arguments in
+        ["link add eth0 up type veth peer name far", "link set far up", "address add 192.0.2.1/24 dev eth0"]
+    {
         ip(arguments);
     }
     let cluster = Cluster::formed_with(1, &format!("{PROMPT_ALERTS}\n{NFS}")).unwrap();
@@ -125,10 +132,18 @@ fn shares_follow_exports_and_users() {
         return;
     }
     let mut cluster = single_node();
-    let wrapper = as_packaged();
-    restart(&mut cluster, &wrapper);
+    cluster.node(1).terminate(Duration::from_mins(1)).unwrap();
+    assert!(Command::new("chown").args(["-R", "999"]).arg(cluster.dir()).status().unwrap().success());
+    cluster.node(1).run_through(&as_packaged());
+    cluster.node(1).start().unwrap();
+    cluster.wait_until_ready().unwrap();
     let cli = with_password(&cluster.cli(1), "two");
-    cli.all_ok(&[CREATE_SHARE, "smb user create bob --run-as 1001:100:2000", "smb user create boss --admin"]);
+    cli.all_ok(&[
+        "fs mkdir /office/private",
+        CREATE_SHARE,
+        "smb user create bob --run-as 1001:100:2000",
+        "smb user create boss --admin",
+    ]);
     let applied = |share: Share, commands: &str| {
         wait_for(commands, Duration::from_mins(2), || share.run("smbclient", &["-c", commands])).unwrap()
     };
@@ -156,7 +171,7 @@ fn shares_follow_exports_and_users() {
     ann.run("smbcacls", &["docs/report", "--add", "ACL:S-1-22-2-2000:ALLOWED/0/READ"]).unwrap();
     assert_eq!(bob.read("docs/report"), b"old");
     bob.fails("put old docs/report", DENIED);
-    boss.fails("get docs/report copy", DENIED);
+    boss.fails("mkdir private/by-root", DENIED);
 
     // Previous Versions, after a save as office programs do it.
     cli.all_ok(&["snapshot create by-hand", "snapshot create again"]);
@@ -172,9 +187,10 @@ fn shares_follow_exports_and_users() {
     eventually("the quota", || ann.ok("ls").contains("65536 blocks of size 1024"));
 
     // A link must not lead Samba to the node's files.
-    std::os::unix::fs::symlink("/etc/passwd", cluster.path("link")).unwrap();
-    cli.ok("fs put -r DIR/link /office/link");
-    ann.fails("get link copy", "NT_STATUS_OBJECT_NAME_NOT_FOUND");
+    fs::create_dir(cluster.path("links")).unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", cluster.path("links/out")).unwrap();
+    cli.ok("fs put -r DIR/links /office/links");
+    ann.fails("get links/out copy", "NT_STATUS_OBJECT_NAME_NOT_FOUND");
 
     // Changes reach clients that are connected.
     let connected = ann.connect();
@@ -184,8 +200,8 @@ fn shares_follow_exports_and_users() {
     cli.ok("export update office --read-write --clients 198.51.100.0/24,2001:db8::1");
     refused(ann, "ls", DENIED);
     cli.ok("export update office --clients 192.0.2.0/24 --no-root-squash");
-    applied(boss, "put old by-root");
-    assert_eq!(cli.json("fs stat /office/by-root")["uid"], 0);
+    applied(boss, "mkdir private/by-root");
+    bob.fails("mkdir private/by-bob", DENIED);
     let connected = bob.connect();
     let unaffected = ann.connect();
     cli.ok("smb user delete bob");
@@ -193,7 +209,7 @@ fn shares_follow_exports_and_users() {
     cli.all_ok(&["fs mkdir /other", "export create other /other --smb --address 192.0.2.51"]);
     Share { name: "other", ..ann }.wait();
     finish(connected, "mkdir late");
-    cli.ok("export delete other");
+    cli.all_ok(&["export delete other", "address delete 192.0.2.50"]);
     refused(Share { name: "other", ..ann }, "ls", "NT_STATUS_BAD_NETWORK_NAME");
     finish(unaffected, "mkdir kept");
     cli.ok("fs stat /office/kept");
@@ -213,10 +229,17 @@ fn shares_follow_exports_and_users() {
     ] {
         cli.fails(command, message);
     }
-    assert_eq!(cli.rows("address list").len(), 2);
+    assert_eq!(cli.rows("address list").len(), 1);
     let audit = cli.ok("audit");
     assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
-    cli.ok("export update office --no-smb");
+    fs::write(cluster.path("file.toml"), "[export.other]\npath = \"/other\"\nsmb = true\naddress = \"192.0.2.51\"\n")
+        .unwrap();
+    assert!(cli.ok("apply -f DIR/file.toml").contains("1 created"));
+    assert!(cli.ok("apply -f DIR/file.toml").contains("No changes"));
+    Share { name: "other", login: "ann%two", ..ann }.wait();
+    cli.ok("fs rm -r /other");
+    cli.run("export list").assert_stderr("its directory has been removed");
+    cli.all_ok(&["export delete other", "export update office --no-smb"]);
     eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());
 }
 
@@ -275,11 +298,19 @@ fn share_fails_over_with_its_address() {
     }
     let mut lan = Lan::new();
     let dir = lan.cluster.dir().to_owned();
+    let wrapper = format!("{} {}", lan.entering(3), without_samba(&lan.cluster));
+    lan.cluster.node(3).terminate(Duration::from_mins(1)).unwrap();
+    lan.cluster.node(3).run_through(&wrapper);
+    lan.cluster.node(3).start().unwrap();
+    lan.cluster.wait_until_ready().unwrap();
     let cli = with_password(&lan.cluster.cli(1), "sécret one");
     cli.all_ok(&["fs mkdir -m 777 /office", "smb user create ann", CREATE_V6]);
     cli.ok(&format!("export create office /office --smb --address {V6} --clients 2001:db8::100"));
     let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };
     ann.wait();
+    eventually("the node without Samba to decline", || {
+        cli.ok(&format!("address show {V6}")).contains("n3 cannot serve SMB")
+    });
     fs::write(dir.join("data"), "new").unwrap();
     ann.ok("put data file");
     let acl = ann.run("smbcacls", &["file"]).unwrap();
@@ -293,7 +324,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.node(hung).signal(Signal::STOP).unwrap();
     let started = Instant::now();
     writeln!(stale.stdin.as_ref().unwrap(), "del file").unwrap();
-    let successor = lan.wait_for_move(&[V6], hung);
+    lan.wait_for_move(&[V6], hung);
     ann.wait();
     ann.ok("put data file");
     eprintln!("the share was writable {:?} after its node hung", started.elapsed());
@@ -306,7 +337,8 @@ fn share_fails_over_with_its_address() {
     assert_eq!(ann.read("file"), b"new");
 
     lan.cluster.wait_until_ready().unwrap();
-    assert!(is_listening(&lan, successor));
+    let successor = lan.wait_for_holder(V6);
+    eventually("a server", || is_listening(&lan, successor));
     lan.cluster.node(successor).kill().unwrap();
     let started = Instant::now();
     eventually("the server to die with its daemon", || !is_listening(&lan, successor));

@@ -348,7 +348,8 @@ mod tests {
                 assert!(has("list") && (has("delete") || has("revoke")), "{group}");
             }
             // The lists of these show everything.
-            let needs_show = has("list") && !["disk", "backup", "share slot", "smb user", "repo key"].contains(&&*group);
+            let needs_show =
+                has("list") && !["disk", "backup", "share slot", "smb user", "repo key"].contains(&&*group);
             assert!(has("show") || !needs_show, "{group}");
         }
     }

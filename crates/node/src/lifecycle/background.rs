@@ -104,7 +104,8 @@ pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver
     runner.spawn("address controller", address::Controller::new(state.clone()));
     let secrets = member.secrets.clone();
     let socket = member.config.admin.socket.clone();
-    runner.spawn("smb", smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, socket));
+    runner
+        .spawn("smb", smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, socket));
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {

@@ -188,7 +188,17 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
     let root = directory(client, &text).await?.get();
     let clients = texts(clients);
-    let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash, nfs, insecure, smb_address: smb.address() };
+    let request = v1::CreateExportRequest {
+        name,
+        root,
+        path: text,
+        clients,
+        read_only,
+        no_root_squash,
+        nfs,
+        insecure,
+        smb_address: smb.address(),
+    };
     client.create_export(request).await.map_err(CliError::at(&path))
 }
 
@@ -242,7 +252,11 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
     if !export.smb_address.is_empty() {
-        let host = if export.smb_address.contains(':') { format!("[{}]", export.smb_address) } else { export.smb_address.clone() };
+        let host = if export.smb_address.contains(':') {
+            format!("[{}]", export.smb_address)
+        } else {
+            export.smb_address.clone()
+        };
         lines.push(format!("SMB clients connect to smb://{host}/{}.", export.name));
     }
     if !export.smb_problem.is_empty() {

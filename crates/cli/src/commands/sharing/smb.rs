@@ -114,7 +114,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let request = v1::JoinDomainRequest { realm, computer, server: server.unwrap_or_default(), user, password };
             let domain = client.join_domain(request).await?;
             let host = format!("{}.{}", domain.computer, domain.realm).to_lowercase();
-            let text = format!("Joined {}. For Kerberos, let the DNS name {host} lead to the shares' address.", domain.realm);
+            let text =
+                format!("Joined {}. For Kerberos, let the DNS name {host} lead to the shares' address.", domain.realm);
             output.summary(text, &domain_value(&domain))
         }
         Command::Leave => {
@@ -124,7 +125,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             output.summary(text, &domain_value(&domain))
         }
         Command::Show => match client.smb_domain(v1::GetDomainRequest {}).await? {
-            domain if domain.realm.is_empty() => output.result("The cluster has joined no domain.", &domain_value(&domain)),
+            domain if domain.realm.is_empty() => {
+                output.result("The cluster has joined no domain.", &domain_value(&domain))
+            }
             domain => output.record(&domain_value(&domain)),
         },
     }
@@ -139,7 +142,9 @@ async fn run_for_user(command: UserCommand, client: &Client, output: &mut Output
             output.summary(format!("Created SMB user {}, who runs as {}.", user.name, ids(&user)), &value(&user))
         }
         UserCommand::List => {
-            let cells = |user: &v1::SmbUser| vec![user.name.clone(), ids(user), if user.admin { "yes" } else { "no" }.to_owned()];
+            let cells = |user: &v1::SmbUser| {
+                vec![user.name.clone(), ids(user), if user.admin { "yes" } else { "no" }.to_owned()]
+            };
             let users = client.smb_users(v1::ListSmbUsersRequest {}).await?.users;
             let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
             output.table(&["NAME", "RUN AS", "ADMIN"], &rows)

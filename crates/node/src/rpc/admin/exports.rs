@@ -24,14 +24,34 @@ impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash, nfs, insecure, smb_address } =
-            request.into_inner();
+        let v1::CreateExportRequest {
+            name,
+            root,
+            path,
+            clients,
+            read_only,
+            no_root_squash,
+            nfs,
+            insecure,
+            smb_address,
+        } = request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
         let id = member.platform.seed.u64();
         let root = Lin(root);
         let clients = networks(&clients)?;
         let smb_address = parse_smb_address(&smb_address)?;
-        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash, nfs, insecure, smb_address };
+        let export = Export {
+            name,
+            id,
+            root,
+            path,
+            clients,
+            read_only,
+            root_squash: !no_root_squash,
+            nfs,
+            insecure,
+            smb_address,
+        };
         check_nfs_settings(&export)?;
         member.smb().check_share(&export).await?;
         member.state.flush_holders().await?;
@@ -60,7 +80,8 @@ impl Exports for AdminService {
             wire::apply_mask(&current, update, update_mask)?;
         let former_address = stored.value.smb_address;
         let smb_address = parse_smb_address(&smb_address)?;
-        let export = Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, smb_address, ..stored.value };
+        let export =
+            Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, smb_address, ..stored.value };
         check_nfs_settings(&export)?;
         if smb_address != former_address {
             member.smb().check_share(&export).await?;

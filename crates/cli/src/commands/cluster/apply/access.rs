@@ -63,7 +63,8 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                 return Err(invalid(reason));
             }
             Some(_) => {
-                let update_mask = Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"]));
+                let update_mask =
+                    Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"]));
                 Desired::UpdateExport(v1::UpdateExportRequest { export: Some(wanted), update_mask })
             }
             None => {
