@@ -19,9 +19,10 @@ mod time;
 
 pub use access::acl::Acl;
 pub use access::credentials::{Credentials, ParseCredentialsError};
-pub use access::export::{Export, NfsRefusal, Subject};
+pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::Permissions;
+pub use access::smb::{SmbDomain, SmbUser};
 pub use access::user::{Issuance, ParseRoleError, User, UserKey, UserRole};
 pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,

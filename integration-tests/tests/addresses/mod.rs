@@ -1,6 +1,7 @@
 //! Floating addresses, on real interfaces.
 
 mod lan;
+mod smb;
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
@@ -165,6 +166,8 @@ fn lock_follows_its_address_to_another_node() {
     let mut lan = Lan::new();
     lan.cluster.cli(1).ok(CREATE_V4);
     let old = lan.wait_for_holder(V4);
+    let shown = lan.cluster.cli(1).json("export show home");
+    assert_eq!(shown["nfs_mount_commands"][0], "mount -t nfs 192.0.2.50:/home /mnt/home");
     let mut first = Session::new(connect(V4), "writer");
     let home = first.lookup("home").unwrap();
     let file = first.open(&home, "file", BOTH, 0).unwrap();

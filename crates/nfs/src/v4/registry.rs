@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use runtime::limits::Charge;
 use tokio::time::Instant;
+use types::FIRST_UNPRIVILEGED_PORT;
 
 use super::LEASE;
 use super::client::Client;
 use super::session::{Channel, Session, SessionKey};
 use super::status::{Result, Status};
 
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const SESSIONS_PER_CLIENT: usize = 4;
 /// Allows for a renewal that is in transit.
 const EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Credentials, Lin, Network, Principal, Record};
 
 /// Only root can bind a port below this one: `IPPORT_RESERVED`.
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+pub const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// A directory tree that is shared with users in the client role, and optionally with NFS clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,9 @@ pub struct Export {
     /// Whether NFS clients may use unprivileged source ports, like `insecure` in `exports(5)`.
     #[serde(default)]
     pub insecure: bool,
+    /// The floating address at which it is an SMB share, if it is one.
+    #[serde(default)]
+    pub smb_address: Option<IpAddr>,
 }
 
 /// Why an export does not admit an NFS client.

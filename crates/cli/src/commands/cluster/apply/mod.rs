@@ -130,9 +130,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let pools = Box::pin(pools::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
-    // A quota precedes the export that it limits, and an export its users.
+    // A quota precedes the export that it limits, an address its shares, and an export its users.
     let steps: Steps =
-        [backups, pools, quotas, exports, addresses, users, notifications].into_iter().flatten().collect();
+        [backups, pools, quotas, addresses, exports, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
