@@ -127,6 +127,11 @@ pub fn serving_node(view: &View, address: &FloatingAddress) -> Result<Option<Nod
     Ok(Table::read(view)?.serving(address))
 }
 
+/// Returns whether a node has reported that it can host an address.
+pub fn can_host(view: &View, node: NodeId, address: &FloatingAddress) -> Result<bool, StoreError> {
+    Ok(view.record::<Host>(&node.to_string())?.is_some_and(|stored| stored.value.can_host(address)))
+}
+
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
 /// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`.
 pub async fn free(

@@ -48,6 +48,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (SmbUser::KIND, Recovery::Copied),
     (SmbDomain::KIND, Recovery::Copied),
     ("SMB next UID", Recovery::Copied),
+    ("SMB last domain", Recovery::Copied),
     (RecoverySettings::KIND, Recovery::Copied),
     (NOTIFICATION, Recovery::Copied),
     (NotificationSecret::KIND, Recovery::Copied),

@@ -48,6 +48,31 @@ impl Record for NextUid {
     const KIND: &'static str = "SMB next UID";
 }
 
+/// The domain that the cluster has joined last. It keeps the users of another from inheriting files, since an ID follows from the
+/// RID alone.
+#[derive(Serialize, Deserialize)]
+struct LastDomain {
+    realm: String,
+    sid: String,
+}
+
+impl Record for LastDomain {
+    const KIND: &'static str = "SMB last domain";
+}
+
+impl LastDomain {
+    fn check_successor(&self, sid: &str) -> Result<(), Problem> {
+        if self.sid == sid {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster has been a member of another domain, {} with the SID {}, and the users of this one would own its users' \
+             files: change the owners of those files, and add --replace-domain",
+            self.realm, self.sid
+        ))
+    }
+}
+
 /// The administration of SMB on one node.
 pub struct Smb {
     /// The state with the records.
@@ -187,7 +212,7 @@ impl Smb {
         principal: Principal,
         request: v1::JoinDomainRequest,
     ) -> Result<v1::SmbDomain, ClusterError> {
-        let v1::JoinDomainRequest { realm, computer, server, user, password } = request;
+        let v1::JoinDomainRequest { realm, computer, server, user, password, replace_domain } = request;
         let server = Some(server).filter(|server| !server.is_empty());
         settings::check_join(&realm, &computer, server.as_deref()).map_err(invalid)?;
         settings::check_domain_user(&user).and(check_password(&password)).map_err(invalid)?;
@@ -210,8 +235,13 @@ impl Smb {
         let reply = self.clock.timeout(JOIN_TIMEOUT, Box::pin(joining)).await;
         let reply = reply.unwrap_or_else(|_| Err("the domain controller does not respond".to_owned()));
         let Reply::Joined(domain, secrets) = reply.map_err(invalid)? else { return Err(invalid(UNEXPECTED)) };
+        let last = self.state.read(|view| view.record::<LastDomain>(DOMAIN)).await?;
+        if let Some(last) = last.filter(|_| !replace_domain) {
+            last.value.check_successor(&domain.sid).map_err(invalid)?;
+        }
         self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
-        let update = RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent);
+        let last = LastDomain { realm: domain.realm.clone(), sid: domain.sid.clone() };
+        let update = RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
         self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer)))
             .await?;
         self.domain().await
@@ -299,4 +329,16 @@ fn message(name: String, user: &SmbUser) -> v1::SmbUser {
 
 fn invalid(reason: impl ToString) -> ClusterError {
     Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_domain_succeeds_the_last_one() {
+        let last = LastDomain { realm: "AD.EXAMPLE.ORG".to_owned(), sid: "S-1-5-21-1-2-3".to_owned() };
+        assert_eq!(last.check_successor("S-1-5-21-1-2-3"), Ok(()));
+        assert!(last.check_successor("S-1-5-21-1-2-4").unwrap_err().contains("--replace-domain"));
+    }
 }

@@ -155,6 +155,11 @@ fn host_pattern(network: &Network) -> String {
     }
 }
 
+fn allowed_hosts(share: &Export) -> String {
+    let clients: Vec<_> = share.clients.iter().map(host_pattern).collect();
+    if clients.is_empty() { "ALL".to_owned() } else { clients.join(" ") }
+}
+
 impl Settings {
     pub fn check(&self) -> Result<(), Problem> {
         self.shares.iter().try_for_each(|share| check_share_name(&share.name))?;
@@ -169,6 +174,8 @@ impl Settings {
         let global = global_section(self.domain.as_ref().map(|(domain, _)| domain));
         let address = &self.address;
         let shares: String = self.shares.iter().map(|share| self.share_section(share)).collect();
+        let hosts: Vec<_> = self.shares.iter().map(allowed_hosts).collect();
+        let hosts = hosts.join(" ");
         format!(
             "{global}server string = Holdfast
 interfaces = {address}
@@ -178,6 +185,11 @@ server min protocol = SMB2_10
 server multi channel support = no
 restrict anonymous = 2
 max smbd processes = 1024
+# A host that no share admits must not be able to occupy those.
+hosts allow = {hosts}
+hosts deny = ALL
+# Domain Admins would otherwise take ownership of any file, in spite of root squashing.
+enable privileges = no
 load printers = no
 disable spoolss = yes
 printcap name = /dev/null
@@ -216,13 +228,12 @@ shadow:sort = desc
 
     /// Names every option, because a reload keeps those that are left out.
     fn share_section(&self, share: &Export) -> String {
-        let clients: Vec<_> = share.clients.iter().map(host_pattern).collect();
         format!(
             "\n[{}]\npath = {}\nread only = {}\nhosts allow = {}\nhosts deny = ALL\nadmin users = {}\n",
             share.name,
             mount_point(share),
             share.read_only,
-            if clients.is_empty() { "ALL".to_owned() } else { clients.join(" ") },
+            allowed_hosts(share),
             self.admins(share).join(" "),
         )
     }

@@ -77,7 +77,7 @@ pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>,
     Ok(Some((node, report)))
 }
 
-/// Whether an export is served over SMB. Both fields are empty while its server starts, and if it is no share.
+/// Whether an export is served over SMB. Both fields are empty while its server starts or applies a change, and if it is no share.
 #[derive(Default)]
 pub struct ShareStatus {
     /// The name of the node that serves it.
@@ -89,6 +89,15 @@ pub struct ShareStatus {
 impl ShareStatus {
     /// Reads the status of an export.
     pub fn read(view: &View, export: &Export) -> Result<Self, ClusterError> {
+        let Some(ip) = export.smb_address else { return Ok(Self::default()) };
+        let reported = Self::reported(view, export)?;
+        let applied = server(view, ip)?.and_then(|(_, report)| report?.applied);
+        let is_current = applied == Some(Plan::read(view, ip)?.digest());
+        Ok(Self { node: reported.node.filter(|_| is_current), ..reported })
+    }
+
+    /// Like [`Self::read`], but the server may still follow earlier records. This does not read the users.
+    fn reported(view: &View, export: &Export) -> Result<Self, ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
         let failed = |problem| Ok(Self { node: None, problem: Some(problem) });
         if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
@@ -109,7 +118,7 @@ impl ShareStatus {
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let mut alerts = Vec::new();
     for share in shares(view)? {
-        if let Some(problem) = ShareStatus::read(view, &share)?.problem {
+        if let Some(problem) = ShareStatus::reported(view, &share)?.problem {
             let summary = format!("The SMB share {} is unavailable: {problem}.", share.name);
             alerts.push(AlertCode::SmbUnavailable.alert(&share.name, summary));
         }

@@ -51,8 +51,8 @@ struct Situation {
     /// The addresses that have shares.
     addresses: Vec<FloatingAddress>,
     is_member: bool,
-    /// Whether another node is in service and can run a server.
-    has_substitute: bool,
+    /// Those that another node in service can host and serve.
+    with_substitute: BTreeSet<IpAddr>,
     published: Option<Host>,
 }
 
@@ -67,14 +67,21 @@ impl Situation {
         let shares = status::shares(view)?;
         addresses.retain(|address| shares.iter().any(|share| share.smb_address == Some(address.ip)));
         let states = NodeStates::read(view)?;
-        let mut has_substitute = false;
+        let mut with_substitute = BTreeSet::new();
         for other in view.nodes()?.iter().filter(|other| other.id != node) {
             let state = states.of(other.id);
             let is_able = Host::read(view, other.id)?.is_some_and(|host| host.obstacle.is_none());
-            has_substitute |= is_able && state.health == Health::Up && state.mode == Mode::InService;
+            if !is_able || state.health != Health::Up || state.mode != Mode::InService {
+                continue;
+            }
+            for address in &addresses {
+                if address::can_host(view, other.id, address)? {
+                    with_substitute.insert(address.ip);
+                }
+            }
         }
         let is_member = view.record::<SmbDomain>(DOMAIN)?.is_some();
-        Ok(Some(Self { addresses, is_member, has_substitute, published }))
+        Ok(Some(Self { addresses, is_member, with_substitute, published }))
     }
 }
 
@@ -104,11 +111,10 @@ impl Task for Servers {
             self.children.reconcile(BTreeMap::new(), |address, lease| self.context.child(address, lease));
             return Ok(IDLE_INTERVAL);
         };
-        let Situation { addresses, is_member, has_substitute, published } = situation;
+        let Situation { addresses, is_member, with_substitute, published } = situation;
         let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
         // Without a substitute the address stays, for its NFS clients.
-        let reason = obstacle.as_ref().filter(|_| has_substitute);
-        self.machine.decline(addresses.iter().filter_map(|address| Some((address.ip, reason?.clone()))).collect());
+        self.machine.decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
 
         let held = |address: FloatingAddress| gateway.lease(address.ip).map(|lease| (address, lease));
         let wanted: BTreeMap<_, _> = addresses.into_iter().filter_map(held).collect();

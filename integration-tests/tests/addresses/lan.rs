@@ -45,7 +45,7 @@ pub fn ip(arguments: &str) -> String {
     run(&format!("ip {arguments}"))
 }
 
-fn run(line: &str) -> String {
+pub fn run(line: &str) -> String {
     let output = Command::new("env").args(line.split(' ')).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
-use super::lan::{Lan, NFS, ip, is_isolated_by};
+use super::lan::{Lan, NFS, ip, is_isolated_by, run};
 use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
@@ -195,10 +195,15 @@ fn shares_follow_exports_and_users() {
     // Changes reach clients that are connected.
     let connected = ann.connect();
     cli.ok("export update office --read-only");
-    refused(ann, "put old probe", DENIED);
+    eventually("the server to apply it", || cli.json("export show office")["smb_node"] == "n1");
+    ann.fails("put old probe", DENIED);
     finish(connected, "mkdir late");
     cli.ok("export update office --read-write --clients 198.51.100.0/24,2001:db8::1");
-    refused(ann, "ls", DENIED);
+    refused(ann, "ls", "protocol negotiation failed");
+    cli.all_ok(&["fs mkdir /lobby", "export create lobby /lobby --smb --address 192.0.2.51"]);
+    Share { name: "lobby", ..ann }.wait();
+    ann.fails("ls", DENIED);
+    cli.ok("export delete lobby");
     cli.ok("export update office --clients 192.0.2.0/24 --no-root-squash");
     applied(boss, "mkdir private/by-root");
     bob.fails("mkdir private/by-bob", DENIED);
@@ -239,7 +244,18 @@ fn shares_follow_exports_and_users() {
     Share { name: "other", login: "ann%two", ..ann }.wait();
     cli.ok("fs rm -r /other");
     cli.run("export list").assert_stderr("its directory has been removed");
-    cli.all_ok(&["export delete other", "export update office --no-smb"]);
+    cli.ok("export delete other");
+
+    // A change that a hung server has not applied is not reported as served.
+    eventually("the report", || cli.json("export show office")["smb_node"] == "n1");
+    let listening = run("ss -Hltnp sport = 445");
+    let smbd = listening.split("pid=").skip(1).map(|rest| rest.split(',').next().unwrap().parse().unwrap());
+    for pid in smbd {
+        // A child that has inherited the socket may have ended.
+        let _ = kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP);
+    }
+    assert!(cli.json("export update office --read-only")["smb_node"].is_null());
+    cli.ok("export update office --no-smb");
     eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());
 }
 
@@ -311,9 +327,19 @@ fn share_fails_over_with_its_address() {
     eventually("the node without Samba to decline", || {
         cli.ok(&format!("address show {V6}")).contains("n3 cannot serve SMB")
     });
+
+    // It keeps an address that no other node can host, for the NFS clients.
+    for arguments in ["link add eth1 up type veth peer name far", "link set far up", "address add 198.51.100.3/24 dev eth1"] {
+        lan.ip(3, arguments);
+    }
+    cli.all_ok(&["address create 198.51.100.50/24 --interface eth1", "export create far /home --smb --address 198.51.100.50"]);
+    let problem = || cli.json("export show far")["smb_problem"].to_string();
+    eventually("the problem", || problem().contains("on node n3, Samba is missing"));
     fs::write(dir.join("data"), "new").unwrap();
     ann.ok("put data file");
     let acl = ann.run("smbcacls", &["file"]).unwrap();
+    assert!(!cli.ok("address show 198.51.100.50").contains("n3 cannot serve SMB"));
+    cli.all_ok(&["export delete far", "address delete 198.51.100.50"]);
 
     // The hung daemon's server is sent a change, and is still running when its successor has made another.
     let hung = lan.wait_for_holder(V6);

@@ -38,6 +38,9 @@ pub enum Command {
         /// Domain controller to use [default: those that DNS names]
         #[arg(long, value_name = "HOST")]
         server: Option<String>,
+        /// Accept another domain than the last one; its users inherit the files of those with the same RIDs
+        #[arg(long)]
+        replace_domain: bool,
         #[command(flatten)]
         password: Password,
     },
@@ -109,9 +112,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let output = &mut invocation.output;
     match command {
         Command::User(command) => Box::pin(run_for_user(command, &client, output)).await,
-        Command::Join { realm, user, computer, server, password } => {
+        Command::Join { realm, user, computer, server, replace_domain, password } => {
             let password = password.read(Prompt::Once).await?;
-            let request = v1::JoinDomainRequest { realm, computer, server: server.unwrap_or_default(), user, password };
+            let server = server.unwrap_or_default();
+            let request = v1::JoinDomainRequest { realm, computer, server, user, password, replace_domain };
             let domain = client.join_domain(request).await?;
             let host = format!("{}.{}", domain.computer, domain.realm).to_lowercase();
             let text =
