@@ -241,7 +241,8 @@ impl Smb {
         }
         self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
         let last = LastDomain { realm: domain.realm.clone(), sid: domain.sid.clone() };
-        let update = RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
+        let update =
+            RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
         self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer)))
             .await?;
         self.domain().await

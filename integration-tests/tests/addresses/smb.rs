@@ -329,10 +329,15 @@ fn share_fails_over_with_its_address() {
     });
 
     // It keeps an address that no other node can host, for the NFS clients.
-    for arguments in ["link add eth1 up type veth peer name far", "link set far up", "address add 198.51.100.3/24 dev eth1"] {
+    for arguments in
+        ["link add eth1 up type veth peer name far", "link set far up", "address add 198.51.100.3/24 dev eth1"]
+    {
         lan.ip(3, arguments);
     }
-    cli.all_ok(&["address create 198.51.100.50/24 --interface eth1", "export create far /home --smb --address 198.51.100.50"]);
+    cli.all_ok(&[
+        "address create 198.51.100.50/24 --interface eth1",
+        "export create far /home --smb --address 198.51.100.50",
+    ]);
     let problem = || cli.json("export show far")["smb_problem"].to_string();
     eventually("the problem", || problem().contains("on node n3, Samba is missing"));
     fs::write(dir.join("data"), "new").unwrap();

@@ -1,6 +1,6 @@
 //! Gives each placement group the right number of replicas in the right places.
 
-use types::{NodeVolume, Pool, Replica, ReplicaChange, ReplicaState, VolumeId};
+use types::{Backfill, BackfillScan, NodeVolume, Pool, Replica, ReplicaChange, ReplicaState, VolumeId};
 
 use super::projection::{ProjectedGroup, Projection, ReplicaSlot, capacity};
 use crate::Disposition;
@@ -44,7 +44,15 @@ fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> 
         |wanted| group.replicas.iter().copied().filter(move |replica| topology.disposition(replica.volume) == wanted);
     let sources = sources(projection, group);
     let nodes = || sources.iter().map(|source| source.node);
-    let has_sources = group.current.spare_members(nodes()).is_some();
+    // One block that cannot be rebuilt keeps a new member from completing, although it has the shards of all others.
+    let has_most_shards = |replica: &&Replica| {
+        let is_scanned = |backfill: &Backfill| backfill.scan == BackfillScan::Complete;
+        group.current.scheme.is_some()
+            && topology.is_online(replica.volume)
+            && group.usage.backfills.get(&replica.node).is_some_and(is_scanned)
+    };
+    let incomplete = group.current.replicas.iter().filter(has_most_shards).map(|replica| replica.node);
+    let has_sources = group.current.spare_members(nodes().chain(incomplete)).is_some();
     // Another lost replica has the same blocks, but another lost shard has different ones.
     let has_lost_twin = group.current.scheme.is_none() && with(Disposition::Lost).count() > 1;
     let can_rebuild = group.usage.live.blocks == 0

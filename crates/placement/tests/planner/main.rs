@@ -251,8 +251,8 @@ fn random_events_never_lower_redundancy_and_always_settle() {
     }
 }
 
-#[test]
-fn lost_shards_are_replaced_only_while_enough_others_remain() {
+/// Returns five nodes, of which the first three have all shards.
+fn coded_cluster() -> Simulation {
     let mut cluster = Simulation::new(testkit::seed(), &[1000; 5]);
     let scheme = "2+1".parse().unwrap();
     let member = |shard: u8| {
@@ -265,6 +265,29 @@ fn lost_shards_are_replaced_only_while_enough_others_remain() {
         group.replicas = (0..3).map(member).collect();
     }
     cluster.write(GIB);
+    cluster
+}
+
+#[test]
+fn one_unrecoverable_block_does_not_stop_later_rebuilds() {
+    let mut cluster = coded_cluster();
+    for group in &mut cluster.topology.groups {
+        let state = ReplicaState::Backfilling;
+        group.replicas.push(types::Replica { node: NodeId(4), volume: volume(4), state, shard: 2 });
+        let usage = cluster.topology.usage.get_mut(&group.id).unwrap();
+        let backfill = types::Backfill { scan: types::BackfillScan::Complete, ..types::Backfill::new(Some(volume(3))) };
+        usage.backfills.insert(NodeId(4), backfill);
+        usage.missing.extend([1, 4].map(|node| (NodeId(node), types::BlockCount { blocks: 1, bytes: 1 })));
+    }
+    cluster.set(volume(3), Disposition::Lost);
+    cluster.set(volume(2), Disposition::Lost);
+    let is_rebuild = |change: &ReplicaChange| matches!(change, ReplicaChange::Add { replaces: Some(NodeId(2)), .. });
+    assert_eq!(changes(&cluster).into_iter().filter(is_rebuild).count(), cluster.topology.groups.len());
+}
+
+#[test]
+fn lost_shards_are_replaced_only_while_enough_others_remain() {
+    let mut cluster = coded_cluster();
     let pool = cluster.topology.pools[0].clone();
     assert_eq!(cluster.topology.survivable_losses(&pool), Some(1));
 
