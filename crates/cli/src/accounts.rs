@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ffi::CString;
 
+use nix::errno::Errno;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
 use types::Credentials;
@@ -90,8 +91,11 @@ pub fn parse_credentials(text: &str) -> Result<Credentials, String> {
 
 fn login_credentials(text: &str) -> Result<Credentials, String> {
     let failed = |reason: String| format!("cannot look up the groups of user {text:?}: {reason}; give USER:GROUP");
-    let user = find_user(text).map_err(|error| failed(error.to_string()))?;
-    let user = user.ok_or_else(|| failed("this host has no such user".to_owned()))?;
+    let user = match find_user(text) {
+        Ok(Some(user)) => user,
+        Ok(None) | Err(Errno::ENOENT) => return Err(failed("this host has no such user".to_owned())),
+        Err(error) => return Err(failed(error.to_string())),
+    };
     let name = CString::new(user.name).map_err(|error| failed(error.to_string()))?;
     let groups = getgrouplist(&name, user.gid).map_err(|error| failed(error.to_string()))?;
     let mut groups: Vec<_> = groups.into_iter().filter(|gid| *gid != user.gid).map(Gid::as_raw).collect();
@@ -112,7 +116,8 @@ fn found<T>(result: nix::Result<Option<T>>, kind: &str, database: &str, name: &s
     let advice = format!("check the name with `getent {database}`, or give the numeric ID");
     match result {
         Ok(Some(account)) => Ok(account),
-        Ok(None) => Err(format!("this host has no {kind} {name:?}: {advice}")),
+        // See getpwnam(3). libnss-winbind answers so while the host runs no winbindd.
+        Ok(None) | Err(Errno::ENOENT) => Err(format!("this host has no {kind} {name:?}: {advice}")),
         Err(error) => Err(format!("cannot look up {kind} {name:?}: {error}; {advice}")),
     }
 }

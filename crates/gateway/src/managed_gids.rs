@@ -104,7 +104,12 @@ impl ManagedGids {
 
 /// Blocks.
 fn nss_groups(uid: u32) -> io::Result<Vec<u32>> {
-    let Some(user) = User::from_uid(Uid::from_raw(uid))? else { return Ok(Vec::new()) };
+    let user = match User::from_uid(Uid::from_raw(uid)) {
+        Ok(Some(user)) => user,
+        // See getpwuid(3). libnss-winbind answers so while the host runs no winbindd.
+        Ok(None) | Err(nix::errno::Errno::ENOENT) => return Ok(Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
     Ok(getgrouplist(&CString::new(user.name)?, user.gid)?.into_iter().map(Gid::as_raw).collect())
 }
 
