@@ -186,7 +186,7 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
     wait_until(&cli, "status", "the shard pool to be deleted", |status| status["shard_pools"] == json!([]));
     settle(&cli, 18 * MIB..18 * MIB * 101 / 100);
     assert_reads(&cli, "/tree/file", &content);
-    assert_reads(&cli, "/held --snapshot before", &content);
+    assert_reads(&cli, "/held --at before", &content);
     cli.ok("fsck");
 }
 
@@ -202,8 +202,10 @@ fn double_parity_survives_a_kill_during_conversion_two_losses_and_a_drain() {
     let leader = cluster.cli(1).json("cluster status")["leader"].as_u64().unwrap() as usize;
     let others: Vec<usize> = (1..=7).filter(|node| *node != leader).collect();
     let cli = cluster.cli(others[0]);
-    cli.ok("pool set default --erasure 4+2 --erasure-after 0s");
-    // The rate limit holds back the second batch.
+    // The rate limit holds back each second batch, so the scheme changes, and the leader dies, halfway through.
+    cli.ok("pool set default --erasure 3+2 --erasure-after 0s");
+    wait_until(&cli, "fs stat /tree/file", "the first scheme", |stat| coded_bytes(stat, "3+2") > 0);
+    cli.ok("pool set default --erasure 4+2");
     wait_until(&cli, "fs stat /tree/file", "the first batch", |stat| coded_bytes(stat, "4+2") > 0);
     cluster.node(leader).kill().unwrap();
     assert_reads(&cli, "/tree/file", &content);
