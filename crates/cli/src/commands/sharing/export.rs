@@ -279,9 +279,9 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
 async fn nfs_servers(client: &Client) -> Result<Vec<String>, CliError> {
     let nodes = client.status().await?.nodes;
     let floating = client.floating_addresses().await?.into_iter().filter_map(|address| {
-        let holder = nodes.iter().find(|node| node.name == address.node)?;
+        let holder = nodes.iter().find(|status| status.node.as_ref().is_some_and(|node| node.name == address.node))?;
         let port = holder.nfs_address.rsplit_once(':')?.1.parse().ok()?;
-        Some(std::net::SocketAddr::new(super::address::ip(&address.address)?, port).to_string())
+        Some(SocketAddr::new(super::address::ip(&address.address)?, port).to_string())
     });
     Ok(floating.chain(nodes.iter().map(|node| node.nfs_address.clone())).collect())
 }
