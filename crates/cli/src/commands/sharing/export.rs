@@ -1,6 +1,6 @@
 //! `holdfast export`: manages the directory trees that are shared with clients.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink, printable};
@@ -281,7 +281,7 @@ async fn nfs_servers(client: &Client) -> Result<Vec<String>, CliError> {
     let floating = client.floating_addresses().await?.into_iter().filter_map(|address| {
         let holder = nodes.iter().find(|status| status.node.as_ref().is_some_and(|node| node.name == address.node))?;
         let port = holder.nfs_address.rsplit_once(':')?.1.parse().ok()?;
-        Some(SocketAddr::new(super::address::ip(&address.address)?, port).to_string())
+        Some(SocketAddr::new(address::ip(&address.address)?, port).to_string())
     });
     Ok(floating.chain(nodes.iter().map(|node| node.nfs_address.clone())).collect())
 }
