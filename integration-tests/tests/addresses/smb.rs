@@ -336,7 +336,8 @@ fn share_fails_over_with_its_address() {
     }
     cli.all_ok(&[
         "address create 198.51.100.50/24 --interface eth1",
-        "export create far /home --smb --address 198.51.100.50",
+        "fs mkdir /far",
+        "export create far /far --smb --address 198.51.100.50",
     ]);
     let problem = || cli.json("export show far")["smb_problem"].to_string();
     eventually("the problem", || problem().contains("on node n3, Samba is missing"));

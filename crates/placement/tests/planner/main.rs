@@ -254,7 +254,7 @@ fn random_events_never_lower_redundancy_and_always_settle() {
 /// Returns five nodes, of which the first three have all shards.
 fn coded_cluster() -> Simulation {
     let mut cluster = Simulation::new(testkit::seed(), &[1000; 5]);
-    let scheme = "2+1".parse().unwrap();
+    let scheme = types::ErasureScheme { data: 2, parity: 1 };
     let member = |shard: u8| {
         let node = u64::from(shard) + 1;
         types::Replica { node: NodeId(node), volume: volume(node), state: ReplicaState::Active, shard }
@@ -275,9 +275,9 @@ fn one_unrecoverable_block_does_not_stop_later_rebuilds() {
         let state = ReplicaState::Backfilling;
         group.replicas.push(types::Replica { node: NodeId(4), volume: volume(4), state, shard: 2 });
         let usage = cluster.topology.usage.get_mut(&group.id).unwrap();
-        let backfill = types::Backfill { scan: types::BackfillScan::Complete, ..types::Backfill::new(Some(volume(3))) };
+        let backfill = Backfill { scan: types::BackfillScan::Complete, ..Backfill::new(Some(volume(3))) };
         usage.backfills.insert(NodeId(4), backfill);
-        usage.missing.extend([1, 4].map(|node| (NodeId(node), types::BlockCount { blocks: 1, bytes: 1 })));
+        usage.missing.extend([1, 4].map(|node| (NodeId(node), BlockCount { blocks: 1, bytes: 1 })));
     }
     cluster.set(volume(3), Disposition::Lost);
     cluster.set(volume(2), Disposition::Lost);
