@@ -119,11 +119,13 @@ def serve_domain_user(cluster, work):
         cluster.cli("fs", "mkdir", "/office/private")
         creates("private/domain-admin", f"OFFICE\\Administrator%{PASSWORD}", None)
         assert not smbclient(carol, "office", "mkdir private/carol")
-        cluster.cli("export", "create", "squashed", "/office", "--smb", "--address", ADDRESS)
+        cluster.cli("fs", "mkdir", "-m", "777", "/squashed")
+        cluster.cli("export", "create", "squashed", "/squashed", "--smb", "--address", ADDRESS)
         admin = f"OFFICE\\Administrator%{PASSWORD}"
         wait_until(lambda: smbclient(admin, "squashed", "ls"), "the share that squashes root", 40, interval=1)
-        subprocess.run(["smbcacls", "--configfile=/dev/null", "-U", admin, f"//{ADDRESS}/squashed", "ntlm", "--chown", "OFFICE\\Administrator"])
-        owner = json.loads(cluster.cli("--json", "fs", "stat", "/office/ntlm"))["uid"]
+        assert smbclient(carol, "squashed", "mkdir own")
+        subprocess.run(["smbcacls", "--configfile=/dev/null", "-U", admin, f"//{ADDRESS}/squashed", "own", "--chown", "OFFICE\\Administrator"])
+        owner = json.loads(cluster.cli("--json", "fs", "stat", "/squashed/own"))["uid"]
         assert owner == FIRST_DOMAIN_ID + rid, "a domain admin has taken a file in spite of root squashing"
         assert not smbclient("OFFICE\\carol%wrong", "office", "ls")
         # The new server has nothing but the replicated state, like one on another node.
