@@ -124,7 +124,9 @@ def serve_domain_user(cluster, work):
         admin = f"OFFICE\\Administrator%{PASSWORD}"
         wait_until(lambda: smbclient(admin, "squashed", "ls"), "the share that squashes root", 40, interval=1)
         assert smbclient(carol, "squashed", "mkdir own")
-        subprocess.run(["smbcacls", "--configfile=/dev/null", "-U", admin, f"//{ADDRESS}/squashed", "own", "--chown", "OFFICE\\Administrator"])
+        smbcacls = ["smbcacls", "--configfile=/dev/null", f"//{ADDRESS}/squashed", "own", "-U"]
+        run([*smbcacls, carol, "--set", "ACL:OFFICE\\carol:ALLOWED/0/FULL"])
+        subprocess.run([*smbcacls, admin, "--chown", "OFFICE\\Administrator"])
         owner = json.loads(cluster.cli("--json", "fs", "stat", "/squashed/own"))["uid"]
         assert owner == FIRST_DOMAIN_ID + rid, "a domain admin has taken a file in spite of root squashing"
         assert not smbclient("OFFICE\\carol%wrong", "office", "ls")
