@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
@@ -32,6 +33,8 @@ use crate::snapshot_restore::SnapshotRestorer;
 const SECONDS_PER_DAY: i64 = 86_400;
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
 const TIERING_KEY_GRACE_TICKS: u32 = 10;
+/// However short the ticks are, the CLI needs time to derive the site's key from the passphrase and to start the job.
+const TIERING_KEY_GRACE_MIN: Duration = Duration::from_secs(40);
 
 /// Starts the tasks in the member's background group.
 pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
@@ -45,6 +48,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
+    let key_grace = key_grace.max(TIERING_KEY_GRACE_MIN);
     let reads = Arc::clone(&member.reads);
     let survey = member.survey.clone();
     runner.spawn(
@@ -111,7 +115,7 @@ pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
-    let interval = std::time::Duration::from_secs(member.config.alerts.interval_seconds.into());
+    let interval = Duration::from_secs(member.config.alerts.interval_seconds.into());
     runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, interval, &member.platform.metrics));
 }
 
