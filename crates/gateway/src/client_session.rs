@@ -20,7 +20,6 @@ pub const OWNER: Principal = Principal::Anonymous;
 /// of two nodes that do so at once fences the other.
 const SKIPPED_MIN: u64 = 1 << 32;
 const RELEASES_PER_PROPOSAL: usize = 256;
-const SESSIONS_PER_PAGE: usize = 1000;
 
 /// Why an operation of a [`ClientSession`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,20 +60,10 @@ impl Gateway {
 
     /// Returns the live sessions of clients whose labels start with `prefix`, oldest first.
     pub async fn find_sessions(&self, prefix: String) -> Result<Vec<SessionState>> {
-        self.read(move |view| {
-            let is_match = |session: &SessionState| {
-                session.owner == Some(OWNER) && !session.has_expired && session.label.starts_with(&prefix)
-            };
-            let mut found = Vec::new();
-            let mut after = None;
-            loop {
-                let page = view.sessions(after, SESSIONS_PER_PAGE)?;
-                let Some(last) = page.last() else { return Ok(found) };
-                after = Some(last.id);
-                found.extend(page.into_iter().filter(is_match));
-            }
-        })
-        .await
+        let is_match = move |session: &SessionState| {
+            session.owner == Some(OWNER) && !session.has_expired && session.label.starts_with(&prefix)
+        };
+        self.read(move |view| Ok(view.find_sessions(&is_match)?)).await
     }
 
     /// Takes over a session from the node that has used it so far.

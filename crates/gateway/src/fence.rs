@@ -18,9 +18,6 @@ use vfs::Result;
 
 use crate::{Gateway, RETRY_DELAY, RETRY_TIMEOUT};
 
-/// Sessions read at a time.
-const PAGE: usize = 1024;
-
 tokio::task_local! {
     static CURRENT: Option<AddressLease>;
 }
@@ -162,16 +159,11 @@ pub fn address_session_label(node: NodeId, ip: IpAddr) -> String {
 pub fn sessions_of(view: &View, node: NodeId, kept: &[IpAddr]) -> Result<Vec<SessionId>, StoreError> {
     let label = session_label(node);
     let spared: Vec<_> = kept.iter().map(|ip| address_session_label(node, *ip)).collect();
-    let mut found = Vec::new();
-    let mut after = None;
-    loop {
-        let page = view.sessions(after, PAGE)?;
-        let Some(last) = page.last() else { return Ok(found) };
-        after = Some(last.id);
-        let live = page.iter().filter(|session| !session.is_fenced && !session.has_expired);
-        let live = live.filter(|session| !spared.contains(&session.label));
-        found.extend(live.filter(|session| session.label.split(": ").next() == Some(&label)).map(|session| session.id));
-    }
+    let found = view.find_sessions(|session| {
+        let is_live = !session.is_fenced && !session.has_expired;
+        is_live && session.label.split(": ").next() == Some(&label) && !spared.contains(&session.label)
+    })?;
+    Ok(found.iter().map(|session| session.id).collect())
 }
 
 /// Returns whether a session is known to have ended or been fenced.

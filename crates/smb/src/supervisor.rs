@@ -254,16 +254,9 @@ impl Context {
 
 /// Returns the sessions that servers on some nodes have opened for an address, including fenced ones.
 fn sessions_at(view: &View, ip: IpAddr, nodes: &[NodeId]) -> Result<Vec<SessionId>, ClusterError> {
-    const PAGE: usize = 1024;
     let labels: BTreeSet<_> = nodes.iter().map(|node| gateway::address_session_label(*node, ip)).collect();
-    let mut found = Vec::new();
-    let mut after = None;
-    loop {
-        let page = view.sessions(after, PAGE)?;
-        let Some(last) = page.last() else { return Ok(found) };
-        after = Some(last.id);
-        found.extend(page.iter().filter(|session| labels.contains(&session.label)).map(|session| session.id));
-    }
+    let found = view.find_sessions(|session| labels.contains(&session.label))?;
+    Ok(found.iter().map(|session| session.id).collect())
 }
 
 /// Returns the clients that are connected to the SMB port of an address. Blocks.

@@ -8,7 +8,7 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{NodeId, Operation, Principal, SessionId, Timestamp, User};
+use types::{NodeId, Operation, Principal, Timestamp, User};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -16,8 +16,6 @@ use crate::{ClusterError, ReplicatedState};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A node that lags may open a session after its owner's revocation, so the sessions are examined again at this interval.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
-/// Sessions per read.
-const PAGE: usize = 1024;
 
 /// The task that copies the user records, so that checking a request takes no read of the state store.
 #[derive(Clone)]
@@ -85,19 +83,11 @@ impl Owners {
 pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestamp) -> Result<(), ClusterError> {
     let find = move |view: View| {
         let owners = Owners::read(&view, now)?;
-        let mut found = Vec::<SessionId>::new();
-        let mut after = None;
-        loop {
-            let page = view.sessions(after, PAGE)?;
-            let Some(last) = page.last() else { return Ok::<_, ClusterError>(found) };
-            after = Some(last.id);
-            let orphaned =
-                page.iter().filter(|session| session.owner.as_ref().is_some_and(|owner| owners.excludes(owner)));
-            found.extend(orphaned.map(|session| session.id));
-        }
+        let orphaned = view.find_sessions(|session| session.owner.as_ref().is_some_and(|owner| owners.excludes(owner)));
+        Ok::<_, ClusterError>(orphaned?)
     };
     let sessions = state.read_local(find).await?;
-    let closings = sessions.into_iter().map(|session| Operation::CloseSession { session }).collect();
+    let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
     control::State::submit_all(state, closings).await.map_err(wire::Failure::from)?;
     Ok(())
 }

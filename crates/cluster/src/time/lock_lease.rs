@@ -19,7 +19,6 @@ use types::{LOCK_LEASE, LogPosition, Operation, SessionId};
 use crate::{ClusterError, ReplicatedState};
 
 const POLLS_PER_LEASE: u32 = 10;
-const PAGE: usize = 1000;
 
 /// The task that enforces the lock lease.
 pub struct LockLeaseMonitor {
@@ -62,12 +61,5 @@ impl Task for LockLeaseMonitor {
 }
 
 fn lock_holders(view: namespace::View) -> Result<Vec<SessionState>, ClusterError> {
-    let mut holders = Vec::new();
-    let mut after = None;
-    loop {
-        let page = view.sessions(after, PAGE)?;
-        let Some(last) = page.last() else { return Ok(holders) };
-        after = Some(last.id);
-        holders.extend(page.into_iter().filter(|session| session.locks > 0));
-    }
+    Ok(view.find_sessions(|session| session.locks > 0)?)
 }

@@ -297,6 +297,13 @@ impl View {
         Ok(rows.into_iter().map(|(id, row)| SessionState::new(id, row, self.progress.ticks)).collect())
     }
 
+    /// Returns the unclosed sessions that satisfy a condition, oldest first.
+    pub fn find_sessions(&self, is_match: impl Fn(&SessionState) -> bool) -> Result<Vec<SessionState>, StoreError> {
+        let rows = self.rows.rows::<Sessions>(KeyRange::all());
+        let sessions = rows.map(|row| row.map(|(id, row)| SessionState::new(id, row, self.progress.ticks)));
+        sessions.filter(|session| session.as_ref().map_or(true, &is_match)).collect()
+    }
+
     /// Returns the number of live sessions that pin each pinned snapshot.
     pub fn pin_counts(&self) -> Result<BTreeMap<SnapshotId, u32>, StoreError> {
         let mut pin_counts = BTreeMap::new();
