@@ -3,8 +3,6 @@
 //! A secret is distributed before its record is committed. A crash in between leaves a secret that nothing refers to, which the
 //! nodes delete.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +19,7 @@ use types::{
 use wire::{Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
-use crate::status::{self, DOMAIN, Host, Plan};
+use crate::status::{self, DOMAIN, Host, Progress};
 use crate::{POLL_INTERVAL, Problem, settings};
 
 /// Each is a file in every keystore, and a line that Samba searches at every login.
@@ -126,12 +124,27 @@ impl Smb {
     }
 
     /// Waits briefly until every server has applied the current records, or has failed.
+    ///
+    /// # Errors
+    /// `Unavailable` if a server still follows earlier records. The request can be retried, which waits again.
     pub async fn settle(&self) -> Result<(), ClusterError> {
+        let Progress::Outdated { ip, node } = self.wait_for_servers().await? else { return Ok(()) };
+        let message = format!(
+            "the change is saved, but the SMB server at {ip} on node {node} has not applied it, so clients keep their former \
+             rights there: the server is restarted within a minute; see `holdfast export list`"
+        );
+        Err(Failure::new(ErrorKind::Unavailable, "smb_not_applied", message).into())
+    }
+
+    async fn wait_for_servers(&self) -> Result<Progress, ClusterError> {
         let deadline = self.clock.now() + EFFECT_TIMEOUT;
-        while !self.state.read(|view| is_settled(&view)).await? && self.clock.now() < deadline {
+        loop {
+            let progress = self.state.read(|view| Progress::read(&view)).await?;
+            if matches!(progress, Progress::Settled) || self.clock.now() >= deadline {
+                return Ok(progress);
+            }
             self.clock.sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Creates a local account.
@@ -243,8 +256,10 @@ impl Smb {
         let last = LastDomain { realm: domain.realm.clone(), sid: domain.sid.clone() };
         let update =
             RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
-        self.commit(principal, update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer)))
-            .await?;
+        let update = update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer));
+        self.state.propose_for(principal, update.into()).await?;
+        // A slow server is no error here: joining takes nobody's rights away, and a retry would find the cluster joined.
+        self.wait_for_servers().await?;
         self.domain().await
     }
 
@@ -304,24 +319,6 @@ fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterErr
         Ok(Host::read(view, node.id)?.map(describe))
     };
     view.nodes()?.iter().map(of_node).collect()
-}
-
-fn is_settled(view: &View) -> Result<bool, ClusterError> {
-    let addresses: BTreeSet<IpAddr> = status::shares(view)?.iter().filter_map(|share| share.smb_address).collect();
-    for address in view.records::<FloatingAddress>()? {
-        let ip = address.value.ip;
-        let is_settled = match status::server(view, ip)? {
-            Some((_, report)) if !addresses.contains(&ip) => report.is_none(),
-            Some((_, Some(report))) => {
-                report.applied.is_none() || report.applied == Some(Plan::read(view, ip)?.digest())
-            }
-            _ => !addresses.contains(&ip),
-        };
-        if !is_settled {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 fn message(name: String, user: &SmbUser) -> v1::SmbUser {

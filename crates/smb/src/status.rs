@@ -77,6 +77,34 @@ pub fn server(view: &View, ip: IpAddr) -> Result<Option<(Node, Option<Report>)>,
     Ok(Some((node, report)))
 }
 
+/// How far the slowest server has followed the records.
+pub enum Progress {
+    /// Each has applied them, or has failed.
+    Settled,
+    /// An address with shares has no server yet. The one that starts will read the current records.
+    Starting,
+    /// A server runs with earlier records.
+    Outdated { ip: IpAddr, node: String },
+}
+
+impl Progress {
+    pub fn read(view: &View) -> Result<Self, ClusterError> {
+        let mut progress = Self::Settled;
+        for address in view.records::<FloatingAddress>()? {
+            let ip = address.value.ip;
+            let plan = Plan::read(view, ip)?;
+            match server(view, ip)? {
+                Some((node, Some(Report { applied: Some(digest), .. }))) if digest != plan.digest() => {
+                    return Ok(Self::Outdated { ip, node: node.name });
+                }
+                None | Some((_, None)) if !plan.shares.is_empty() => progress = Self::Starting,
+                _ => {}
+            }
+        }
+        Ok(progress)
+    }
+}
+
 /// Whether an export is served over SMB. Both fields are empty while its server starts or applies a change, and if it is no share.
 #[derive(Default)]
 pub struct ShareStatus {
