@@ -1,11 +1,13 @@
 //! Directory listings, including the virtual `.snapshot` directory.
 
+use std::sync::atomic::Ordering;
+
 use rustix::io::Errno;
 use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot};
 
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
-use crate::{Node, Result, Stat, Vfs, View};
+use crate::{Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
 
@@ -56,11 +58,14 @@ impl DirectoryReader {
             self.page_starts.retain(|(start, _)| *start <= position);
             let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
             let stamp = vfs.attributes.stamp();
-            let (entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
-            if let Some(last) = entries.last() {
-                self.page_starts.push((start + entries.len(), Some(last.name.clone())));
+            let (mut entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
+            let last = entries.last().map(|entry| entry.name.clone());
+            let is_last = !more || last.is_none();
+            entries.retain(|entry| !vfs.is_hidden(&entry.name));
+            if last.is_some() {
+                self.page_starts.push((start + entries.len(), last));
             }
-            self.page = Some(Page { position: start, stamp, is_last: !more || entries.is_empty(), entries });
+            self.page = Some(Page { position: start, stamp, is_last, entries });
         }
         Ok(self.page.as_ref().and_then(|page| page.entries.get(position - page.position..)).unwrap_or_default())
     }
@@ -222,5 +227,15 @@ impl Vfs {
     /// Lets a function choose the names in `.snapshot`, which must be distinct. Only the first call has an effect.
     pub fn rename_snapshots(&self, rename: fn(&mut [Snapshot])) {
         self.rename_snapshots.get_or_init(|| rename);
+    }
+
+    /// Hides real entries named `.snapshot` from lookups and from a [`DirectoryReader`], for a program that trusts whatever has
+    /// that name.
+    pub fn reserve_snapshot_name(&self) {
+        self.is_snapshot_name_reserved.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_hidden(&self, name: &Name) -> bool {
+        name.as_bytes() == SNAPSHOT_DIRECTORY && self.is_snapshot_name_reserved.load(Ordering::SeqCst)
     }
 }

@@ -29,7 +29,7 @@ mod session;
 mod xattr;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use client::Client;
@@ -80,6 +80,7 @@ pub struct Vfs {
     /// See [`Version`].
     discards: AtomicU64,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
+    is_snapshot_name_reserved: AtomicBool,
 }
 
 impl Vfs {
@@ -113,6 +114,7 @@ impl Vfs {
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
             rename_snapshots: OnceLock::new(),
+            is_snapshot_name_reserved: AtomicBool::new(false),
             client,
             clock,
             tasks,

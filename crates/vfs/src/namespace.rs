@@ -76,7 +76,8 @@ impl Vfs {
         if parent.view == View::SnapshotList {
             return self.lookup_snapshot(parent.lin, name).await;
         }
-        match self.lookup_entry(parent, name).await {
+        let entry = if self.is_hidden(name) { Err(Errno::NOENT.into()) } else { self.lookup_entry(parent, name).await };
+        match entry {
             Err(error)
                 if error.0 == Errno::NOENT && parent.view == View::Head && name.as_bytes() == SNAPSHOT_DIRECTORY =>
             {
