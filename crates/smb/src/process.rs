@@ -16,6 +16,20 @@ use crate::{Problem, cannot};
 /// The subcommand of the daemon's program that must call [`crate::run_server`].
 pub const SERVER_COMMAND: &str = "smb-server";
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+/// Process 1 of the child's namespace. It reaps the helpers that Samba leaves behind, until the server exits or SIGTERM arrives.
+///
+/// A server's thread that invalidates the kernel's cache waits uninterruptibly for requests that only the server can answer. If the
+/// server dies then, that thread keeps the FUSE connection open, and neither it nor Samba can ever exit. A forced unmount aborts the
+/// connection. Samba is killed first, so that no client reaches the directory beneath a mount.
+const INIT_SCRIPT: &str = r#"
+trap : TERM
+exec 3<&0
+"$@" <&3 3<&- &
+wait $!
+exec 2>/dev/null
+kill -KILL -1
+umount --force --no-canonicalize --no-mtab /run/samba/shares/*
+"#;
 /// With their numbers from capabilities(7).
 const CAPABILITIES: [(&str, u32); 9] = [
     ("CAP_CHOWN", 0),
@@ -56,7 +70,7 @@ pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
     let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
     let has_library = |name: &str| libraries.iter().any(|directory| Path::new(directory).join(name).is_file());
-    if !["smbd", "net", "tdbdump", "setpriv", "unshare"].into_iter().all(has_program)
+    if !["smbd", "net", "tdbdump", "setpriv", "unshare", "umount"].into_iter().all(has_program)
         || !has_library("samba/vfs/fruit.so")
     {
         return Err("Samba is missing: install the package holdfast-smb, or samba and samba-vfs-modules".to_owned());
@@ -92,9 +106,9 @@ impl Process {
         let program = program.to_string_lossy();
         let mut command = Command::new("setpriv");
         command.args(["--reuid=0", "--regid=0", "--clear-groups"]);
-        command.args(["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        // The shell stays as process 1, to reap the helpers that Samba leaves behind.
-        command.args(["sh", "-c", "\"$@\"; exit", "sh"]);
+        command.args(["unshare", "--mount", "--pid", "--fork", "--kill-child=TERM", "--mount-proc"]);
+        // What the host unmounts must not stay mounted here.
+        command.args(["--propagation=slave", "sh", "-c", INIT_SCRIPT, "sh"]);
         // An upgrade may have replaced the file.
         command.args([program.trim_end_matches(" (deleted)"), SERVER_COMMAND]);
         command.env_clear().env("PATH", PATH);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use client::{Client, Options};
 use fuse::{Mount, MountOptions};
 use runtime::{Clock, Files, OnError, Tasks, blocking};
+use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
@@ -33,13 +34,18 @@ const BIND_ATTEMPTS: u32 = 40;
 /// Follows the daemon's orders on standard input until that is closed or something fails. Then ends the process.
 pub fn run_server() -> ! {
     tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).without_time().init();
-    let entered = sandbox::enter().map_err(cannot("set up the mount namespace"));
-    let threads = entered.and_then(|()| tokio::runtime::Runtime::new().map_err(cannot("start threads")));
+    if let Err(problem) = sandbox::enter().map_err(cannot("set up the mount namespace")) {
+        reply(&Reply::Failed(problem));
+        std::process::exit(1);
+    }
+    let threads = tokio::runtime::Runtime::new().map_err(cannot("start threads"));
     let result = threads.as_ref().map_err(Clone::clone).and_then(|threads| threads.block_on(Box::pin(follow_orders())));
     if let Err(problem) = &result {
         reply(&Reply::Failed(problem.clone()));
     }
-    // The kernel ends Samba and removes the mounts. Dropping the runtime would wait for them.
+    // Process 1 ends Samba and aborts the mounts, without which this process may be unable to exit.
+    let _ = rustix::process::kill_process(Pid::INIT, Signal::TERM);
+    // Dropping the runtime would wait for the mounts.
     std::process::exit(result.is_err().into())
 }
 
@@ -104,6 +110,8 @@ impl Server {
         let vfs = vfs.map_err(cannot("open a session"))?;
         vfs.forbid_new_sessions();
         vfs.rename_snapshots(settings::name_by_time);
+        // Samba takes a snapshot's directory for a part of the share, even if a symbolic link has led it there.
+        vfs.reserve_snapshot_name();
         Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None })
     }
 
@@ -124,7 +132,27 @@ impl Server {
             None => self.start(&settings).await?,
             Some(old) => self.reload(&old, &settings).await?,
         }
+        self.unmount_former_shares(&settings).await?;
         self.applied = Some(settings);
+        Ok(())
+    }
+
+    /// A mount that Samba still uses stays until a later update, because process 1 could not abort a detached one.
+    async fn unmount_former_shares(&mut self, settings: &Settings) -> Result<(), Problem> {
+        let current: Vec<_> = settings.shares.iter().map(settings::mount_point).collect();
+        let former: Vec<_> = self.mounts.keys().filter(|path| !current.contains(path)).cloned().collect();
+        for path in former {
+            let target = path.clone();
+            // These may call the file system that this process serves.
+            if blocking(move || rustix::mount::unmount(target, UnmountFlags::empty())).await.is_ok() {
+                let mount = self.mounts.remove(&path);
+                let remove = move || {
+                    drop(mount);
+                    std::fs::remove_dir(path)
+                };
+                blocking(remove).await.map_err(cannot("remove a mount point"))?;
+            }
+        }
         Ok(())
     }
 
@@ -176,7 +204,7 @@ impl Server {
     }
 
     /// Samba checks a client only when it connects, so those whose rights may have changed are disconnected.
-    async fn reload(&mut self, old: &Settings, new: &Settings) -> Result<(), Problem> {
+    async fn reload(&self, old: &Settings, new: &Settings) -> Result<(), Problem> {
         let control = async |arguments: &[&str]| run("reload Samba", &mut samba("smbcontrol", arguments)).await;
         control(&["smbd", "reload-config"]).await?;
         for share in &old.shares {
@@ -184,18 +212,6 @@ impl Server {
             let rights = |of: &types::Export| (of.read_only, of.clients.clone(), of.root_squash);
             if current.map(rights) != Some(rights(share)) {
                 control(&["smbd", "close-share", &share.name]).await?;
-            }
-            let path = settings::mount_point(share);
-            if current.is_none()
-                && let Some(mut mount) = self.mounts.remove(&path)
-            {
-                // Both may call the file system that this process serves.
-                let unmount = move || {
-                    mount.detach();
-                    drop(mount);
-                    std::fs::remove_dir(path)
-                };
-                blocking(unmount).await.map_err(cannot("remove a mount point"))?;
             }
         }
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));

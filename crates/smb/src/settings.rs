@@ -209,8 +209,11 @@ directory mask = 0775
 vfs objects = fruit streams_xattr acl_xattr shadow_copy2
 fruit:metadata = stream
 fruit:nfs_aces = no
+# Archives and disks from Macs contain `._` files, which could otherwise not be copied to a share.
+fruit:veto_appledouble = no
 shadow:snapdir = .snapshot
-shadow:snapdirseverywhere = yes
+# A search for `.snapshot` in each directory would follow symbolic links out of the share.
+shadow:snapdirseverywhere = no
 shadow:sort = desc
 {shares}"
         )
