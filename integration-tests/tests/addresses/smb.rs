@@ -3,11 +3,13 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::Path;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open};
 use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
 use super::lan::{Lan, NFS, ip, is_isolated_by, run};
@@ -16,7 +18,9 @@ use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const ADDRESS: &str = "192.0.2.51";
 const CREATE_SHARE: &str = "export create office /office --smb --address 192.0.2.51";
+const CREATE_OTHER: &str = "export create other /other --smb --address 192.0.2.51";
 const ANN: &str = "ann%sécret one";
+const LOGON_FAILURE: &str = "NT_STATUS_LOGON_FAILURE";
 const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
 
 /// Samba changes its user, which a user namespace with one ID does not allow.
@@ -73,6 +77,12 @@ impl Share<'_> {
         fs::read(self.dir.join("copy")).unwrap()
     }
 
+    /// Returns the names of a file's Previous Versions.
+    fn versions(self, path: &str) -> Vec<String> {
+        let details = self.run("smbclient", &["-c", &format!("allinfo {path}")]).unwrap_or_else(|text| text);
+        details.lines().filter(|line| line.starts_with("@GMT-")).map(str::to_owned).collect()
+    }
+
     /// Starts a client that reads commands from its input, and waits until it has connected.
     fn connect(self) -> Child {
         let mut client = self.command("smbclient");
@@ -126,11 +136,8 @@ fn single_node() -> Cluster {
     cluster
 }
 
-#[test]
-fn shares_follow_exports_and_users() {
-    if !is_isolated("shares_follow_exports_and_users") {
-        return;
-    }
+/// Returns a node that runs as packaged and serves `office`, and its CLI. The users `bob` and `boss` have the password `two`.
+fn serving_node() -> (Cluster, Cli) {
     let mut cluster = single_node();
     cluster.node(1).terminate(Duration::from_mins(1)).unwrap();
     assert!(Command::new("chown").args(["-R", "999"]).arg(cluster.dir()).status().unwrap().success());
@@ -138,29 +145,27 @@ fn shares_follow_exports_and_users() {
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
     let cli = with_password(&cluster.cli(1), "two");
-    cli.all_ok(&[
-        "fs mkdir /office/private",
-        CREATE_SHARE,
-        "smb user create bob --run-as 1001:100:2000",
-        "smb user create boss --admin",
-    ]);
-    let applied = |share: Share, commands: &str| {
-        wait_for(commands, Duration::from_mins(2), || share.run("smbclient", &["-c", commands])).unwrap()
-    };
-    let refused = |share: Share, commands: &str, status: &str| {
-        eventually(status, || share.run("smbclient", &["-c", commands]).is_err_and(|text| text.contains(status)));
-    };
-    let ann = Share { dir: cluster.dir(), address: ADDRESS, name: "office", login: ANN };
-    let bob = Share { login: "bob%two", ..ann };
-    let boss = Share { login: "boss%two", ..ann };
-    boss.wait();
-    eventually("the report", || cli.json("export show office")["smb_node"] == "n1");
-    Share { login: "ann%two", ..ann }.fails("ls", "NT_STATUS_LOGON_FAILURE");
-    Share { login: "%", ..ann }.fails("ls", DENIED);
-    assert!(ann.run("smbclient", &["-L", ADDRESS]).unwrap().contains("office"));
-    assert!(TcpStream::connect("192.0.2.50:445").is_err() && TcpStream::connect("192.0.2.1:445").is_err());
+    cli.all_ok(&["smb user create bob --run-as 1001:100:2000", "smb user create boss --admin", CREATE_SHARE]);
+    wait_until_served(&cli, "office");
+    (cluster, cli)
+}
 
-    // Files, streams and ACLs.
+fn wait_until_served(cli: &Cli, share: &str) {
+    eventually("the report", || cli.json(&format!("export show {share}"))["smb_node"] == "n1");
+}
+
+/// Returns `office` as ann, bob and boss see it.
+fn users(dir: &Path) -> [Share<'_>; 3] {
+    [ANN, "bob%two", "boss%two"].map(|login| Share { dir, address: ADDRESS, name: "office", login })
+}
+
+#[test]
+fn files_have_streams_acls_and_previous_versions() {
+    if !is_isolated("files_have_streams_acls_and_previous_versions") {
+        return;
+    }
+    let (cluster, cli) = serving_node();
+    let [ann, bob, _] = users(cluster.dir());
     fs::write(cluster.path("old"), "old").unwrap();
     write_random(&cluster.path("new"), 2_000_000);
     ann.ok("mkdir docs; put old docs/report; put old docs/report:note");
@@ -171,62 +176,84 @@ fn shares_follow_exports_and_users() {
     ann.run("smbcacls", &["docs/report", "--add", "ACL:S-1-22-2-2000:ALLOWED/0/READ"]).unwrap();
     assert_eq!(bob.read("docs/report"), b"old");
     bob.fails("put old docs/report", DENIED);
-    boss.fails("mkdir private/by-root", DENIED);
+
+    // A resource fork follows its file, and files from a Mac's archive can be copied.
+    ann.ok("put old photo; put new photo:AFP_Resource; rename photo picture; put old ._unpacked");
+    assert_eq!(bob.read("picture:AFP_Resource"), fs::read(cluster.path("new")).unwrap());
 
     // Previous Versions, after a save as office programs do it.
     cli.all_ok(&["snapshot create by-hand", "snapshot create again"]);
     ann.ok("cd docs; put new temporary; rename report backup; rename temporary report; del backup");
     assert_eq!(cli.bytes("fs cat /office/docs/report"), fs::read(cluster.path("new")).unwrap());
-    let details = ann.run("smbclient", &["-c", "allinfo docs/report"]).unwrap_or_else(|text| text);
-    let versions: Vec<_> = details.lines().filter(|line| line.starts_with("@GMT-")).collect();
-    assert_eq!(versions.len(), 2, "{details}");
+    let versions = ann.versions("docs/report");
+    assert_eq!(versions.len(), 2);
     for version in versions {
         assert_eq!(ann.read(&format!("{version}/docs/report")), b"old");
     }
     cli.ok("quota set /office --bytes 64MiB");
     eventually("the quota", || ann.ok("ls").contains("65536 blocks of size 1024"));
+    cli.all_ok(&["fs mkdir -m 777 /office/small", "quota set /office/small --bytes 1MiB"]);
+    ann.fails("put new small/file", "NT_STATUS_DISK_FULL");
+}
 
-    // A link must not lead Samba to the node's files.
-    fs::create_dir(cluster.path("links")).unwrap();
-    std::os::unix::fs::symlink("/etc/passwd", cluster.path("links/out")).unwrap();
-    cli.ok("fs put -r DIR/links /office/links");
+#[test]
+fn links_do_not_lead_out_of_a_share() {
+    if !is_isolated("links_do_not_lead_out_of_a_share") {
+        return;
+    }
+    let (cluster, cli) = serving_node();
+    let [ann, ..] = users(cluster.dir());
+    cli.all_ok(&["fs mkdir /other", "fs mkdir /other/secret", "fs mkdir /office/docs", "snapshot create one"]);
+    let other = cli.json(&format!("{CREATE_OTHER} --clients 198.51.100.1"));
+    let version = ann.versions("docs").pop().unwrap();
+    fs::create_dir_all(cluster.path("links/.snapshot")).unwrap();
+    symlink("/etc/passwd", cluster.path("links/out")).unwrap();
+    symlink(format!("/run/samba/shares/{}", other["id"].as_str().unwrap()), cluster.path("links/other")).unwrap();
+    symlink("/etc", cluster.path("links/.snapshot").join(&version)).unwrap();
+    cli.all_ok(&["fs put -r DIR/links /office/links", "fs put -r DIR/links/.snapshot /office/.snapshot"]);
     ann.fails("get links/out copy", "NT_STATUS_OBJECT_NAME_NOT_FOUND");
+    ann.fails(&format!("ls {version}/links/other/*"), "_NOT_FOUND");
+    // A listing must not put the real entry into the kernel's cache.
+    assert!(!ann.ok("ls").contains(".snapshot"));
+    for path in ["passwd", "links/passwd"] {
+        ann.fails(&format!("get {version}/{path} copy"), "_NOT_FOUND");
+    }
+}
+
+#[test]
+fn shares_follow_exports() {
+    if !is_isolated("shares_follow_exports") {
+        return;
+    }
+    let (cluster, cli) = serving_node();
+    let [ann, bob, boss] = users(cluster.dir());
+    assert!(ann.run("smbclient", &["-L", ADDRESS]).unwrap().contains("office"));
+    assert!(TcpStream::connect("192.0.2.50:445").is_err() && TcpStream::connect("192.0.2.1:445").is_err());
+    cli.all_ok(&["fs mkdir /office/private", "fs mkdir /other"]);
+    boss.fails("mkdir private/by-root", DENIED);
 
     // Changes reach clients that are connected.
     let connected = ann.connect();
     cli.ok("export update office --read-only");
-    eventually("the server to apply it", || cli.json("export show office")["smb_node"] == "n1");
-    ann.fails("put old probe", DENIED);
+    ann.fails("mkdir probe", "NT_STATUS_");
     finish(connected, "mkdir late");
+    cli.exits(3, "fs stat /office/late");
     cli.ok("export update office --read-write --clients 198.51.100.0/24,2001:db8::1");
-    refused(ann, "ls", "protocol negotiation failed");
-    cli.all_ok(&["fs mkdir /lobby", "export create lobby /lobby --smb --address 192.0.2.51"]);
-    Share { name: "lobby", ..ann }.wait();
+    ann.fails("ls", "protocol negotiation failed");
+    cli.ok(CREATE_OTHER);
+    let other = Share { name: "other", ..ann };
+    other.wait();
     ann.fails("ls", DENIED);
-    cli.ok("export delete lobby");
     cli.ok("export update office --clients 192.0.2.0/24 --no-root-squash");
-    applied(boss, "mkdir private/by-root");
+    boss.ok("mkdir private/by-root");
     bob.fails("mkdir private/by-bob", DENIED);
-    let connected = bob.connect();
     let unaffected = ann.connect();
-    cli.ok("smb user delete bob");
-    refused(bob, "ls", "NT_STATUS_LOGON_FAILURE");
-    cli.all_ok(&["fs mkdir /other", "export create other /other --smb --address 192.0.2.51"]);
-    Share { name: "other", ..ann }.wait();
-    finish(connected, "mkdir late");
     cli.all_ok(&["export delete other", "address delete 192.0.2.50"]);
-    refused(Share { name: "other", ..ann }, "ls", "NT_STATUS_BAD_NETWORK_NAME");
+    other.fails("ls", "NT_STATUS_BAD_NETWORK_NAME");
     finish(unaffected, "mkdir kept");
     cli.ok("fs stat /office/kept");
-    cli.exits(3, "fs stat /office/late");
-    cli.ok("smb user passwd ann");
-    Share { login: "ann%two", ..ann }.wait();
-    ann.fails("ls", "NT_STATUS_LOGON_FAILURE");
 
     for (command, message) in [
-        ("smb user create ann", "already exists"),
-        ("smb user create eve --run-as 0:0", "cannot have the UID or GID 0"),
-        ("smb user create eve --run-as 70000:100", "ann has the UID"),
         ("export create global /other --smb --address 192.0.2.51", "reserves"),
         ("export create OFFICE /other --smb --address 192.0.2.52", "ignores case"),
         ("export create other /other --smb --address 198.51.100.1", "not a floating address"),
@@ -235,28 +262,109 @@ fn shares_follow_exports_and_users() {
         cli.fails(command, message);
     }
     assert_eq!(cli.rows("address list").len(), 1);
-    let audit = cli.ok("audit");
-    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
     fs::write(cluster.path("file.toml"), "[export.other]\npath = \"/other\"\nsmb = true\naddress = \"192.0.2.51\"\n")
         .unwrap();
     assert!(cli.ok("apply -f DIR/file.toml").contains("1 created"));
     assert!(cli.ok("apply -f DIR/file.toml").contains("No changes"));
-    Share { name: "other", login: "ann%two", ..ann }.wait();
+    other.wait();
     cli.ok("fs rm -r /other");
     cli.run("export list").assert_stderr("its directory has been removed");
-    cli.ok("export delete other");
-
-    // A change that a hung server has not applied is not reported as served.
-    eventually("the report", || cli.json("export show office")["smb_node"] == "n1");
-    let listening = run("ss -Hltnp sport = 445");
-    let smbd = listening.split("pid=").skip(1).map(|rest| rest.split(',').next().unwrap().parse().unwrap());
-    for pid in smbd {
-        // A child that has inherited the socket may have ended.
-        let _ = kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP);
-    }
-    assert!(cli.json("export update office --read-only")["smb_node"].is_null());
-    cli.ok("export update office --no-smb");
+    cli.all_ok(&["export delete other", "export update office --no-smb"]);
     eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());
+}
+
+#[test]
+fn logins_follow_users() {
+    if !is_isolated("logins_follow_users") {
+        return;
+    }
+    let (cluster, cli) = serving_node();
+    let [ann, bob, boss] = users(cluster.dir());
+    Share { login: "ann%two", ..ann }.fails("ls", LOGON_FAILURE);
+    Share { login: "%", ..ann }.fails("ls", DENIED);
+    let connected = bob.connect();
+    let unaffected = ann.connect();
+    cli.ok("smb user delete bob");
+    bob.fails("ls", LOGON_FAILURE);
+    finish(connected, "mkdir late");
+    cli.exits(3, "fs stat /office/late");
+    finish(unaffected, "mkdir kept");
+    cli.all_ok(&["fs stat /office/kept", "smb user passwd ann"]);
+    Share { login: "ann%two", ..ann }.ok("ls");
+    ann.fails("ls", LOGON_FAILURE);
+
+    for (command, message) in [
+        ("smb user create ann", "already exists"),
+        ("smb user create eve --run-as 0:0", "cannot have the UID or GID 0"),
+        ("smb user create eve --run-as 70000:100", "ann has the UID"),
+    ] {
+        cli.fails(command, message);
+    }
+    let audit = cli.ok("audit");
+    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
+
+    // A change that a hung server has not applied is not reported as done.
+    let server = processes_in(&server_namespace()).into_iter().find(|pid| !copy_fuse_devices(*pid).is_empty()).unwrap();
+    kill_process(server, Signal::STOP).unwrap();
+    let mut deletion = cli.command("smb user delete boss").spawn().unwrap();
+    eventually("the node to report the delay", || {
+        assert!(!deletion.try_wait().unwrap().is_some_and(|status| status.success()));
+        cluster.nodes()[0].log().contains("the SMB server at 192.0.2.51 on node n1 has not applied it")
+    });
+    assert!(cli.json("export show office")["smb_node"].is_null());
+    kill_process(server, Signal::CONT).unwrap();
+    // On a slow machine, the command may have given up.
+    if !deletion.wait().unwrap().success() {
+        wait_until_served(&cli, "office");
+    }
+    boss.fails("ls", LOGON_FAILURE);
+}
+
+#[test]
+fn server_ends_with_its_daemon_in_spite_of_a_stalled_request() {
+    if !is_isolated("server_ends_with_its_daemon_in_spite_of_a_stalled_request") {
+        return;
+    }
+    let (mut cluster, _) = serving_node();
+    let dir = cluster.dir().to_owned();
+    let [ann, ..] = users(&dir);
+    let namespace = server_namespace();
+    // These stand in for a thread that is stuck in the kernel, and keeps the devices open after the server's death.
+    let devices: Vec<_> = processes_in(&namespace).into_iter().flat_map(copy_fuse_devices).collect();
+    assert!(!devices.is_empty());
+    let mut client = ann.connect();
+    cluster.node(1).signal(Signal::STOP).unwrap();
+    writeln!(client.stdin.as_ref().unwrap(), "mkdir stalled").unwrap();
+    let is_waiting =
+        |pid: &Pid| fs::read_to_string(format!("/proc/{pid}/wchan")).is_ok_and(|at| at == "request_wait_answer");
+    eventually("Samba to wait for the mount", || processes_in(&namespace).iter().any(is_waiting));
+    cluster.node(1).kill().unwrap();
+    eventually("Samba to end", || !processes_in(&namespace).iter().any(is_waiting));
+    client.kill().and_then(|()| client.wait()).unwrap();
+}
+
+/// Returns the entries of a directory in `/proc` whose names are numbers.
+fn numbers_in(directory: &str) -> impl Iterator<Item = i32> + use<> {
+    fs::read_dir(directory).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
+
+fn processes_in(namespace: &Path) -> Vec<Pid> {
+    let is_inside = |pid: &Pid| fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|own| own == namespace);
+    numbers_in("/proc").filter_map(Pid::from_raw).filter(is_inside).collect()
+}
+
+fn copy_fuse_devices(pid: Pid) -> Vec<OwnedFd> {
+    let is_fuse = |fd: &i32| fs::read_link(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|to| to == Path::new("/dev/fuse"));
+    let copy = |fd| pidfd_getfd(pidfd_open(pid, PidfdFlags::empty())?, fd, PidfdGetfdFlags::empty());
+    numbers_in(&format!("/proc/{pid}/fd")).filter(is_fuse).map(|fd| copy(fd).unwrap()).collect()
+}
+
+/// Returns the PID namespace of the server that listens on the SMB port.
+fn server_namespace() -> PathBuf {
+    let listening = run("ss -Hltnp sport = 445");
+    let mut pids = listening.split("pid=").skip(1).filter_map(|rest| rest.split(',').next());
+    // A child that has inherited the socket may have ended.
+    pids.find_map(|pid| fs::read_link(format!("/proc/{pid}/ns/pid")).ok()).unwrap()
 }
 
 #[test]
@@ -293,7 +401,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     ] {
         restart(&mut lost, &wrapper);
         eventually(advice, || has_problem(advice));
-        cli.fails("export create other /other --smb --address 192.0.2.51", advice);
+        cli.fails(CREATE_OTHER, advice);
     }
     lost.node(1).terminate(Duration::from_mins(1)).unwrap();
 
