@@ -71,8 +71,8 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease, MisplacedBlock,
-    MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, RetainedSpace, Scan, SeekResult,
-    SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View, Writer,
+    MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, ReplicaCursor, RetainedSpace, Scan,
+    SeekResult, SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View, Writer,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

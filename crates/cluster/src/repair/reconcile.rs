@@ -1,8 +1,8 @@
 //! Queues repair for expected replicas that are absent from a volume. One task runs per volume.
 //!
 //! A volume that lost its index or part of a segment, or is an older copy of itself, cannot name the blocks it lost. It
-//! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every replica that the
-//! replicated state expects on the volume and reports the absent ones for [repair](super::repairer). Until it finishes,
+//! durably marks itself as unreconciled instead, also whenever it is opened. This task then checks every block of the
+//! placement groups on the volume and reports the absent ones for [repair](super::repairer). Until it finishes,
 //! garbage collection on other nodes does not rely on the volume's replicas. The cluster is degraded meanwhile only if
 //! there is evidence of a loss.
 //!
@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use blockstore::volumes::Volumes;
 use control::Task;
-use namespace::View;
+use namespace::{ReplicaCursor, View};
 use runtime::Clock;
-use types::{BlockId, VolumeId};
+use types::VolumeId;
 
 use super::losses::{LossReporter, Report};
 use crate::{ClusterError, ReplicatedState};
@@ -45,7 +45,7 @@ pub struct Reconciler {
 /// The progress of a running pass.
 #[derive(Clone, Copy, Default)]
 struct Pass {
-    after: Option<BlockId>,
+    after: Option<ReplicaCursor>,
     absent: usize,
 }
 

@@ -21,6 +21,7 @@ use crate::storage::transaction::Transaction;
 impl Transaction<'_> {
     /// Indexes a new LIN and returns its row's revision.
     pub fn index_new(&mut self, lin: Lin) -> Revision {
+        self.progress.last_change = self.revision();
         // `CREATED` covers only rows whose revision is the LIN, and a reserved LIN is older.
         let is_reserved = lin.0 != self.revision().0;
         let flags = if is_reserved { ChangeFlags::ALL.without(ChangeFlags::REMOVED) } else { ChangeFlags::CREATED };
@@ -31,6 +32,7 @@ impl Transaction<'_> {
 
     /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.
     pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision, StoreError> {
+        self.progress.last_change = self.revision();
         let key = ChangedKey { revision: row, lin };
         let before = self.row::<Changes>(&key)?.unwrap_or_default();
         let mut after = ChangedRow { flags: before.flags | flags.bits(), ..before };

@@ -3,11 +3,12 @@
 use std::cmp::Ordering;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRawIterator,
-    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
-    checkpoint::Checkpoint,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch,
+    WriteOptions, checkpoint::Checkpoint,
 };
 use self_cell::self_cell;
 
@@ -19,7 +20,7 @@ use crate::schema::keys::KeyRange;
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// Total size of all memtables.
 const MEMTABLES_BYTES: usize = 128 << 20;
-/// Block cache size, shared by all families.
+/// Block cache size, shared by all families. It includes their indexes and filters.
 const CACHE_BYTES: usize = 128 << 20;
 /// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
@@ -62,6 +63,8 @@ impl Direction {
 /// An open RocksDB with all families.
 pub struct Database {
     db: DB,
+    /// The rows read through snapshots, for each family.
+    rows_read: [AtomicU64; Family::ALL.len()],
 }
 
 impl Database {
@@ -86,7 +89,7 @@ impl Database {
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
-        Ok(Self { db })
+        Ok(Self { db, rows_read: Family::ALL.map(|_| AtomicU64::new(0)) })
     }
 
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (docs/protocols.md#write-ahead-log).
@@ -187,19 +190,43 @@ impl DbSnapshot {
     pub fn new(database: Arc<Database>) -> Self {
         Self(OwnedSnapshot::new(database, |database| database.db.snapshot()))
     }
+
+    /// Like [`Rows::walk`], but does not count the rows as read.
+    pub fn walk_uncounted(
+        &self,
+        family: Family,
+        range: KeyRange,
+        direction: Direction,
+    ) -> impl Iterator<Item = Result<Pair, StoreError>> {
+        let database = self.0.borrow_owner();
+        let iterator = self.0.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
+        Cursor::start(iterator, direction, database.db.path())
+    }
+
+    /// Returns and resets the number of rows of a family that all snapshots of the database have read.
+    pub fn take_rows_read(&self, family: Family) -> u64 {
+        self.rows_read(family).swap(0, Relaxed)
+    }
+
+    fn rows_read(&self, family: Family) -> &AtomicU64 {
+        let position = Family::ALL.binary_search(&family).ok();
+        position
+            .and_then(|position| self.0.borrow_owner().rows_read.get(position))
+            .expect("`ALL` lists every family in order")
+    }
 }
 
 impl Rows for DbSnapshot {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.rows_read(family).fetch_add(1, Relaxed);
         let database = self.0.borrow_owner();
         let value = self.0.borrow_dependent().get_cf(database.family(family), key);
         value.map_err(failed(database.db.path(), "reading a row"))
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
-        let database = self.0.borrow_owner();
-        let iterator = self.0.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
-        Box::new(Cursor::start(iterator, direction, database.db.path()))
+        let rows_read = self.rows_read(family);
+        Box::new(self.walk_uncounted(family, range, direction).inspect(move |_| _ = rows_read.fetch_add(1, Relaxed)))
     }
 }
 
@@ -258,6 +285,13 @@ fn family_options() -> Options {
     table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
     table.set_bloom_filter(10.0, false);
     table.set_format_version(5);
+    // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other
+    // blocks, except for what every lookup needs.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_pin_top_level_index_and_filter(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(MEMTABLE_BYTES);
@@ -277,6 +311,32 @@ mod tests {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
     use super::*;
+
+    #[test]
+    fn indexes_and_filters_are_in_the_cache_and_a_hot_lookup_reads_no_block() {
+        const KEYS: u64 = 100_000;
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
+        let family = database.family(Family::Inode);
+        let mut batch = WriteBatch::default();
+        (0..KEYS).for_each(|key| batch.put_cf(family, key.to_be_bytes(), [1]));
+        database.write(batch).unwrap();
+        database.db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counted = PerfContext::default();
+        let [_, hot] = [(); 2].map(|()| {
+            counted.reset();
+            assert_eq!(database.get(Family::Inode, &(KEYS / 2).to_be_bytes()).unwrap(), Some(vec![1]));
+            counted.metric(PerfMetric::BlockReadCount)
+        });
+        set_perf_stats(PerfStatsLevel::Disable);
+        assert_eq!(hot, 0);
+        // The filter alone has over a byte for each key.
+        let uncached =
+            database.db.property_int_value_cf(family, "rocksdb.estimate-table-readers-mem").unwrap().unwrap();
+        assert!(uncached < KEYS / 10, "{uncached} bytes");
+    }
 
     #[test]
     fn iterator_skips_tombstones_lazily() {

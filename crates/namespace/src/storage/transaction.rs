@@ -331,19 +331,21 @@ struct Counts {
     quotas: QuotaCounts,
     last_ids: LastIds,
     leases: LeaseCounts,
+    last_change: Revision,
 }
 
 impl Counts {
     const fn of(progress: &ProgressRow) -> Self {
-        let &ProgressRow { usage, orphans, searches, quotas, last_ids, leases, .. } = progress;
-        Self { usage, orphans, searches, quotas, last_ids, leases }
+        let &ProgressRow { usage, orphans, searches, quotas, last_ids, leases, last_change, .. } = progress;
+        Self { usage, orphans, searches, quotas, last_ids, leases, last_change }
     }
 
     const fn restore(self, progress: &mut ProgressRow) {
-        let Self { usage, orphans, searches, quotas, last_ids, leases } = self;
+        let Self { usage, orphans, searches, quotas, last_ids, leases, last_change } = self;
         (progress.usage, progress.orphans, progress.searches, progress.quotas) = (usage, orphans, searches, quotas);
         progress.last_ids = last_ids;
         progress.leases = leases;
+        progress.last_change = last_change;
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use types::{BlockId, Replica, ReplicaState, SessionId, VolumeId};
 
 use super::View;
-use crate::blocks::shards::{LiveBlock, live_block};
+use crate::blocks::shards::{LiveBlock, assigned_block, live_block};
 use crate::error::StoreError;
 use crate::schema::tables::{Pgs, Sessions};
 use crate::storage::read::Read as _;
@@ -37,6 +37,18 @@ impl View {
         let has_ended = matches!(self.publishable(session)?, Publishable::None);
         let session = self.rows.row::<Sessions>(&session)?;
         Ok(move |sequence| !has_ended && session.as_ref().is_none_or(|session| !session.has_claimed(sequence)))
+    }
+
+    /// Returns the given blocks that are not, or not yet, live and assigned to `volume`. Only these can be orphans or stray
+    /// replicas. The others stay assigned until they are freed or their placement group moves.
+    pub fn unassigned_blocks(&self, volume: VolumeId, blocks: &[BlockId]) -> Result<Vec<BlockId>, StoreError> {
+        let mut unassigned = Vec::new();
+        for &block in blocks {
+            if assigned_block(&*self.rows, block, |replica| replica.volume == volume)?.is_none() {
+                unassigned.push(block);
+            }
+        }
+        Ok(unassigned)
     }
 
     /// Returns the given blocks that are unused and can never be published, because their session has ended or its

@@ -9,8 +9,8 @@ use types::{Lin, OperationError, Principal, Quantity, Revision, SessionId, Snaps
 use super::View;
 use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
-use crate::schema::keys::{ChangedKey, KeyRange};
-use crate::schema::tables::{Changes, Inodes, Sessions};
+use crate::schema::keys::{ChangedKey, Key as _, KeyRange, next_key};
+use crate::schema::tables::{Changes, Inodes, Links, Sessions};
 use crate::session::closed::{self, ClosedSession};
 use crate::storage::history::{ReadPoint, version, versions};
 use crate::storage::read::Read as _;
@@ -28,6 +28,19 @@ pub struct Change {
 /// is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeCursor(ChangedKey);
+
+impl ChangeCursor {
+    /// Returns the position after all inodes that have not changed since a snapshot.
+    pub const fn end_of(snapshot: SnapshotId) -> Self {
+        // A snapshot's ID is its revision.
+        Self(ChangedKey { revision: Revision(snapshot.0), lin: Lin(u64::MAX) })
+    }
+
+    /// Returns the inode at this position.
+    pub const fn lin(self) -> Lin {
+        self.0.lin
+    }
+}
 
 /// One page of a snapshot diff.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +119,28 @@ impl View {
         limit: usize,
     ) -> Result<ChangePage, Failure> {
         Ok(self.changes_between(self.live_snapshot(base)?.revision, self.revision(), after, limit)?)
+    }
+
+    /// Returns up to `limit` positions of the change index, after `after` and up to `last`. The index lists all inodes, and
+    /// some removed ones, by their last change. Changes between the same two snapshots are in no particular order.
+    pub fn change_index(
+        &self,
+        after: Option<ChangeCursor>,
+        last: ChangeCursor,
+        limit: usize,
+    ) -> Result<Vec<ChangeCursor>, StoreError> {
+        let range = KeyRange { start: Vec::new(), end: Some(next_key(&last.0.encode())) };
+        let range = after.map_or(range.clone(), |cursor| range.after(&cursor.0));
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self.list::<Changes>(range, None, limit)?.into_iter().map(|(key, _)| ChangeCursor(key)).collect())
+    }
+
+    /// Returns the parent of a directory and the revision that gave it its present name, unless it has none.
+    pub fn last_move(&self, directory: Lin) -> Result<Option<(Lin, Revision)>, StoreError> {
+        let link = versions::<Links>(&*self.rows, self.point, KeyRange::prefix(directory.encode())).next();
+        Ok(link.transpose()?.map(|(key, version)| (key.parent, version.revision)))
     }
 
     fn all_as_created(

@@ -28,7 +28,7 @@ pub use locations::TieredPage;
 pub use locks::NamedLock;
 pub use paths::PathChange;
 pub use registry::SessionState;
-pub use replicas::{Backlog, Repair};
+pub use replicas::{Backlog, Repair, ReplicaCursor};
 pub use rules::{MisplacedBlock, PlacementWalk};
 pub use scan::Scan;
 pub use space::{RetainedSpace, SpaceWalk};
@@ -93,6 +93,17 @@ impl View {
             ReadPoint::Head => self.progress.revision,
             ReadPoint::At(revision) => revision,
         }
+    }
+
+    /// Returns the revision that last created, changed or removed an inode at the head. While it stays the same, a scan of
+    /// the files need not be repeated. Reads and moves of blocks do not count.
+    pub fn last_change(&self) -> Revision {
+        self.progress.last_change
+    }
+
+    /// Returns the rows of a family that all views of the store have read since the last call, except in [`View::scan`].
+    pub fn take_rows_read(&self, family: Family) -> u64 {
+        self.rows.take_rows_read(family)
     }
 
     /// Returns the last log index applied when the view was created.

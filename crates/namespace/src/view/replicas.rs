@@ -15,7 +15,7 @@ use crate::error::StoreError;
 use crate::schema::keys::{
     FreedKey, GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix,
 };
-use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
+use crate::schema::tables::{Backlogs, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
 use crate::storage::read::Read as _;
 use crate::topology::pools::GROUPS_PER_OPERATION_MAX;
 
@@ -28,6 +28,13 @@ pub struct Repair {
     pub pg: PgId,
     /// The block.
     pub block: BlockId,
+}
+
+/// A position among the replicas that a volume should have. It is valid across views.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaCursor {
+    pg: PgId,
+    block: BlockId,
 }
 
 /// The size of a node's repair queue.
@@ -96,34 +103,47 @@ impl View {
         self.expected(node, volume, used)
     }
 
-    /// Like [`View::expected_replicas`], for the next `limit` live blocks after `after`. Also returns the cursor if
-    /// more may follow.
+    /// Like [`View::expected_replicas`], for the next `limit` live blocks of the placement groups on the volume. Also returns
+    /// the cursor if more may follow.
     pub fn next_expected_replicas(
         &self,
         node: NodeId,
         volume: VolumeId,
-        after: Option<BlockId>,
+        after: Option<ReplicaCursor>,
         limit: usize,
-    ) -> Result<(Vec<BlockId>, Option<BlockId>), StoreError> {
-        let used = self.list::<Blocks>(KeyRange::all(), after.as_ref(), limit)?;
-        let last = used.last().map(|(block, _)| *block).filter(|_| used.len() == limit);
+    ) -> Result<(Vec<BlockId>, Option<ReplicaCursor>), StoreError> {
+        let mut used = Vec::new();
+        for row in self.rows.rows::<Pgs>(KeyRange::all().from(&after.map_or(PgId(0), |after| after.pg))) {
+            let (pg, group) = row?;
+            if group.replica_of(node).is_some_and(|member| member.volume == volume) {
+                let after = after.filter(|after| after.pg == pg).map(|after| after.block);
+                used.extend(
+                    self.group_blocks(pg, after, limit - used.len())?.into_iter().map(|(block, _)| (block, pg)),
+                );
+            }
+            if used.len() == limit {
+                break;
+            }
+        }
+        let last = used.last().map(|&(block, pg)| ReplicaCursor { pg, block }).filter(|_| used.len() == limit);
         Ok((self.expected(node, volume, used)?, last))
     }
 
     /// Filters live blocks down to those expected on a node's volume, and returns the IDs that they have there.
     fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
-        let usage = self.group_usage()?;
         let mut groups = BTreeMap::new();
         let mut expected = Vec::new();
         for (block, pg) in used {
-            let group = match groups.entry(pg) {
+            let (group, usage) = match groups.entry(pg) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(unknown) => unknown.insert(self.rows.row::<Pgs>(&pg)?),
+                Entry::Vacant(unknown) => {
+                    unknown.insert((self.rows.row::<Pgs>(&pg)?, self.rows.row::<GroupUsages>(&pg)?))
+                }
             };
             let Some(group) = group.as_ref() else { continue };
             let Some(member) = group.replica_of(node).filter(|member| member.volume == volume) else { continue };
             // A block that the backfill scan has not reached will be queued for repair regardless.
-            let backfill = usage.get(&pg).and_then(|usage| usage.backfills.get(&node));
+            let backfill = usage.as_ref().and_then(|usage| usage.backfills.get(&node));
             let is_scanned = backfill.is_none_or(|backfill| backfill.has_scanned(block));
             if is_scanned && self.rows.row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?.is_none() {
                 expected.push(group.stored_id(member, block));

@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::LastConsistencyCheck;
-use crate::storage::database::{Pair, Rows as _};
+use crate::storage::database::{Direction, Pair};
 use crate::storage::meta::{self, CONSISTENCY_CHECK_KEY};
 use crate::storage::overlay::hash_row;
 
@@ -65,7 +65,7 @@ impl View {
         let families = Family::ALL.into_iter().filter(move |family| family.tag() >= first);
         families.flat_map(move |family| {
             let start = if family.tag() == first { key.to_vec() } else { Vec::new() };
-            let rows = self.rows.scan(family, KeyRange { start, end: None });
+            let rows = self.rows.walk_uncounted(family, KeyRange { start, end: None }, Direction::Forward);
             rows.map(move |row| row.map(|pair| (family, pair)))
         })
     }

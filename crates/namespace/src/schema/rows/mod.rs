@@ -419,6 +419,9 @@ pub struct ProgressRow {
     pub quotas: QuotaCounts,
     pub last_ids: LastIds,
     pub leases: LeaseCounts,
+    /// The revision that last created, changed or removed an inode.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub last_change: Revision,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

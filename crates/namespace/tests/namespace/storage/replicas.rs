@@ -111,6 +111,37 @@ fn expected_replicas_are_paged() {
 }
 
 #[test]
+fn volume_reads_only_the_blocks_of_its_groups() {
+    let mut fixture = Fixture::new();
+    let nodes: Vec<NodeId> = (1..=4).map(|number| fixture.add_node(number)).collect();
+    fixture.run(Operation::Register(types::Registration::FormPool { replicas: 1, groups: 8, nodes })).unwrap();
+    let session = fixture.open_session();
+    let groups = fixture.view().placement_groups().unwrap();
+    let own = groups[0].replicas[0].clone();
+    let mut expected = Vec::new();
+    for (sequence, group) in (1..=40).zip(groups.iter().cycle()) {
+        let file = fixture.file(Lin::ROOT, &sequence.to_string());
+        let mut new = extent(session, sequence, 0, 10);
+        new.extent.pg = group.id;
+        new.acknowledged = ReplicaSet(1);
+        expected.extend(group.replica_of(own.node).map(|_| new.extent.block));
+        fixture.write(file, Content::Extents(vec![new])).unwrap();
+    }
+    let view = fixture.view();
+    let rows_read =
+        || view.take_rows_read(namespace::Family::Block) + view.take_rows_read(namespace::Family::GroupBlock);
+    rows_read();
+    let (mut found, mut after) = view.next_expected_replicas(own.node, own.volume, None, 3).unwrap();
+    while after.is_some() {
+        let page;
+        (page, after) = view.next_expected_replicas(own.node, own.volume, after, 3).unwrap();
+        found.extend(page);
+    }
+    found.sort_unstable();
+    assert_eq!((found, rows_read()), (expected, 10));
+}
+
+#[test]
 fn blocks_per_operation_are_limited() {
     let (mut fixture, session) = Fixture::with_pool();
     let blocks: Vec<_> = (0..1025).map(|sequence| BlockId { session, sequence }).collect();
