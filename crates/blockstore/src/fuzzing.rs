@@ -6,7 +6,6 @@ use runtime::{File, FileError};
 use types::{BlockId, Digest, PgId, SessionId, VolumeId};
 use uuid::Uuid;
 
-use crate::ScrubProgress;
 use crate::format::identity;
 use crate::format::record::{
     RECORD_ALIGNMENT, RECORD_HEADER_LENGTH, RECORD_MAGIC, RecordHeader, RecordKind, RecordLocation,
@@ -18,6 +17,7 @@ use crate::index::row::{
     timestamp_to_bytes, tombstone_to_bytes,
 };
 use crate::segments::{ActiveSegment, Segment};
+use crate::{ScrubCursor, ScrubProgress};
 
 const SEGMENT: SegmentId = SegmentId { volume: VolumeId(Uuid::from_u128(7)), number: SegmentNumber(2) };
 const PLACE: RecordLocation = RecordLocation { segment: SEGMENT, offset: SEGMENT_HEADER_LENGTH };
@@ -75,7 +75,7 @@ pub fn segment_examples() -> Vec<Vec<u8>> {
     let header = SegmentHeader { id: SEGMENT, previous_length: 4096 };
     let mut retired = RetiredSegments::default();
     [1, 2, 5].into_iter().for_each(|number| retired.insert(SegmentNumber(number)));
-    let after = Some(BlockId { session: SessionId(3), sequence: 4 });
+    let after = Some(ScrubCursor { segment: 3, offset: 4 });
     let progress = ScrubProgress { after, bytes: 5, started_seconds: 6, completed_seconds: Some(7) };
     vec![
         header.to_bytes().to_vec(),

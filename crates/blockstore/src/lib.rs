@@ -45,6 +45,7 @@ mod recovery;
 mod scrub;
 mod segments;
 mod store;
+mod unchecked;
 pub mod volumes;
 mod writer;
 
@@ -54,8 +55,9 @@ pub use metrics::BlockStoreMetrics;
 pub use options::{Context, Options};
 pub use read::ScrubDepth;
 pub use recovery::{DamagedRange, Recovery};
-pub use scrub::{BadBlock, ScrubProgress, ScrubReport};
+pub use scrub::{BadBlock, ScrubCursor, ScrubProgress, ScrubReport};
 pub use store::{BlockStore, NewBlock, StoredBlock, Usage};
+pub use unchecked::{BlockRanges, Selection};
 
 /// Names and versions of the on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 6] = [

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use types::{BlockId, BlockPart, Digest, PgId, VolumeId};
@@ -19,7 +20,7 @@ use crate::read::Reader;
 use crate::recovery::{Recovered, recover};
 use crate::segments::{SegmentFiles, SuspectRecords};
 use crate::writer::{Command, Log, NewRecord, Put, Reply, Writer};
-use crate::{BlockStoreError, Context, Options, Recovery};
+use crate::{BlockRanges, BlockStoreError, Context, Options, Recovery};
 
 /// Capacity of the writer's queue. Queued bytes are bounded separately.
 const QUEUE_COMMANDS: usize = 256;
@@ -103,6 +104,7 @@ struct Inner {
     reads: Arc<Semaphore>,
     /// Serializes compaction steps.
     compactions: Arc<Semaphore>,
+    unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
     fault: FaultLatch,
@@ -275,6 +277,10 @@ impl BlockStore {
         (self.inner.files.clone(), self.inner.options.dir.clone())
     }
 
+    pub(crate) fn unchecked(&self) -> &Mutex<BlockRanges> {
+        &self.inner.unchecked
+    }
+
     pub(crate) fn metrics(&self) -> &VolumeMetrics {
         &self.inner.metrics
     }
@@ -353,6 +359,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
 
     let index = Arc::new(index);
     let suspects = Arc::new(SuspectRecords::default());
+    let unchecked = Arc::new(Mutex::new(BlockRanges::all()));
     let (writer, queue) = mpsc::channel(QUEUE_COMMANDS);
     let log = Log::new(Arc::clone(&segments), active, options.segment_bytes);
     let fault = log.fault();
@@ -365,6 +372,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         log,
         segments: Arc::clone(&segments),
         suspects: Arc::clone(&suspects),
+        unchecked: Arc::clone(&unchecked),
         metrics: metrics.clone(),
         stop: tasks.shutdown(),
         queue,
@@ -387,6 +395,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         in_flight,
         reads,
         compactions,
+        unchecked,
         metrics,
         recovery,
         fault,

@@ -26,7 +26,7 @@ impl<'a> Entries<'a> {
 
     fn load_page(&mut self, begin: &[u8]) -> Result<(), BlockStoreError> {
         let wanted = self.remaining.min(PAGE_ENTRIES);
-        let page = self.index.page(begin, &self.prefix, wanted)?;
+        let page = self.index.page(begin, rocksdb::PrefixRange(self.prefix.as_slice()), wanted)?;
         self.remaining -= page.len();
         // A short page is the last one.
         let last = page.last().filter(|_| page.len() == wanted && self.remaining > 0);

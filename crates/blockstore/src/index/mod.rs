@@ -25,10 +25,14 @@ mod reconciliation;
 pub(crate) mod row;
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{BlockBasedOptions, DB, DBCompressionType, IteratorMode, ReadOptions, WriteBatch};
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IterateBounds, IteratorMode, ReadOptions,
+    WriteBatch,
+};
 use runtime::Files;
 use types::{BlockId, PgId};
 
@@ -42,6 +46,8 @@ use crate::format::segment::SegmentNumber;
 
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
+/// The block cache of one volume, including indexes and filters. It holds the filters of 8 million blocks.
+const CACHE_BYTES: usize = 32 << 20;
 /// About 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
@@ -235,6 +241,18 @@ impl Index {
         self.ids_in(begin, keys::BLOCKS, limit)
     }
 
+    /// Like [`Index::all_ids`], but reads nothing outside `range`.
+    pub(crate) fn ids_within(
+        &self,
+        range: &RangeInclusive<BlockId>,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<Vec<BlockId>, BlockStoreError> {
+        let begin = after.map_or_else(|| keys::block(*range.start()), |id| successor(&keys::block(id)));
+        let page = self.page(&begin, begin.clone()..successor(&keys::block(*range.end())), limit)?;
+        page.iter().map(|(key, _)| keys::block_of(key).ok_or_else(|| self.malformed_row())).collect()
+    }
+
     /// Lists quarantined blocks after `after`, in order.
     pub(crate) fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         let begin = after.map_or_else(|| keys::QUARANTINED.to_vec(), |id| successor(&keys::quarantined(id)));
@@ -323,9 +341,9 @@ impl Index {
         Entries::new(self, begin, prefix, limit)
     }
 
-    fn page(&self, begin: &[u8], prefix: &[u8], limit: usize) -> Result<Vec<KeyValue>, BlockStoreError> {
+    fn page(&self, begin: &[u8], bounds: impl IterateBounds, limit: usize) -> Result<Vec<KeyValue>, BlockStoreError> {
         let mut options = ReadOptions::default();
-        options.set_iterate_range(rocksdb::PrefixRange(prefix));
+        options.set_iterate_range(bounds);
         let from = IteratorMode::From(begin, rocksdb::Direction::Forward);
         self.with_db("list", |db| db.iterator_opt(from, options).take(limit).collect())
     }
@@ -337,7 +355,15 @@ impl Index {
 
 fn options() -> rocksdb::Options {
     let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+    // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other
+    // blocks, except for what every lookup needs.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_pin_top_level_index_and_filter(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
@@ -355,4 +381,25 @@ fn index_error(path: &Path, operation: &'static str, source: rocksdb::Error) -> 
         return BlockStoreError::IndexDamaged { path: path.to_owned(), reason: source.into_string() };
     }
     BlockStoreError::Index { path: path.to_owned(), operation, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::SessionId;
+
+    use super::*;
+
+    #[test]
+    fn indexes_and_filters_are_in_the_cache() {
+        const KEYS: u64 = 100_000;
+        let dir = tempfile::tempdir().unwrap();
+        let index = Index::open(dir.path()).unwrap();
+        let mut batch = WriteBatch::default();
+        (0..KEYS).for_each(|sequence| batch.put(keys::quarantined(BlockId { session: SessionId(1), sequence }), []));
+        index.write(batch).unwrap();
+        index.flush().unwrap();
+        // The filter alone has over a byte for each key.
+        let uncached = index.with_db("read", |db| db.property_int_value("rocksdb.estimate-table-readers-mem"));
+        assert!(uncached.as_ref().is_ok_and(|bytes| bytes.unwrap() < KEYS / 10), "{uncached:?} bytes");
+    }
 }

@@ -6,21 +6,22 @@
 use std::path::PathBuf;
 
 use runtime::Files;
-use types::{BlockId, VolumeId};
+use types::VolumeId;
 
+use super::ScrubCursor;
 use crate::BlockStoreError;
 use crate::format::envelope::{Envelope, FileType};
 use crate::store::BlockStore;
 
-pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
 const FILE_TYPE: FileType = FileType { magic: *b"HFSC", version: VERSION };
 const FILE_MODE: u32 = 0o600;
 
 /// Progress of a scrub pass. Times are Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubProgress {
-    /// The last block checked, or `None` at the start of the pass.
-    pub after: Option<BlockId>,
+    /// The position after the last block checked, or `None` at the start of the pass.
+    pub after: Option<ScrubCursor>,
     /// Stored bytes read in this pass.
     pub bytes: u64,
     /// When the pass started, or is scheduled to start.
@@ -72,8 +73,10 @@ impl BlockStore {
 impl ScrubProgress {
     pub(crate) fn to_bytes(self, volume: VolumeId) -> Vec<u8> {
         let flags = [self.after.is_some(), self.completed_seconds.is_some(), false].map(u8::from);
+        let ScrubCursor { segment, offset } = self.after.unwrap_or_default();
         let body = [
-            &self.after.map_or([0; 16], BlockId::to_bytes)[..],
+            &segment.to_le_bytes()[..],
+            &offset.to_le_bytes(),
             &self.bytes.to_le_bytes(),
             &self.started_seconds.to_le_bytes(),
             &self.completed_seconds.unwrap_or_default().to_le_bytes(),
@@ -84,7 +87,7 @@ impl ScrubProgress {
     pub(crate) fn parse(bytes: &[u8], volume: VolumeId) -> Option<Self> {
         let Envelope { flags: [has_after, has_completed, _], body: mut fields, .. } =
             FILE_TYPE.decode_for(bytes, volume)?;
-        let after = Some(BlockId::from_bytes(fields.take()?)).filter(|_| has_after == 1);
+        let after = Some(ScrubCursor { segment: fields.u64()?, offset: fields.u64()? }).filter(|_| has_after == 1);
         let bytes = fields.u64()?;
         let started_seconds = fields.i64()?;
         let completed_seconds = Some(fields.i64()?).filter(|_| has_completed == 1);
@@ -94,7 +97,6 @@ impl ScrubProgress {
 
 #[cfg(test)]
 mod tests {
-    use types::SessionId;
     use uuid::Uuid;
 
     use super::*;
@@ -103,7 +105,7 @@ mod tests {
     #[test]
     fn round_trips_and_rejects_corrupt_or_foreign_files() {
         let volume = VolumeId(Uuid::from_u128(7));
-        let after = Some(BlockId { session: SessionId(3), sequence: 4 });
+        let after = Some(ScrubCursor { segment: 3, offset: 4 });
         let started = ScrubProgress { after, bytes: 5, started_seconds: -6, completed_seconds: Some(7) };
         for progress in [ScrubProgress::default(), started] {
             let bytes = progress.to_bytes(volume);

@@ -31,8 +31,8 @@ pub use self::open::Opener;
 pub use self::remove::Removal;
 use self::volume::Volume;
 use crate::{
-    BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubDepth, ScrubProgress, ScrubReport, StoredBlock,
-    Usage,
+    BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubDepth, ScrubProgress,
+    ScrubReport, Selection, StoredBlock, Usage,
 };
 
 /// Timeout of a write to a volume.
@@ -262,6 +262,23 @@ impl Volumes {
         self.with_read_timeout(found, found.store()?.all_ids(after, limit)).await
     }
 
+    /// Returns the blocks that were written, or could not be removed, since the last call; at first, all blocks.
+    pub fn take_unchecked(&self, volume: VolumeId) -> Result<BlockRanges, VolumeError> {
+        Ok(self.volume(volume)?.store()?.take_unchecked())
+    }
+
+    /// Returns up to `limit` of the selected block IDs that are greater than `after`, in order.
+    pub async fn select(
+        &self,
+        volume: VolumeId,
+        selection: Selection,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<Vec<BlockId>, VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.select(selection, after, limit)).await
+    }
+
     async fn remaining_on(&self, volume: &Volume, ids: &[BlockId]) -> Result<Vec<BlockId>, VolumeError> {
         self.with_read_timeout(volume, volume.store()?.existing(ids.to_vec())).await
     }
@@ -299,11 +316,11 @@ impl Volumes {
         self.usage_of(found, READ_TIMEOUT).await
     }
 
-    /// Verifies the digests of up to `limit` blocks with IDs greater than `after`. Has no timeout.
+    /// Verifies the digests of about `limit` blocks that follow `after` on the disk. Has no timeout.
     pub async fn scrub(
         &self,
         volume: VolumeId,
-        after: Option<BlockId>,
+        after: Option<ScrubCursor>,
         limit: usize,
     ) -> Result<ScrubReport, VolumeError> {
         Ok(self.volume(volume)?.store()?.scrub(after, limit, ScrubDepth::Digests).await?)

@@ -49,7 +49,11 @@ impl Volumes {
     }
 
     async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<(), VolumeError> {
-        volume.check_responsive()?;
-        self.with_timeout(REMOVE_TIMEOUT, volume, volume.store()?.remove(ids.to_vec())).await
+        let store = volume.store()?;
+        let removed = match volume.check_responsive() {
+            Ok(()) => self.with_timeout(REMOVE_TIMEOUT, volume, store.remove(ids.to_vec())).await,
+            hung => hung,
+        };
+        removed.inspect_err(|_| store.unchecked().lock().extend(ids.iter().copied()))
     }
 }

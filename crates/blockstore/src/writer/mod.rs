@@ -10,6 +10,7 @@ mod relocate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use runtime::{Files, LockGuard, Shutdown};
 use tokio::sync::mpsc;
 use types::{BlockId, Digest, VolumeId};
@@ -21,7 +22,7 @@ use crate::index::{Changes, Index, Row, RowState};
 use crate::metrics::VolumeMetrics;
 use crate::recovery::{Recovery, lost, resume};
 use crate::segments::{SegmentFiles, SuspectRecords};
-use crate::{BlockStoreError, Options};
+use crate::{BlockRanges, BlockStoreError, Options};
 
 pub(crate) struct Writer {
     pub(crate) volume: VolumeId,
@@ -31,6 +32,7 @@ pub(crate) struct Writer {
     pub(crate) log: Log,
     pub(crate) segments: Arc<SegmentFiles>,
     pub(crate) suspects: Arc<SuspectRecords>,
+    pub(crate) unchecked: Arc<Mutex<BlockRanges>>,
     pub(crate) metrics: VolumeMetrics,
     /// Cancelled at shutdown; interrupts online recovery.
     pub(crate) stop: Shutdown,
@@ -82,7 +84,9 @@ impl Writer {
         let mut batch = Batch::new(&index);
         let mut waiting = Vec::new();
         self.uncounted = 0;
-        for put in self.gather(first) {
+        let puts = self.gather(first);
+        let written: Vec<BlockId> = puts.iter().flat_map(Put::ids).collect();
+        for put in puts {
             match self.append_put(put.records, &mut batch) {
                 Ok(()) => waiting.push((put.reply, put.permit)),
                 Err(error) => put.reply.send(Err(error)),
@@ -92,6 +96,8 @@ impl Writer {
         for (reply, _permit) in waiting {
             reply.send(failed.as_ref().map_or(Ok(()), |failure| Err(self.error(failure))));
         }
+        // Any earlier, a listing could miss the blocks.
+        self.unchecked.lock().extend(written);
     }
 
     /// Collects queued puts into a batch of about `batch_bytes`.
@@ -246,6 +252,7 @@ impl Writer {
         }
         let active = resume(&self.files, &self.options.dir, &self.index, &self.segments, &self.stop)?;
         self.log.resume(active);
+        *self.unchecked.lock() = BlockRanges::all();
         self.metrics.reopened.inc();
         tracing::info!(volume = %self.volume, "volume is writable again");
         self.suspects.remove_dead(&self.index)

@@ -38,6 +38,7 @@ fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
         options,
         segments,
         suspects: Arc::default(),
+        unchecked: Arc::default(),
         metrics: BlockStoreMetrics::new(&Metrics::new()).of(volume),
         stop: Shutdown::new(),
         queue,

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ScrubDepth, ScrubProgress};
+use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ScrubCursor, ScrubDepth, ScrubProgress};
 use runtime::{FileHook, FileOperation, Files};
 use types::{Digest, ErrorKind, PgId};
 
@@ -107,6 +107,36 @@ async fn scrub_lists_damaged_blocks() {
         }
     }
     assert_eq!((blocks, bad), (9, vec![(id(1), Some(PgId(1)))]));
+}
+
+#[tokio::test]
+async fn scrub_reads_each_block_once_in_disk_order() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    // The lengths tell the blocks apart. They fill several segments.
+    let sequences = [9, 2, 7, 4, 5, 6, 3, 8, 1];
+    let blocks = sequences.map(|sequence| noisy_block(sequence, 20_000 + 100 * sequence as usize));
+    store.put(blocks.to_vec()).await.unwrap();
+    store.remove(vec![id(7)]).await.unwrap();
+    store.put(vec![NewBlock { pg: PgId(2), ..blocks[0].clone() }]).await.unwrap();
+
+    let mut step = store.scrub(None, 1, ScrubDepth::Digests).await.unwrap();
+    let mut lengths = Vec::new();
+    while step.next.is_some() {
+        lengths.push(step.bytes);
+        step = store.scrub(step.next, 1, ScrubDepth::Digests).await.unwrap();
+    }
+    assert_eq!(lengths, [1, 3, 4, 5, 6, 7, 8, 0].map(|index| blocks[index].stored.len() as u64));
+}
+
+#[tokio::test]
+async fn scrub_finds_a_block_whose_record_header_is_damaged() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    store.put((1..=3).map(|sequence| noisy_block(sequence, 1000)).collect()).await.unwrap();
+    flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD - 10);
+    let scrubbed = store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap();
+    assert_eq!((scrubbed.blocks, Vec::from_iter(scrubbed.bad.iter().map(|bad| bad.id))), (2, vec![id(1)]));
 }
 
 #[tokio::test]
@@ -480,7 +510,12 @@ async fn scrub_progress_survives_index_loss() {
     let dir = Dir::new();
     let store = dir.open().await;
     assert_eq!(store.scrub_progress().await.unwrap(), None);
-    let progress = ScrubProgress { after: Some(id(7)), bytes: 8, started_seconds: 9, completed_seconds: Some(10) };
+    let progress = ScrubProgress {
+        after: Some(ScrubCursor { segment: 6, offset: 7 }),
+        bytes: 8,
+        started_seconds: 9,
+        completed_seconds: Some(10),
+    };
     store.save_scrub_progress(progress).await.unwrap();
     close(store).await;
     dir.delete_index();

@@ -1,6 +1,6 @@
 //! Garbage collection of block replicas on this node.
 //!
-//! `freed` deletes the replicas that the replicated state lists as freed. `orphans` scans the volumes for those that
+//! `freed` deletes the replicas that the replicated state lists as freed. `orphans` finds those on the volumes that
 //! it does not list at all. Both wait out a quarantine first.
 
 mod freed;

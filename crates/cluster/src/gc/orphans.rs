@@ -7,9 +7,11 @@
 //! may be the only copy, so it is kept until every replica of the group has the block (docs/protocols.md#replica-moves)
 //! on a volume that is reachable, working and reconciled.
 //!
-//! Each pass checks all block IDs on each volume against the replicated state. Orphans enter quarantine, and are deleted
-//! once a later pass and a linearizable read both confirm that they are still unneeded. The quarantine is in memory and
-//! bounded; a restart only delays deletion.
+//! A pass checks the blocks that were written since the last one, those of the placement groups that have left, and those
+//! that an earlier pass could not decide on. It checks all blocks only after a volume is opened, and once a week.
+//!
+//! Orphans enter quarantine, and are deleted once a later pass and a linearizable read both confirm that they are still
+//! unneeded. The quarantine and the blocks to check are in memory and bounded; a restart only delays deletion.
 //!
 //! Stray replicas need no quarantine, because readers find the other replicas. So that a move frees its source promptly,
 //! a pass starts early when a group that used to be on this node has settled elsewhere.
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
+use blockstore::{BlockRanges, Selection};
 use control::Task;
 use namespace::View;
 use parking_lot::Mutex;
@@ -26,7 +29,7 @@ use runtime::Clock;
 use runtime::metrics::{Counter, Gauge, Metrics};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use types::{BlockId, PgId, Replica, ReplicaState, VolumeId};
+use types::{BlockId, NodeId, PgId, PlacementGroup, Replica, ReplicaState, VolumeId};
 
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
@@ -34,9 +37,12 @@ use crate::{ClusterError, ReplicatedState};
 
 const PAGE: usize = 1000;
 /// Limits a pass to 10,000 blocks per second.
-const PAGE_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_PER_BLOCK: Duration = Duration::from_micros(100);
 /// The delay between passes, in ticks.
 const PASS_INTERVAL_TICKS: u32 = 10;
+/// The delay between passes over all blocks. They find what a node missed, such as a group that left and came back while
+/// it was cut off.
+const FULL_PASS_INTERVAL: Duration = Duration::from_hours(7 * 24);
 /// How often to look for moves that have finished.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another pass for stray replicas that had to be kept. It doubles up to the regular interval.
@@ -70,12 +76,24 @@ pub struct OrphanCollector {
     /// The start of the next pass, unless a move ends first.
     due: Option<Instant>,
     retry_delay: Duration,
-    /// The placement groups that are, or were until their backfill ended, on each local volume.
-    hosted: BTreeSet<(PgId, VolumeId)>,
+    /// The start of the last pass over all blocks.
+    full_pass: Option<Instant>,
+    hosted: Hosted,
+    pending: BTreeMap<VolumeId, Pending>,
     quarantine: Quarantine,
     reliable: Option<(Instant, Arc<BTreeSet<VolumeId>>)>,
     quarantined: Gauge,
     removed: Counter,
+}
+
+/// What the next pass checks on a volume.
+#[derive(Default)]
+struct Pending {
+    blocks: BlockRanges,
+    /// The placement groups that have left.
+    groups: BTreeSet<PgId>,
+    /// Whether a stray replica had to be kept because another volume is not known to be reliable.
+    has_strays: bool,
 }
 
 impl Task for OrphanCollector {
@@ -88,13 +106,19 @@ impl Task for OrphanCollector {
             return Ok(POLL_INTERVAL.min(self.interval));
         }
         self.reliable = None;
-        let mut has_strays = false;
-        for volume in self.volumes.ids() {
-            match self.scan(volume, clock).await {
-                Ok(kept_strays) => has_strays |= kept_strays,
-                Err(error) => tracing::info!(%volume, %error, "orphan scan failed"),
+        let is_full = clock.now() - *self.full_pass.get_or_insert(clock.now()) >= FULL_PASS_INTERVAL;
+        if is_full {
+            self.full_pass = Some(clock.now());
+            self.pending.values_mut().for_each(|pending| pending.blocks = BlockRanges::all());
+        }
+        let volumes = self.volumes.ids();
+        self.pending.retain(|volume, _| volumes.contains(volume));
+        for volume in volumes {
+            if let Err(error) = self.check_volume(volume, clock).await {
+                tracing::info!(%volume, %error, "orphan scan failed");
             }
         }
+        let has_strays = self.pending.values().any(|pending| pending.has_strays);
         self.quarantine.end_pass();
         self.quarantined.set(i64::try_from(self.quarantine.since.len()).unwrap_or(i64::MAX));
         self.due = Some(clock.now() + if has_strays { self.retry_delay.min(self.interval) } else { self.interval });
@@ -121,7 +145,9 @@ impl OrphanCollector {
             interval: tick * PASS_INTERVAL_TICKS,
             due: None,
             retry_delay: RETRY_DELAY_MIN,
-            hosted: BTreeSet::new(),
+            full_pass: None,
+            hosted: Hosted::default(),
+            pending: BTreeMap::new(),
             quarantine: Quarantine::default(),
             reliable: None,
             quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned blocks awaiting deletion"),
@@ -136,63 +162,88 @@ impl OrphanCollector {
 
     /// Returns whether a placement group has left a local volume, and finished its backfill, since the last call.
     async fn has_move_ended(&mut self) -> Result<bool, ClusterError> {
-        let node = self.state.node;
-        let read = |view: View| view.placement_groups();
-        let mut hosted = BTreeSet::new();
-        for group in self.state.read_local(read).await? {
-            hosted.extend(group.replica_of(node).map(|replica| (group.id, replica.volume)));
-            if group.replicas.iter().any(|replica| replica.state != ReplicaState::Active) {
-                hosted.extend(self.hosted.iter().filter(|(pg, _)| *pg == group.id));
-            }
+        let groups = self.state.read_local(|view| view.placement_groups()).await?;
+        let ended = self.hosted.update(self.state.node, &groups);
+        for &(pg, volume) in &ended {
+            self.pending.entry(volume).or_default().groups.insert(pg);
         }
-        let before = std::mem::replace(&mut self.hosted, hosted);
-        Ok(!before.is_subset(&self.hosted))
+        Ok(!ended.is_empty())
     }
 
-    /// Returns whether a stray replica had to be kept because another volume is not known to be reliable.
-    async fn scan(&mut self, volume: VolumeId, clock: &Clock) -> Result<bool, ClusterError> {
-        let mut after = None;
-        let mut kept_strays = false;
-        loop {
-            let page = self.volumes.list(volume, after, PAGE).await?;
-            let Some(&last) = page.last() else { return Ok(kept_strays) };
-            after = Some(last);
-            let read = move |view: View| {
-                Ok::<_, ClusterError>((
-                    view.orphaned_blocks(&page)?,
-                    view.stray_replicas(volume, &page, |_| true)?,
-                    view.ticks(),
-                ))
-            };
-            let (orphans, strays, ticks) = self.state.read_local(read).await?;
-            let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
-            if !candidates.is_empty() {
-                let count = candidates.len();
-                let reliable = self.reliable_volumes(clock.now()).await;
-                kept_strays |= self.remove(volume, candidates, reliable).await? < count;
-            }
-            clock.sleep(PAGE_PAUSE).await;
+    /// Checks the pending blocks of a volume. After an error, all of them stay pending.
+    async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
+        let pending = self.pending.entry(volume).or_default();
+        pending.has_strays = false;
+        pending.blocks.merge(self.volumes.take_unchecked(volume)?);
+        if !pending.groups.is_empty() {
+            // The listing of a group omits them.
+            pending.blocks.extend(self.volumes.bad_blocks(volume, None, QUARANTINE_MAX).await?.blocks);
         }
+        let groups = pending.groups.iter().copied().map(Selection::Group);
+        let selections: Vec<_> = groups.chain(pending.blocks.selections()).collect();
+        let mut undecided = Pending::default();
+        for selection in selections {
+            let mut after = None;
+            loop {
+                let page = self.volumes.select(volume, selection.clone(), after, PAGE).await?;
+                let pause = PAUSE_PER_BLOCK * u32::try_from(page.len()).unwrap_or(u32::MAX);
+                after = page.get(PAGE - 1).copied();
+                self.check_page(volume, page, &mut undecided, clock.now()).await?;
+                clock.sleep(pause).await;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        self.pending.insert(volume, undecided);
+        Ok(())
+    }
+
+    /// Deletes the unneeded blocks of a page, and adds those that may yet become so to `undecided`.
+    async fn check_page(
+        &mut self,
+        volume: VolumeId,
+        page: Vec<BlockId>,
+        undecided: &mut Pending,
+        now: Instant,
+    ) -> Result<(), ClusterError> {
+        let read = move |view: View| {
+            let unassigned = view.unassigned_blocks(volume, &page)?;
+            let orphans = view.orphaned_blocks(&unassigned)?;
+            let strays = view.stray_replicas(volume, &unassigned, |_| true)?;
+            Ok::<_, ClusterError>((unassigned, orphans, strays, view.ticks()))
+        };
+        let (mut unassigned, orphans, strays, ticks) = self.state.read_local(read).await?;
+        let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
+        if !candidates.is_empty() {
+            let count = candidates.len();
+            let reliable = self.reliable_volumes(now).await;
+            let removed = BTreeSet::from_iter(self.remove(volume, candidates, reliable).await?);
+            undecided.has_strays |= removed.len() < count;
+            unassigned.retain(|block| !removed.contains(block));
+        }
+        undecided.blocks.extend(unassigned);
+        Ok(())
     }
 
     /// Deletes the blocks that a linearizable read confirms as unneeded; this node may have rejoined their placement
-    /// group. Returns their number.
+    /// group. Returns them.
     async fn remove(
         &self,
         volume: VolumeId,
         blocks: Vec<BlockId>,
         reliable: Arc<BTreeSet<VolumeId>>,
-    ) -> Result<usize, ClusterError> {
+    ) -> Result<Vec<BlockId>, ClusterError> {
         let _lock = self.locks.lock(volume).await;
         let is_reliable = move |replica: &Replica| reliable.contains(&replica.volume);
         let blocks = self.state.read(move |view| unneeded(&view, volume, &blocks, is_reliable)).await?;
         if blocks.is_empty() {
-            return Ok(0);
+            return Ok(blocks);
         }
         self.volumes.remove_from_volume(volume, &blocks).await?;
         self.removed.inc_by(blocks.len() as u64);
         tracing::info!(%volume, replicas = blocks.len(), "deleted orphaned and stray replicas");
-        Ok(blocks.len())
+        Ok(blocks)
     }
 
     /// Returns the cluster's working, reconciled volumes; none if the survey fails.
@@ -220,6 +271,29 @@ fn unneeded(
     is_reliable: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>, ClusterError> {
     Ok([view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat())
+}
+
+/// The memberships of a node's volumes, each with its shard index.
+#[derive(Default)]
+struct Hosted {
+    current: BTreeSet<(PgId, VolumeId, u8)>,
+    /// Former memberships in groups that are still being backfilled.
+    leaving: BTreeSet<(PgId, VolumeId)>,
+}
+
+impl Hosted {
+    /// Returns the former memberships whose groups have settled, or have been deleted, since the last call.
+    fn update(&mut self, node: NodeId, groups: &[PlacementGroup]) -> BTreeSet<(PgId, VolumeId)> {
+        let membership = |group: &PlacementGroup| group.replica_of(node).map(|own| (group.id, own.volume, own.shard));
+        let before = std::mem::replace(&mut self.current, groups.iter().filter_map(membership).collect());
+        self.leaving.extend(before.difference(&self.current).map(|&(pg, volume, _)| (pg, volume)));
+        let is_moving =
+            |group: &&PlacementGroup| group.replicas.iter().any(|replica| replica.state != ReplicaState::Active);
+        let moving: BTreeSet<PgId> = groups.iter().filter(is_moving).map(|group| group.id).collect();
+        let ended;
+        (self.leaving, ended) = self.leaving.iter().partition(|(pg, _)| moving.contains(pg));
+        ended
+    }
 }
 
 /// Blocks awaiting deletion, with the tick at which each was first found.

@@ -3,7 +3,7 @@
 //! Blocks are decoded and checked against their digests, which also catches data that was wrong before its CRC was
 //! computed. The block store quarantines corrupt blocks, and `recovery` reports them.
 //!
-//! A pass visits blocks in ID order at an even rate and takes slightly less than half the period, since a block may be
+//! A pass visits blocks in disk order at an even rate and takes slightly less than half the period, since a block may be
 //! read early in one pass and late in the next. A node that was offline catches up at the configured rate limit. The
 //! position is saved about once a minute. The wall clock only sets the pace.
 
@@ -140,15 +140,15 @@ fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: ScrubPace) ->
 
 #[cfg(test)]
 mod tests {
-    use blockstore::volumes::fixture::{Fixture, id};
-    use types::{BlockId, SessionId};
+    use blockstore::ScrubCursor;
+    use blockstore::volumes::fixture::Fixture;
 
     use super::*;
 
     const PACE: ScrubPace = ScrubPace { period_seconds: 1000, bytes_per_second: 1 << 20 };
 
     fn scrubbed(bytes: u64, next: Option<u64>) -> ScrubReport {
-        let next = next.map(|sequence| BlockId { session: SessionId(1), sequence });
+        let next = next.map(|offset| ScrubCursor { segment: 1, offset });
         ScrubReport { blocks: 1, bytes, bad: Vec::new(), next }
     }
 
@@ -169,7 +169,7 @@ mod tests {
     fn early_finish_delays_next_pass() {
         let mut pass = Pass::resume(None, 5000);
         assert!(!pass.advance(&scrubbed(10, Some(3)), 5001, PACE));
-        assert_eq!((pass.progress.bytes, pass.progress.after.map(|id| id.sequence)), (10, Some(3)));
+        assert_eq!((pass.progress.bytes, pass.progress.after.map(|cursor| cursor.offset)), (10, Some(3)));
         assert!(pass.advance(&scrubbed(10, None), 5002, PACE));
         let next = ScrubProgress { after: None, bytes: 0, started_seconds: 5450, completed_seconds: Some(5002) };
         assert_eq!(pass.progress, next);
@@ -208,7 +208,8 @@ mod tests {
         }
         fixture.reopen_after(|_, _| {}).await;
         let saved = || async { fixture.volumes.scrub_progress(fixture.first).await.unwrap().unwrap() };
-        assert_eq!(saved().await.after, Some(id(TWO_STEPS)));
+        let rest = fixture.volumes.scrub(fixture.first, saved().await.after, STEP_BLOCKS).await.unwrap();
+        assert_eq!(rest.blocks, 1);
 
         step(&fixture.volumes, fixture.first, &mut None, PACE, &clock).await.unwrap();
 

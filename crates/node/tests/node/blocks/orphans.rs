@@ -1,4 +1,4 @@
-//! Garbage collection of blocks that a dead client never published.
+//! Garbage collection of blocks that a client never published.
 
 use client::Client;
 use types::{Change, Create, FileKind, Lin, Name};
@@ -50,6 +50,13 @@ async fn unpublished_blocks_are_collected_on_all_replicas() {
         }
     };
     daemons.until("the orphans are deleted", gone).await;
+
+    // The blocks are still publishable when they are first checked, and their session does not end.
+    let mut writer = living.write_file(Create::new(Lin::ROOT, Name::new("abandoned").unwrap(), new_file()));
+    writer.write(0, &content(3, UNPUBLISHED)).await.unwrap();
+    daemons.until("blocks are put", arrived).await;
+    drop(writer);
+    daemons.until("the abandoned blocks are deleted", gone).await;
     assert!(get(&client, "published").await.unwrap() == content(1, PUBLISHED));
 
     // The idle session must have been kept alive.
