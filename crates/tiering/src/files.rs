@@ -32,16 +32,17 @@ impl Tiering {
         Ok(())
     }
 
+    /// Returns whether every block that is not pinned has been tiered.
     pub(crate) async fn tier_batch(
         &self,
         sites: &[SiteId],
         mut batch: Vec<LocatedExtent>,
         progress: &Totals,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<bool, ClusterError> {
         let mut seen = BTreeSet::new();
         batch.retain(|found| !found.is_tiered() && seen.insert(found.extent.block));
         if batch.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         let (mut extents, pinned_bytes) = self.state.read(move |view| unpinned(&view, batch)).await?;
         progress.send_modify(|progress| progress.pinned_bytes += pinned_bytes);
@@ -74,7 +75,7 @@ impl Tiering {
             progress.skipped_bytes += kept;
             progress.lacks_keys |= lacks_keys && kept > 0;
         });
-        failure.filter(|_| kept > 0).map_or(Ok(()), |failure| Err(failure.into()))
+        failure.filter(|_| kept > 0).map_or(Ok(extents.is_empty()), |failure| Err(failure.into()))
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! No work needs to be resumed after a crash: each batch is one atomic relocation, and a new scan skips what has moved.
 
+mod age;
 mod cloud;
 mod files;
 pub mod jobs;

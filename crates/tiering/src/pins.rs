@@ -23,11 +23,16 @@ impl Record for Pin {
 }
 
 /// The pinned inodes.
+#[derive(Default, PartialEq)]
 pub struct Pins(BTreeSet<Lin>);
 
 impl Pins {
     pub fn load(view: &View) -> Result<Self, ClusterError> {
         Ok(Self(view.records::<Pin>()?.iter().filter_map(|pin| pin.name.parse().ok().map(Lin)).collect()))
+    }
+
+    pub fn includes(&self, other: &Self) -> bool {
+        self.0.is_superset(&other.0)
     }
 
     /// Returns whether an inode is pinned, or has a name below a pinned directory.

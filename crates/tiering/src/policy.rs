@@ -1,13 +1,12 @@
-//! Passes that tier a policy's files: by last access, and while the cluster is above a watermark.
+//! The files that a policy may tier, and the pass that tiers them while the cluster is above a watermark.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use backup::sites::TieringKey;
 use cluster::ClusterError;
 use control::optional;
 use namespace::View;
-use types::{ErrorKind, Lin, Name, PolicySpec, SiteId, Target, Timestamp};
+use types::{ErrorKind, Lin, Name, PolicySpec, SiteId, SnapshotId, Target, Timestamp};
 use wire::{Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan};
@@ -32,10 +31,12 @@ const CANDIDATES_MAX: usize = 100_000;
 const HYSTERESIS_DIVISOR: u64 = 10;
 
 /// The files that a policy may tier, and where to.
-struct Scope {
-    sites: Vec<SiteId>,
+pub struct Scope {
+    pub sites: Vec<SiteId>,
     roots: Vec<Lin>,
-    filter: Filter,
+    pub filter: Filter,
+    /// The newest snapshot that has the required number of copies. It may have been released.
+    pub snapshot: SnapshotId,
 }
 
 impl Scope {
@@ -47,15 +48,15 @@ impl Scope {
         }
         let mut backed_up = Vec::new();
         for base in targets.iter().filter_map(|target| target.base_snapshot) {
-            backed_up.push(view.snapshot(base)?.created);
+            backed_up.push((view.snapshot(base)?.created, base));
         }
-        backed_up.extend(targets.iter().filter_map(|target| Some(target.released?.created)));
+        backed_up.extend(targets.iter().filter_map(|target| target.released).map(|base| (base.created, base.snapshot)));
         backed_up.sort_unstable();
-        let Some(&changed_by) = backed_up.iter().rev().nth(spec.required_copies().saturating_sub(1)) else {
+        let Some(&(changed_by, snapshot)) = backed_up.iter().rev().nth(spec.required_copies().saturating_sub(1)) else {
             return Ok(None);
         };
         let roots = roots(view, spec)?;
-        Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by } }))
+        Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by }, snapshot }))
     }
 
     fn scan(&self) -> Scan {
@@ -75,30 +76,9 @@ pub fn roots(view: &View, spec: &PolicySpec) -> Result<Vec<Lin>, ClusterError> {
 }
 
 impl Tiering {
-    /// Tiers the files of a policy that were neither read nor changed for `age`.
-    pub(crate) async fn tier_by_age(&self, spec: &PolicySpec, age: Duration) -> Result<u64, ClusterError> {
-        let Some(scope) = self.scope(spec).await? else { return Ok(0) };
-        let mut scan = scope.scan();
-        let progress = Totals::new(v1::MoveReport::default());
-        while let Some(batch) = scan.next(&*self.state).await? {
-            let cold = move |view: View| {
-                let uses = last_uses(&view, &batch)?;
-                let now = view.state_time();
-                let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
-                let is_old = |time: Timestamp| time.plus(age) <= now;
-                let is_cold = |found: &LocatedExtent| {
-                    reset.is_none_or(is_old) && uses.get(&found.lin).copied().is_some_and(is_old)
-                };
-                Ok::<_, ClusterError>(batch.iter().filter(|found| is_cold(found)).cloned().collect::<Vec<_>>())
-            };
-            self.tier_batch(&scope.sites, self.state.read_local(cold).await?, &progress).await?;
-        }
-        moved(&progress)
-    }
-
     /// Tiers about `bytes` of the files of a policy, the least recently used first.
     pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64, ClusterError> {
-        let Some(scope) = self.scope(spec).await?.filter(|_| bytes > 0) else { return Ok(0) };
+        let Some(scope) = self.scope(spec).await? else { return Ok(0) };
         let mut scan = scope.scan();
         let mut coldest = BTreeSet::new();
         while let Some(batch) = scan.next(&*self.state).await? {
@@ -125,7 +105,7 @@ impl Tiering {
         moved(&progress)
     }
 
-    async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>, ClusterError> {
+    pub(crate) async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>, ClusterError> {
         let spec = spec.clone();
         let read = move |view: View| {
             let policy = view.policies()?.into_iter().find(|policy| policy.spec.name == spec.name);
@@ -136,7 +116,7 @@ impl Tiering {
 }
 
 /// Returns the bytes that a pass has tiered, or the damage that it has found.
-fn moved(progress: &Totals) -> Result<u64, ClusterError> {
+pub fn moved(progress: &Totals) -> Result<u64, ClusterError> {
     let v1::MoveReport { moved_bytes, damage, lacks_keys, .. } = progress.borrow().clone();
     if lacks_keys {
         let message = "data keeps its replicas because the nodes lack the keys of its backup: run `holdfast policy update` \
@@ -162,7 +142,7 @@ fn count_reaching(batch: &[LocatedExtent], bytes: u64) -> usize {
 }
 
 /// Returns when each file that has a local block in the batch was last read or changed.
-fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
+pub fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
     let files: BTreeSet<_> = batch.iter().filter(|found| !found.is_tiered()).map(|found| found.lin).collect();
     let mut uses = BTreeMap::new();
     for lin in files {

@@ -57,7 +57,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Starts at files or directories, in the head or in a snapshot. They are visited in order.
+    /// Starts at files or directories, in the head or in a snapshot. Files are visited in the given order.
     pub fn new(mut roots: Vec<Lin>, snapshot: Option<SnapshotId>) -> Self {
         roots.reverse();
         Self { snapshot, roots, ..Self::default() }
@@ -94,9 +94,8 @@ impl Scan {
                 self.list_extents(&view, lin, offset, &mut batch)?;
             } else if let Some((directory, after)) = self.directories.pop() {
                 self.list_directory(&view, directory, after.as_ref())?;
-            } else if let Some(lin) = self.roots.pop() {
-                let root = optional(view.attributes(lin))?.map(|attributes| (lin, attributes.kind));
-                self.visit(&view, Vec::from_iter(root))?;
+            } else if !self.roots.is_empty() {
+                self.list_roots(&view)?;
             } else {
                 break;
             }
@@ -127,6 +126,14 @@ impl Scan {
             self.files.push_front((lin, next));
         }
         Ok(())
+    }
+
+    fn list_roots(&mut self, view: &View) -> Result<(), ClusterError> {
+        let mut inodes = Vec::new();
+        for lin in self.roots.drain(self.roots.len().saturating_sub(PAGE)..).rev() {
+            inodes.extend(optional(view.attributes(lin))?.map(|attributes| (lin, attributes.kind)));
+        }
+        self.visit(view, inodes)
     }
 
     fn list_directory(&mut self, view: &View, directory: Lin, after: Option<&Name>) -> Result<(), ClusterError> {

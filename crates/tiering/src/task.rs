@@ -14,9 +14,10 @@ use namespace::{StoreError, View};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{Action, Condition, NodeId, PolicySpec, RecordUpdate};
+use types::{Action, Condition, NodeId, Policy, PolicySpec, RecordUpdate, Revision, SiteId, Snapshot, TieredUsage};
 use wire::v1;
 
+use crate::age::AgeCursor;
 use crate::jobs::Tier;
 use crate::pins::Pins;
 use crate::policy::{excess, roots};
@@ -40,6 +41,7 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// A pass that finds nothing to do takes at most this fraction of the time.
 const IDLE_FACTOR: u32 = 10;
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// A periodic pass. A policy whose settings change gets a new one, which is due at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +51,39 @@ enum Pass {
     Pins,
     /// Gives up the private key after an instant recovery.
     Recovery,
+}
+
+/// What a pass keeps for the next.
+#[derive(Default)]
+struct Memory {
+    cursor: AgeCursor,
+    /// What the last walk started from, if it found nothing to move.
+    fruitless: Option<Inputs>,
+}
+
+/// What a walk of a tree depends on.
+#[derive(PartialEq)]
+struct Inputs {
+    last_change: Revision,
+    policies: Vec<Policy>,
+    snapshots: Vec<Snapshot>,
+    pins: Pins,
+    tiered: BTreeMap<SiteId, TieredUsage>,
+    /// In state time. A block may have been unreadable only for a while.
+    day: i64,
+}
+
+impl Inputs {
+    fn of(view: View) -> Result<Self, ClusterError> {
+        Ok(Self {
+            last_change: view.last_change(),
+            policies: view.policies()?,
+            snapshots: view.snapshots()?,
+            pins: Pins::load(&view)?,
+            tiered: view.tiered_usage()?,
+            day: view.state_time().seconds / SECONDS_PER_DAY,
+        })
+    }
 }
 
 /// Returns whether a recovery is running. Blocks.
@@ -66,6 +101,7 @@ pub struct TieringTask {
     cached_bytes: Gauge,
     /// When each pass is due, and why it last failed.
     passes: BTreeMap<Pass, (Instant, Option<String>)>,
+    memories: BTreeMap<Pass, Memory>,
     /// Since when the tiering key of each repository has been unneeded.
     unneeded: BTreeMap<String, Instant>,
 }
@@ -90,6 +126,7 @@ impl TieringTask {
             tiered_bytes: metrics.gauge("tiering_tiered_bytes", "Uncompressed bytes of blocks that have no replicas"),
             cached_bytes: metrics.gauge("tiering_cached_bytes", "Bytes of tiered blocks in this node's cache"),
             passes: BTreeMap::new(),
+            memories: BTreeMap::new(),
             unneeded: BTreeMap::new(),
         }
     }
@@ -104,6 +141,7 @@ impl Task for TieringTask {
         self.update_metrics().await?;
         if !self.tiering.state.is_leader() {
             self.passes.clear();
+            self.memories.clear();
             self.unneeded.clear();
             return Ok(INTERVAL);
         }
@@ -115,12 +153,16 @@ impl Task for TieringTask {
             passes.extend(spec.tier_after.map(|age| (Pass::Age(spec.name.clone(), age), spec.clone())));
         }
         self.passes.retain(|known, _| passes.iter().any(|(pass, _)| pass == known));
+        self.memories.retain(|known, _| passes.iter().any(|(pass, _)| pass == known));
         for (pass, spec) in passes {
             if self.passes.get(&pass).is_none_or(|(due, _)| *due <= clock.now()) {
+                let mut memory = self.memories.remove(&pass).unwrap_or_default();
                 let next = tokio::select! {
-                    next = Box::pin(self.run(&pass, &spec, clock)) => next,
-                    () = Box::pin(self.until_changed(&policies, clock)) => return Ok(Duration::ZERO),
+                    next = Box::pin(self.run(&pass, &spec, &mut memory, clock)) => Some(next),
+                    () = Box::pin(self.until_changed(&policies, clock)) => None,
                 };
+                self.memories.insert(pass.clone(), memory);
+                let Some(next) = next else { return Ok(Duration::ZERO) };
                 self.passes.insert(pass, next);
             }
         }
@@ -147,12 +189,20 @@ impl TieringTask {
     }
 
     /// Runs a pass, and returns when the next is due and why this one failed.
-    async fn run(&self, pass: &Pass, spec: &PolicySpec, clock: &Clock) -> (Instant, Option<String>) {
+    async fn run(
+        &self,
+        pass: &Pass,
+        spec: &PolicySpec,
+        memory: &mut Memory,
+        clock: &Clock,
+    ) -> (Instant, Option<String>) {
         let started = clock.now();
         let (interval, result) = match pass {
-            Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age).await),
-            Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent, clock).await),
-            Pass::Pins => (PIN_INTERVAL, self.recall_pinned().await),
+            Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age, &mut memory.cursor).await),
+            Pass::Watermark(_, percent) => {
+                (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent, memory, clock).await)
+            }
+            Pass::Pins => (PIN_INTERVAL, self.unless_fruitless(memory, self.recall_pinned()).await),
             Pass::Recovery => (RECOVERY_INTERVAL, Box::pin(self.give_up_private_keys()).await.map(|()| 0)),
         };
         let now = clock.now();
@@ -174,11 +224,33 @@ impl TieringTask {
         }
     }
 
-    async fn enforce_watermark(&self, spec: &PolicySpec, percent: u8, clock: &Clock) -> Result<u64, ClusterError> {
+    /// Runs a walk that returns the bytes it has moved, unless the last one moved none and nothing has changed since.
+    async fn unless_fruitless(
+        &self,
+        memory: &mut Memory,
+        walk: impl Future<Output = Result<u64, ClusterError>>,
+    ) -> Result<u64, ClusterError> {
+        let inputs = Some(self.tiering.state.read_local(Inputs::of).await?);
+        let bytes = if memory.fruitless == inputs { 0 } else { walk.await? };
+        memory.fruitless = inputs.filter(|_| bytes == 0);
+        Ok(bytes)
+    }
+
+    async fn enforce_watermark(
+        &self,
+        spec: &PolicySpec,
+        percent: u8,
+        memory: &mut Memory,
+        clock: &Clock,
+    ) -> Result<u64, ClusterError> {
         let pools = self.tiering.state.read_local(|view| view.pools()).await?;
         let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
         let nodes = self.survey.nodes().await?;
-        let bytes = self.tiering.tier_coldest(spec, excess(&nodes, replicas, percent)).await?;
+        let excess = excess(&nodes, replicas, percent);
+        if excess == 0 {
+            return Ok(0);
+        }
+        let bytes = self.unless_fruitless(memory, Box::pin(self.tiering.tier_coldest(spec, excess))).await?;
         // Until the nodes have deleted the replicas, the next pass would tier as much again.
         let online: Vec<_> = nodes
             .iter()

@@ -231,7 +231,7 @@ async fn a_pinned_directory_keeps_its_blocks_from_every_site() {
         let batch = crate::scan::Scan::new(vec![Lin::ROOT], None).next(&*tiering.state).await.unwrap().unwrap();
         let totals = totals();
         let result = Box::pin(tiering.tier_batch(&[node.site], batch, &totals)).await;
-        result.map(|()| totals.borrow().pinned_bytes)
+        result.map(|_| totals.borrow().pinned_bytes)
     };
     node.apply(set_pin(&node.cluster.view(), directory, true).unwrap().into());
     assert_eq!(tier().await.unwrap(), u64::from(LENGTH));
