@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 
 use control::StateError;
 use namespace::{Failure, View};
+use parking_lot::Mutex;
 use policy::schedule::utc;
-use types::{FileKind, Health, Lin, Timestamp};
+use types::{FileKind, Health, Lin, Revision, Timestamp};
 use wire::{AlertCode, v1};
 
-use crate::exposures;
+use crate::exposure::ExposureCache;
 use crate::ransomware::Findings;
 use crate::scheduler::ScheduleStatus;
 use crate::sites::{SiteHistory, SiteSpace, Verification};
@@ -16,11 +17,38 @@ use crate::sites::{SiteHistory, SiteSpace, Verification};
 /// Directory entries that the search for files in no policy reads. Beyond them, the counts are lower bounds.
 const ENTRIES_MAX: usize = 2000;
 
+/// Lets [`alerts`] read no file while none changes.
+#[derive(Default)]
+pub struct AlertCache {
+    exposures: ExposureCache,
+    uncovered: Mutex<Option<Uncovered>>,
+}
+
+/// The result of a search for files in no policy.
+struct Uncovered {
+    last_change: Revision,
+    /// The paths of all policies.
+    roots: Vec<String>,
+    alert: Option<v1::Alert>,
+}
+
+impl AlertCache {
+    fn uncovered_files(&self, view: &View) -> Result<Option<v1::Alert>, Failure> {
+        let roots: Vec<_> = view.policies()?.into_iter().flat_map(|policy| policy.spec.definition.paths).collect();
+        let last_change = view.last_change();
+        let known =
+            self.uncovered.lock().take().filter(|known| known.last_change == last_change && known.roots == roots);
+        let alert = known.map_or_else(|| of_uncovered_files(view, &roots), |known| Ok(known.alert))?;
+        *self.uncovered.lock() = Some(Uncovered { last_change, roots, alert: alert.clone() });
+        Ok(alert)
+    }
+}
+
 /// Returns the alerts at the wall clock time `now`. Blocks.
-pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError> {
+pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1::Alert>, StateError> {
     let schedules = ScheduleStatus::all(view, now)?;
     let mut alerts: Vec<_> = schedules.iter().flat_map(of_schedule).collect();
-    match exposures(view, now) {
+    match cache.exposures.exposures(view, now) {
         Ok(exposures) => alerts.extend(exposures.iter().filter_map(|exposure| of_exposure(exposure, &schedules))),
         // The other alerts must not depend on this one.
         Err(error) => {
@@ -55,7 +83,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError>
         alerts.push(AlertCode::ProtectionLowered.alert(&format!("policy {policy}"), summary));
     }
     alerts.extend(Findings::of(view)?.alert());
-    alerts.extend(of_uncovered_files(view)?);
+    alerts.extend(cache.uncovered_files(view)?);
     Ok(alerts)
 }
 
@@ -100,8 +128,7 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
 }
 
 /// Reports the files outside the paths of all policies. Those that a policy excludes were left out on purpose.
-fn of_uncovered_files(view: &View) -> Result<Option<v1::Alert>, Failure> {
-    let roots: Vec<_> = view.policies()?.into_iter().flat_map(|policy| policy.spec.definition.paths).collect();
+fn of_uncovered_files(view: &View, roots: &[String]) -> Result<Option<v1::Alert>, Failure> {
     let is_root = |path: &str| roots.iter().any(|root| root.trim_end_matches('/') == path);
     let mut pending = VecDeque::from_iter((!is_root("")).then(|| (Lin::ROOT, String::new())));
     let mut budget = ENTRIES_MAX;

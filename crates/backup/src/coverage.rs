@@ -19,9 +19,11 @@ const EPOCHS_MAX: usize = 1024;
 pub struct VerifiedCoverage(Mutex<BTreeMap<(SiteId, SetId), BTreeMap<Epoch, Revision>>>);
 
 impl VerifiedCoverage {
-    /// Remembers the newest backup of each policy at each site. Blocks.
-    pub fn observe(&self, view: &View) -> Result<(), PlanError> {
+    /// Remembers the newest backup of each policy at each site. Returns the revisions of those backups and of the sites'
+    /// verifications, on which [`Self::contains`] depends. Blocks.
+    pub fn observe(&self, view: &View) -> Result<Vec<Revision>, PlanError> {
         let policies = view.policies()?;
+        let mut revisions: Vec<_> = view.records::<Verification>()?.iter().map(|record| record.modified).collect();
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
         for target in policies.iter().flat_map(|policy| &policy.targets) {
@@ -30,12 +32,13 @@ impl VerifiedCoverage {
             let mut epochs = before.remove(&key).unwrap_or_default();
             // A snapshot's ID is its revision.
             epochs.insert(epoch, Revision(snapshot.0));
+            revisions.push(Revision(snapshot.0));
             if epochs.len() > EPOCHS_MAX {
                 epochs.pop_first();
             }
             known.insert(key, epochs);
         }
-        Ok(())
+        Ok(revisions)
     }
 
     /// Returns whether a file is in a policy's newest backup, and unchanged since one that a verification has covered, at

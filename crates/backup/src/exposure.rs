@@ -3,12 +3,15 @@
 //! A policy's newest recovery point, a backup or an interval of its journal, is a snapshot that the cluster keeps. The
 //! exposure is the difference between that snapshot and the live files.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use control::{StateError, Task, optional};
 use namespace::{Failure, View};
+use parking_lot::Mutex;
 use runtime::Clock;
-use types::{FileKind, Lin, PolicyTarget, Timestamp};
+use types::{FileKind, Lin, PolicyTarget, Revision, TargetId, Timestamp};
 use wire::v1;
 
 use crate::continuous::{Journal, Point, active_policies};
@@ -28,9 +31,34 @@ const EXPORT_PAUSE_FACTOR: u32 = 50;
 
 /// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
 pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
-    let mut policies = active_policies(view)?;
-    policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
-    policies.iter().map(|policy| exposure(view, policy, Lin::ROOT, now)).collect()
+    ExposureCache::default().exposures(view, now)
+}
+
+/// Remembers what has changed in each set, for those who ask periodically.
+#[derive(Default)]
+pub(crate) struct ExposureCache(Mutex<BTreeMap<TargetId, (Inputs, Changes)>>);
+
+/// What [`Changes`] depend on: the last change of any file, the target and its recovery point.
+type Inputs = (Revision, PolicyTarget, Option<Point>);
+
+impl ExposureCache {
+    /// Like [`exposures`], but reads no file if none has changed since the last call.
+    pub fn exposures(&self, view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
+        let mut policies = active_policies(view)?;
+        policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
+        self.0.lock().retain(|target, _| policies.iter().any(|policy| policy.target_id() == *target));
+        policies.iter().map(|policy| describe(view, policy, now, |point| self.changes(view, policy, point))).collect()
+    }
+
+    fn changes(&self, view: &View, policy: &PolicyTarget, point: Option<&Point>) -> Result<Changes, PlanError> {
+        let inputs = (view.last_change(), policy.clone(), point.cloned());
+        if let Some((_, changes)) = self.0.lock().get(&policy.target_id()).filter(|(before, _)| *before == inputs) {
+            return Ok(*changes);
+        }
+        let changes = Changes::since(view, policy, point, Lin::ROOT)?;
+        self.0.lock().insert(policy.target_id(), (inputs, changes));
+        Ok(changes)
+    }
 }
 
 /// Returns the exposure of the part of a set that is at or below `top`. Blocks.
@@ -40,13 +68,23 @@ pub(crate) fn exposure(
     top: Lin,
     now: Timestamp,
 ) -> Result<v1::Exposure, PlanError> {
+    describe(view, policy, now, |point| Changes::since(view, policy, point, top))
+}
+
+/// `changes_since` is called with the newest recovery point.
+fn describe(
+    view: &View,
+    policy: &PolicyTarget,
+    now: Timestamp,
+    changes_since: impl FnOnce(Option<&Point>) -> Result<Changes, PlanError>,
+) -> Result<v1::Exposure, PlanError> {
     let journal = Journal::of(view, policy.target_id())?;
     let site = view.site(policy.target.site)?;
     let position = journal.ahead_of_base(view, policy);
     let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
     let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
     let taken = taken.or(policy.target.released.map(|released| released.created));
-    let changes = Changes::since(view, policy, point.as_ref(), top)?;
+    let changes = changes_since(point.as_ref())?;
     let now = now.max(view.state_time());
 
     // A file's ctime is that of its last change, so the first one is known only to be later than these bounds.
@@ -89,7 +127,7 @@ pub(crate) fn exposure(
 }
 
 /// What has changed in a set.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Changes {
     /// Created, modified and deleted inodes, other than directories.
     files: u64,
@@ -169,6 +207,7 @@ impl Changes {
 /// Exports the exposures as metrics.
 pub(crate) struct Exporter {
     pub context: BackupContext,
+    pub cache: Arc<ExposureCache>,
 }
 
 impl Task for Exporter {
@@ -178,7 +217,8 @@ impl Task for Exporter {
         let started = clock.now();
         let now = control::wall_time(clock);
         let view = self.context.state.view()?;
-        if let Ok(current) = runtime::blocking(move || exposures(&view, now)).await {
+        let cache = Arc::clone(&self.cache);
+        if let Ok(current) = runtime::blocking(move || cache.exposures(&view, now)).await {
             let labels = |of: &v1::Exposure| vec![("policy", of.policy.clone()), ("site", of.site.clone())];
             self.context.metrics.exposure.set(&current.iter().map(|of| (labels(of), of)).collect());
         }

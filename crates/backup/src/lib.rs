@@ -39,7 +39,7 @@ pub mod scheduler;
 pub mod sites;
 pub mod verify;
 
-pub use alerts::alerts;
+pub use alerts::{AlertCache, alerts};
 pub use catalog::CatalogService;
 pub use configuration::{
     BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota, SavedRecord,

@@ -9,7 +9,7 @@ use runtime::{Clock, blocking};
 use tokio::time::Instant;
 
 use crate::Billing;
-use crate::sample::{LentNode, Usage, UsageScan, lent_nodes};
+use crate::sample::{Inputs, LentNode, Usage, UsageScan, lent_nodes};
 use crate::settings::Settings;
 
 /// How soon a change of the nodes or of the settings is noticed.
@@ -24,6 +24,8 @@ pub struct MeterTask {
     billing: Billing,
     /// When the last scan ended, and how long it took.
     last_scan: Option<(Instant, Duration)>,
+    /// The result of that scan.
+    measured: Option<(Inputs, Usage)>,
     /// The nodes as last seen, without sizes.
     nodes: Vec<LentNode>,
     extra_samples: u32,
@@ -32,18 +34,24 @@ pub struct MeterTask {
 impl MeterTask {
     /// Creates the task.
     pub const fn new(billing: Billing) -> Self {
-        Self { billing, last_scan: None, nodes: Vec::new(), extra_samples: 0 }
+        Self { billing, last_scan: None, measured: None, nodes: Vec::new(), extra_samples: 0 }
     }
 
-    /// Measures the usage, and pauses after each step for as long as it took.
-    async fn scan(&self, clock: &Clock) -> Result<Usage, ClusterError> {
-        let mut scan = self.billing.state.read(UsageScan::start).await?;
+    /// Measures the usage unless it cannot have changed. Pauses after each step for as long as it took.
+    async fn scan(&mut self, clock: &Clock) -> Result<Usage, ClusterError> {
+        let start = |view: View| Ok::<_, ClusterError>((Inputs::of(&view)?, UsageScan::start(view)?));
+        let (inputs, mut scan) = self.billing.state.read(start).await?;
+        if let Some((before, usage)) = &self.measured
+            && *before == inputs
+        {
+            return Ok(usage.clone());
+        }
         while !scan.is_finished() {
             let started = clock.now();
             scan = blocking(move || scan.step()).await?;
             clock.sleep(clock.now() - started).await;
         }
-        Ok(scan.finish())
+        Ok(self.measured.insert((inputs, scan.finish())).1.clone())
     }
 }
 

@@ -10,7 +10,7 @@ use cluster::ClusterError;
 use cluster::membership::{Disposition, NodeStates};
 use namespace::{UsageWalk, View};
 use serde::{Deserialize, Serialize};
-use types::{Lin, PlacementRule, Rank};
+use types::{Lin, PlacementRule, Pool, Rank, Revision};
 use wire::v1;
 
 use crate::ledger::{OTHER_OWNERS, OWNERS_MAX};
@@ -21,6 +21,22 @@ const STEP_ENTRIES: usize = 1024;
 
 /// Bytes by UID and rank. Owners without bytes are omitted.
 pub type Usage = BTreeMap<u32, ByRank<u64>>;
+
+/// What [`Usage`] depends on.
+#[derive(PartialEq)]
+pub struct Inputs {
+    last_change: Revision,
+    /// When each placement rule was last modified.
+    rules: Vec<Revision>,
+    pools: Vec<Pool>,
+}
+
+impl Inputs {
+    pub fn of(view: &View) -> Result<Self, ClusterError> {
+        let rules = view.records::<PlacementRule>()?.iter().map(|rule| rule.modified).collect();
+        Ok(Self { last_change: view.last_change(), rules, pools: view.pools()? })
+    }
+}
 
 /// The measurement of [`Usage`] in one view, in bounded steps.
 pub struct UsageScan {

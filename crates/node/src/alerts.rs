@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Identity, Roots};
@@ -27,6 +28,7 @@ pub struct Alerts {
     pub clock: Clock,
     pub roots: tokio::sync::watch::Receiver<Roots>,
     pub history: History,
+    pub backup_cache: Arc<backup::AlertCache>,
 }
 
 impl Alerts {
@@ -38,8 +40,9 @@ impl Alerts {
         alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
         let root = self.roots.borrow().current();
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
+        let cache = Arc::clone(&self.backup_cache);
         let complete = move |view: View| {
-            alerts.extend(backup::alerts(&view, now).map_err(Failure::from)?);
+            alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);
             alerts.extend(address::alerts(&view)?);

@@ -238,7 +238,7 @@ impl BackupHost {
 pub struct VerifiedBackups(backup::VerifiedCoverage);
 
 impl cluster::erasure::BackedUp for VerifiedBackups {
-    fn observe(&self, view: &namespace::View) -> Result<(), ClusterError> {
+    fn observe(&self, view: &namespace::View) -> Result<Vec<types::Revision>, ClusterError> {
         self.0.observe(view).map_err(|error| coverage_failure(&error))
     }
 

@@ -9,6 +9,7 @@ mod failing_disk;
 mod failover;
 mod failures;
 mod fsck;
+mod idle;
 mod mail;
 mod membership;
 mod monitoring;

@@ -21,11 +21,13 @@ const NEIGHBOURS: usize = 8;
 pub struct Analyst {
     blocks: Arc<dyn BlockSource>,
     cache: BTreeMap<BlockId, Compressibility>,
+    /// Set when a block was not read, so that another comparison may find more.
+    pub has_skipped: bool,
 }
 
 impl Analyst {
     pub fn new(blocks: Arc<dyn BlockSource>) -> Self {
-        Self { blocks, cache: BTreeMap::new() }
+        Self { blocks, cache: BTreeMap::new(), has_skipped: false }
     }
 
     /// Returns the files whose compressible data in `base` is incompressible in `to`, or else at the head. Returns none,
@@ -68,9 +70,12 @@ impl Analyst {
         if let Some(known) = self.cache.get(&extent.block) {
             return *known;
         }
-        let Some(left) = reads_left.checked_sub(1) else { return Compressibility::Unclear };
-        *reads_left = left;
-        let Some(length) = self.blocks.stored_length(extent).await else { return Compressibility::Unclear };
+        let length = if *reads_left > 0 { self.blocks.stored_length(extent).await } else { None };
+        *reads_left = reads_left.saturating_sub(1);
+        let Some(length) = length else {
+            self.has_skipped = true;
+            return Compressibility::Unclear;
+        };
         *self.cache.entry(extent.block).or_insert_with(|| Compressibility::of(length, extent.block_length))
     }
 

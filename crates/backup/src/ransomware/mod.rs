@@ -18,8 +18,8 @@ use repo::{BackupInfo, Manifest};
 use runtime::Clock;
 use tracing::warn;
 use types::{
-    Action, AuditEvent, Change, ClusterId, Epoch, Job, Operation, OperationError, Site, SiteId, Snapshot, SnapshotId,
-    SnapshotState,
+    Action, AuditEvent, Change, ClusterId, Epoch, Job, Operation, OperationError, Revision, Site, SiteId, Snapshot,
+    SnapshotId, SnapshotState,
 };
 
 use self::analysis::{Analyst, baselines};
@@ -48,7 +48,7 @@ pub fn spawn(maintainer: Maintainer, runner: &TaskRunner) {
     let Some(interval) = maintainer.options.ransomware_interval else { return };
     let context = maintainer.context.clone();
     let analyst = Analyst::new(Arc::clone(&context.blocks));
-    runner.spawn("ransomware detection", DetectionTask { context, analyst, interval });
+    runner.spawn("ransomware detection", DetectionTask { context, analyst, interval, examined: None });
     runner.spawn("ransomware holds", HoldTask { maintainer, interval });
 }
 
@@ -56,6 +56,8 @@ struct DetectionTask {
     context: BackupContext,
     analyst: Analyst,
     interval: Duration,
+    /// The last change, the snapshots and the findings of the last pass, if it judged every sample.
+    examined: Option<(Revision, Vec<Snapshot>, Findings)>,
 }
 
 impl Task for DetectionTask {
@@ -74,6 +76,11 @@ impl Task for DetectionTask {
                 Err(error) => return Err(error),
             }
         }
+        let inputs = Some((scene.view.last_change(), scene.snapshots.clone(), scene.findings.clone()));
+        if self.examined == inputs {
+            return Ok(self.interval);
+        }
+        self.analyst.has_skipped = false;
         let mut worst: Option<(usize, Vec<Replacement>)> = None;
         for (index, base) in baselines(&scene.snapshots, 1) {
             let victims = self.analyst.encrypted(&scene.view, base.id, None, FILES_MIN).await?;
@@ -84,6 +91,7 @@ impl Task for DetectionTask {
         if let Some((base, victims)) = worst {
             Box::pin(scene.report(&self.context, &mut self.analyst, base, &victims, 0)).await?;
         }
+        self.examined = inputs.filter(|_| !self.analyst.has_skipped);
         Ok(((clock.now() - started) * PAUSE_FACTOR).min(PAUSE_MAX).max(self.interval))
     }
 

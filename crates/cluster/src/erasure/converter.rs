@@ -2,7 +2,8 @@
 //!
 //! A pass empties the shard pools that are no longer wanted, searches all files if that was requested, and then takes the
 //! [`ErasureCheck`] records of files in turn. A record is deleted once its file has no block left to convert. No position
-//! is replicated: each batch is one atomic relocation, and a new leader's pass skips what has moved.
+//! is replicated: each batch is one atomic relocation, and a new leader's pass skips what has moved. Files that wait are
+//! not read again until one of them is due, or something has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
     BlockId, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool, PoolId,
-    PoolOperation, RecordUpdate,
+    PoolOperation, RecordUpdate, Revision, Timestamp,
 };
 use wire::Failure;
 
@@ -40,8 +41,9 @@ const RESERVE_DIVISOR: u64 = 20;
 
 /// Tells which files have a verified backup. The methods block.
 pub trait BackedUp: Send + Sync + 'static {
-    /// Is called regularly on every node while some pool depends on backups.
-    fn observe(&self, view: &View) -> Result<(), ClusterError>;
+    /// Is called regularly on every node while some pool depends on backups. Returns a value that changes whenever
+    /// `contains` may change for an unchanged file.
+    fn observe(&self, view: &View) -> Result<Vec<Revision>, ClusterError>;
     /// Returns whether the file, as it is now, is in a verified backup.
     fn contains(&self, view: &View, lin: Lin) -> Result<bool, ClusterError>;
 }
@@ -74,6 +76,21 @@ pub struct Converter {
     /// The pools for which this pass has found no destination.
     stalled: BTreeSet<PoolId>,
     has_failed: bool,
+    /// What the last complete pass over the files started from.
+    examined: Option<Inputs>,
+    /// The earliest state time at which one of those files is due.
+    due: Option<Timestamp>,
+}
+
+/// What a pass over the files depends on, apart from the time.
+#[derive(PartialEq)]
+struct Inputs {
+    term: u64,
+    last_change: Revision,
+    pools: Vec<Pool>,
+    /// When a search of all files was requested.
+    search: Option<Revision>,
+    backups: Vec<Revision>,
 }
 
 #[derive(Default)]
@@ -88,7 +105,16 @@ impl Converter {
     /// Creates the task.
     pub const fn new(context: ConverterContext) -> Self {
         let moving = Duration::ZERO;
-        Self { context, batches: BTreeMap::new(), turn: 0, moving, stalled: BTreeSet::new(), has_failed: false }
+        Self {
+            context,
+            batches: BTreeMap::new(),
+            turn: 0,
+            moving,
+            stalled: BTreeSet::new(),
+            has_failed: false,
+            examined: None,
+            due: None,
+        }
     }
 
     fn is_leader(&self) -> bool {
@@ -180,6 +206,7 @@ impl Converter {
             let read = move |view: View| FilePage::read(&view, lin, search, &*backed_up);
             let page = self.context.state.read_local(read).await?;
             is_finished &= !page.has_uncoded;
+            self.due = self.due.into_iter().chain(page.revisit).min();
             if !self.is_leader() || (page.has_uncoded && page.due.is_empty()) {
                 return Ok(false);
             }
@@ -268,25 +295,31 @@ impl Task for Converter {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let backed_up = Arc::clone(&self.context.backed_up);
         let is_leader = self.is_leader();
-        let has_work = move |view: View| {
+        let term = self.context.state.consensus.status().term;
+        let work = move |view: View| {
             let pools = view.pools()?;
-            if pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup())) {
-                backed_up.observe(&view)?;
-            }
+            let needs_backup = pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup()));
+            let backups = if needs_backup { backed_up.observe(&view)? } else { Vec::new() };
             let has_shards = pools.iter().any(|pool| pool.shards.is_some());
-            Ok::<_, ClusterError>(is_leader && (has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty()))
+            if !is_leader || (!has_shards && view.records_after::<ErasureCheck>("", 1)?.is_empty()) {
+                return Ok::<_, ClusterError>(None);
+            }
+            let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
+            Ok(Some((Inputs { term, last_change: view.last_change(), pools, search, backups }, view.state_time())))
         };
-        if !self.context.state.read_local(has_work).await? {
-            return Ok(INTERVAL);
-        }
+        let Some((inputs, now)) = self.context.state.read_local(work).await? else { return Ok(INTERVAL) };
         let started = clock.now();
         self.batches.clear();
         self.stalled.clear();
         self.moving = Duration::ZERO;
         self.has_failed = false;
         self.retire(clock).await?;
-        self.search().await?;
-        self.convert(clock).await?;
+        if self.examined.take().is_none_or(|before| before != inputs) || self.due.is_some_and(|due| due <= now) {
+            self.due = None;
+            self.search().await?;
+            self.convert(clock).await?;
+        }
+        self.examined = Some(inputs);
         while let Some(&pool) = self.batches.keys().next() {
             self.flush(pool, clock).await;
         }
@@ -301,6 +334,8 @@ struct FilePage {
     has_uncoded: bool,
     /// The uncoded blocks that may be converted now.
     due: Vec<UncodedBlock>,
+    /// When to read the page again even if nothing changes.
+    revisit: Option<Timestamp>,
     rest: Option<ExtentSearch>,
 }
 
@@ -312,11 +347,14 @@ impl FilePage {
         let now = view.state_time();
         let changed = attributes.ctime;
         // A time in the future can only have come from a backup.
-        due.retain(|block| changed > now || changed.plus(Duration::from_secs(block.policy.after_seconds)) <= now);
+        let due_time = |block: &UncodedBlock| changed.plus(Duration::from_secs(block.policy.after_seconds));
+        let next_due = due.iter().map(due_time).filter(|time| *time > now).min();
+        due.retain(|block| changed > now || due_time(block) <= now);
         if due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
             due.retain(|block| !block.policy.needs_backup());
         }
-        Ok(Self { has_uncoded, due, rest })
+        let revisit = if due.is_empty() { next_due } else { Some(now) };
+        Ok(Self { has_uncoded, due, revisit, rest })
     }
 }
 

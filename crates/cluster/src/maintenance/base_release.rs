@@ -3,14 +3,14 @@
 //! The next backup then has to examine every file, so a base is deleted only if that frees a useful amount. Otherwise a
 //! cluster that stays nearly full would never make an incremental backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use control::Task;
 use namespace::{StoreError, View};
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Change, Operation, SnapshotId};
+use types::{Change, Operation, Revision, SiteId, Snapshot, SnapshotId, TieredUsage};
 use wire::v1;
 
 use super::SpaceMeter;
@@ -37,6 +37,30 @@ pub struct BaseReleaser {
     meter: SpaceMeter,
     /// The end and the duration of the last search.
     searched: Option<(Instant, Duration)>,
+    /// The bytes that each base held at the last measurement.
+    measured: Option<(Inputs, BTreeMap<SnapshotId, u64>)>,
+}
+
+/// What the space that bases hold depends on.
+#[derive(PartialEq)]
+struct Inputs {
+    last_change: Revision,
+    has_deferred_work: bool,
+    snapshots: Vec<Snapshot>,
+    bases: BTreeSet<SnapshotId>,
+    tiered: BTreeMap<SiteId, TieredUsage>,
+}
+
+impl Inputs {
+    fn of(view: View) -> Result<Self, StoreError> {
+        Ok(Self {
+            last_change: view.last_change(),
+            has_deferred_work: view.has_deferred_work(),
+            snapshots: view.snapshots()?,
+            bases: view.base_snapshots()?,
+            tiered: view.tiered_usage()?,
+        })
+    }
 }
 
 /// The least that a base must hold for its deletion to help some disk.
@@ -75,7 +99,7 @@ impl Need {
 impl BaseReleaser {
     /// Creates the task.
     pub const fn new(state: ReplicatedState, peers: Peers, survey: Survey, meter: SpaceMeter) -> Self {
-        Self { state, peers, survey, meter, searched: None }
+        Self { state, peers, survey, meter, searched: None, measured: None }
     }
 
     async fn need(&self) -> Result<Need, ClusterError> {
@@ -85,12 +109,21 @@ impl BaseReleaser {
         Ok(Need::of(&nodes, groups.values().map(|usage| usage.live.bytes).sum()))
     }
 
+    async fn bytes_by_base(&mut self) -> Result<&BTreeMap<SnapshotId, u64>, ClusterError> {
+        let inputs = self.state.read_local(Inputs::of).await?;
+        let held = match self.measured.take().filter(|(before, _)| *before == inputs) {
+            Some((_, held)) => held,
+            None => self.meter.measure().await?.bytes_by_base,
+        };
+        Ok(&self.measured.insert((inputs, held)).1)
+    }
+
     /// Returns the unused bases that meet the need.
-    async fn search(&self, Need { bytes, rows, .. }: Need) -> Result<Vec<SnapshotId>, ClusterError> {
+    async fn search(&mut self, Need { bytes, rows, .. }: Need) -> Result<Vec<SnapshotId>, ClusterError> {
         let mut large = BTreeSet::new();
         if let Some(needed) = bytes {
-            let held = self.meter.measure().await?.bytes_by_base;
-            large.extend(held.into_iter().filter(|(_, held)| *held >= needed).map(|(base, _)| base));
+            let held = self.bytes_by_base().await?;
+            large.extend(held.iter().filter(|(_, held)| **held >= needed).map(|(base, _)| *base));
         }
         let read = move |view: View| {
             let mut found = Vec::new();

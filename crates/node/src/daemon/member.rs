@@ -68,6 +68,7 @@ pub struct Member {
     pub clock_tracker: Arc<ClockTracker>,
     pub state_samples: Arc<StateSamples>,
     pub alert_history: notify::History,
+    pub backup_alert_cache: Arc<backup::AlertCache>,
 
     pub keystore: Keystore,
     pub keyring: Keyring,
@@ -157,6 +158,7 @@ impl Member {
             clock: self.platform.clock.clone(),
             roots: self.roots.subscribe(),
             history: self.alert_history.clone(),
+            backup_cache: Arc::clone(&self.backup_alert_cache),
         }
     }
 

@@ -89,6 +89,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     Ok(Arc::new(Member {
         metadata_space,
         space_meter: SpaceMeter::new(state.clone()),
+        backup_alert_cache: Arc::default(),
         alert_history: notify::History::default(),
         reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
         reads: Arc::new(tiering::Reads::new(

@@ -7,7 +7,7 @@ use blockstore::volumes::{Volumes, VolumesStatus};
 use cluster::net::Peers;
 use cluster::{ClusterError, ReplicatedState};
 use control::Task;
-use runtime::metrics::Gauge;
+use runtime::metrics::{Counter, Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
 use types::NodeId;
 
@@ -32,6 +32,7 @@ struct Gauges {
     missing_seconds: Gauge,
     files: Gauge,
     bytes: Gauge,
+    rows_read: Family<Labels, Counter>,
 }
 
 impl Gauges {
@@ -60,6 +61,8 @@ impl Gauges {
                 .gauge("node_missing_replicas_seconds", "Seconds since this node's repair queue was last empty"),
             files: metrics.gauge("namespace_inodes", "Files, directories and links in the live file system"),
             bytes: metrics.gauge("namespace_bytes", "Logical size of the files in the live file system"),
+            rows_read: metrics
+                .counters("state_rows_read", "Rows read from the state store, except to apply or compare it"),
         }
     }
 }
@@ -118,6 +121,11 @@ impl Gauges {
         set(&self.placement_groups, view.placement_groups()?.len() as u64);
         set(&self.files, view.usage().inodes);
         set(&self.bytes, view.usage().bytes);
+        for family in namespace::Family::ALL {
+            self.rows_read
+                .get_or_create(&vec![("table", family.name().to_owned())])
+                .inc_by(view.take_rows_read(family));
+        }
         Ok(())
     }
 }
