@@ -14,7 +14,7 @@ use namespace::{StoreError, View};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{Action, Condition, NodeId, PolicySpec, RecordUpdate};
+use types::{Action, Condition, FreedReplica, NodeId, PolicySpec, RecordUpdate};
 use wire::v1;
 
 use crate::jobs::Tier;
@@ -30,8 +30,6 @@ const AGE_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait for the nodes to delete the replicas that a pass has freed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The entries of a node's deletion queue that are searched for those replicas, which come first.
-const DELETIONS_MAX: usize = 256;
 /// The delay between searches for pinned files that are tiered, because they were moved into a pinned directory.
 const PIN_INTERVAL: Duration = Duration::from_mins(1);
 /// The delay between checks for the end of an instant recovery.
@@ -325,13 +323,11 @@ impl TieringTask {
     }
 }
 
-/// Returns whether a node has yet to delete replicas that tiering has freed. They are queued without a quarantine.
+/// Returns whether a node has yet to delete replicas or shards that tiering has freed. They are queued without a quarantine.
 fn is_deleting(view: &View, nodes: &[NodeId]) -> Result<bool, ClusterError> {
     for &node in nodes {
-        for replica in view.freed(node, None, DELETIONS_MAX)?.iter().take_while(|replica| replica.since == 0) {
-            if view.block_location(replica.block)?.is_some() {
-                return Ok(true);
-            }
+        if view.freed(node, None, 1)?.iter().any(|replica| replica.since == FreedReplica::NO_QUARANTINE) {
+            return Ok(true);
         }
     }
     Ok(false)

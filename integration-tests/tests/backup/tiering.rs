@@ -257,3 +257,12 @@ fn data_of_a_locked_snapshot_is_not_tiered_to_a_new_endpoint() {
     cli.exits(0, "fs tier /data/after --kit DIR/kit").assert_stderr("snapshot lock");
     assert_eq!(fixture.tiered("/data/after"), 0);
 }
+
+/// Like shards, the replicas of a recalled block have another ID than the block.
+#[test]
+fn block_that_has_moved_is_tiered_without_a_quarantine() {
+    let Some(fixture) = Fixture::new(1, "") else { return };
+    fixture.put("/data/file", 20_000);
+    fixture.cli.all_ok(&["backup run p", "fs tier /data", "fs recall /data", "fs tier /data"]);
+    fixture.wait_until_stored(0);
+}

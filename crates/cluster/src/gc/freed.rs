@@ -53,11 +53,9 @@ impl Task for FreedCollector {
         if after.is_none() {
             self.costly_pages = 0;
         }
-        let read = move |view: View| {
-            let freed = view.freed(node, after, PAGE)?;
-            due(&view, &freed).map(|due| (freed, due))
-        };
-        let (freed, mut replicas) = self.state.read_local(read).await?;
+        let read = move |view: View| view.freed(node, after, PAGE).map(|freed| (freed, view.ticks()));
+        let (freed, now) = self.state.read_local(read).await?;
+        let mut replicas = due(&freed, now);
         let mut last = replicas.last().copied();
         if replicas.is_empty()
             && !freed.is_empty()
@@ -93,16 +91,12 @@ impl Task for FreedCollector {
     }
 }
 
-/// Returns the replicas whose quarantine has ended. Tiering frees at tick 0, which a new cluster has not left behind.
-fn due(view: &View, freed: &[FreedReplica]) -> Result<Vec<FreedReplica>, namespace::StoreError> {
-    let mut due = Vec::new();
-    for replica in freed {
-        let is_over = view.ticks().saturating_sub(replica.since) >= QUARANTINE_TICKS;
-        if is_over || (replica.since == 0 && view.block_location(replica.block)?.is_some_and(|at| at.pg().is_none())) {
-            due.push(*replica);
-        }
-    }
-    Ok(due)
+/// Returns the replicas that have no quarantine, or whose quarantine has ended at the tick `now`.
+fn due(freed: &[FreedReplica], now: u64) -> Vec<FreedReplica> {
+    let is_due = |replica: &FreedReplica| {
+        replica.since == FreedReplica::NO_QUARANTINE || now.saturating_sub(replica.since) >= QUARANTINE_TICKS
+    };
+    freed.iter().copied().filter(is_due).collect()
 }
 
 fn pass_delay(costly_pages: u32) -> Duration {

@@ -173,7 +173,7 @@ impl Transaction<'_> {
             if !self.release_mapping(mapping)?
                 && let Some(location) = location_of(self, mapping.block)?
             {
-                self.release_location(mapping.block, &location, self.progress.ticks)?;
+                self.release_location(mapping.block, &location, self.quarantine_start())?;
             }
         }
         self.budget.charge(ROWS_PER_STEP_MAX - left);
@@ -214,6 +214,11 @@ impl Transaction<'_> {
         }
         self.delete::<References>(&mapping);
         Ok(references.iter().any(|other| *other != mapping))
+    }
+
+    /// Returns the [`FreedReplica::since`] of a replica that is freed now with a quarantine.
+    pub fn quarantine_start(&self) -> u64 {
+        self.progress.ticks.max(FreedReplica::NO_QUARANTINE + 1)
     }
 
     /// Queues a block for deletion on all its replica nodes and cancels its repairs.

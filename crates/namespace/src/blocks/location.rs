@@ -6,7 +6,8 @@
 //! reused, so no pending deletion can hit the new replicas.
 
 use types::{
-    BlockId, BlockLocation, CloudCopy, NewLocation, NewReplicas, OperationError, Outcome, Relocation, TieredUsage,
+    BlockId, BlockLocation, CloudCopy, FreedReplica, NewLocation, NewReplicas, OperationError, Outcome, Relocation,
+    TieredUsage,
 };
 
 use super::publish::Form;
@@ -39,13 +40,13 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
         match to {
             NewLocation::Replicas(new) | NewLocation::Shards(new) => {
                 let form = if matches!(to, NewLocation::Shards(_)) { Form::Shards } else { Form::Replicas };
-                tx.release_location(*block, from, tx.progress.ticks)?;
+                tx.release_location(*block, from, tx.quarantine_start())?;
                 tx.publish_replicas(new, form)?;
                 tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
             }
             NewLocation::Cloud { copy, .. } => {
                 // Tiering is meant to free space, and readers follow the block, so there is no quarantine.
-                tx.release_location(*block, from, 0)?;
+                tx.release_location(*block, from, FreedReplica::NO_QUARANTINE)?;
                 tx.add_tiered(*block, copy)?;
             }
         }

@@ -32,7 +32,7 @@ impl<R: Rows> Checker<'_, R> {
             );
             let in_use = live_block(self.rows, block)?.is_some();
             self.expect(!in_use, Family::Freed, &key.encode(), "freed replica belongs to a live block");
-            let is_past = key.replica.since <= ticks;
+            let is_past = key.replica.since <= ticks.max(1);
             self.expect(is_past, Family::Freed, &key.encode(), "freed at a future tick");
         }
         Ok(())

@@ -20,10 +20,15 @@ pub struct UnderReplicatedBlock {
 /// A replica of a block that is no longer referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FreedReplica {
-    /// The tick at which the block was freed and its quarantine began.
+    /// The tick at which the block was freed and its quarantine began, at least 1; or [`Self::NO_QUARANTINE`].
     pub since: u64,
-    /// The block.
+    /// The ID of the replica or shard on the volume.
     pub block: BlockId,
+}
+
+impl FreedReplica {
+    /// The `since` of a replica that is deleted at once. Such replicas come first in a node's queue.
+    pub const NO_QUARANTINE: u64 = 0;
 }
 
 /// An idempotent update to the set of missing replicas. Blocks are named as on the volumes, so a shard by its own ID.

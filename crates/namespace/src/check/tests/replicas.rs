@@ -28,7 +28,7 @@ fn detects_invalid_freed_and_missing_replicas() {
         Family::Freed,
         "freed replica belongs to a live block",
     );
-    let ahead = FreedKey { node, replica: FreedReplica { since: 1, ..freed.replica } };
+    let ahead = FreedKey { node, replica: FreedReplica { since: 2, ..freed.replica } };
     let reason = "freed at a future tick";
     fixture.assert_detects(|rows| rows.put::<Freed>(&ahead, &row), Family::Freed, reason);
 }

@@ -88,7 +88,7 @@ fn loss_of_dead_or_foreign_block_is_ignored() {
     lost(&mut fixture, NodeId(1), &[block]).unwrap();
     repaired(&mut fixture, NodeId(1), &[block]).unwrap();
     assert_eq!(fixture.view().backlogs().unwrap(), [], "a freed block needs no repair");
-    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), [FreedReplica { since: 0, block }]);
+    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), [FreedReplica { since: 1, block }]);
     fixture.check();
 }
 
@@ -125,7 +125,7 @@ fn freed_replicas_are_listed_oldest_first() {
     fixture.remove(Lin::ROOT, "2").unwrap();
     fixture.tick(3);
     fixture.remove(Lin::ROOT, "1").unwrap();
-    let replicas = [FreedReplica { since: 0, block: second }, FreedReplica { since: 3, block: first }];
+    let replicas = [FreedReplica { since: 1, block: second }, FreedReplica { since: 3, block: first }];
     assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), replicas);
     assert_eq!(fixture.view().freed(NodeId(1), Some(replicas[0]), 10).unwrap(), [replicas[1]]);
     fixture.check();
