@@ -1,11 +1,14 @@
 //! Tells whether a file is in a verified backup, so that it may be coded with a single parity shard
 //! (docs/protocols.md#erasure-coding).
+//!
+//! A verification usually covers an older backup than the newest, and only the newest still has its snapshot. A file of the
+//! newest backup was in the older one too if its content, its paths and the definition of the set have not changed since.
 
 use std::collections::BTreeMap;
 
 use namespace::View;
 use parking_lot::Mutex;
-use types::{Epoch, Lin, Revision, SetId, SiteId};
+use types::{Epoch, Lin, Revision, SetDefinition, SetId, SiteId, Target};
 
 use crate::verify::Verification;
 use crate::{PlanError, members};
@@ -13,10 +16,16 @@ use crate::{PlanError, members};
 /// The backups remembered for each set, while no verification has covered them.
 const EPOCHS_MAX: usize = 1024;
 
-/// The revisions of recent backups. The state has only that of the newest, and a verification usually covers an older one.
-/// After a restart, files therefore wait for the next verification, unless the newest backup has had one.
+/// The revisions of recent backups, which the state does not keep. After a restart, files therefore wait for the next
+/// verification, unless the newest backup has had one.
 #[derive(Default)]
-pub struct VerifiedCoverage(Mutex<BTreeMap<(SiteId, SetId), BTreeMap<Epoch, Revision>>>);
+pub struct VerifiedCoverage(Mutex<BTreeMap<(SiteId, SetId), History>>);
+
+/// The backups of a set since its definition last changed.
+struct History {
+    definition: SetDefinition,
+    revisions: BTreeMap<Epoch, Revision>,
+}
 
 impl VerifiedCoverage {
     /// Remembers the newest backup of each policy at each site. Blocks.
@@ -26,22 +35,26 @@ impl VerifiedCoverage {
         let mut before = std::mem::take(&mut *known);
         for target in policies.iter().flat_map(|policy| &policy.targets) {
             let Some((epoch, snapshot)) = target.base.zip(target.last_snapshot()) else { continue };
+            let Some(definition) = target.base_definition.clone() else { continue };
             let key = (target.site, target.set);
-            let mut epochs = before.remove(&key).unwrap_or_default();
-            // A snapshot's ID is its revision.
-            epochs.insert(epoch, Revision(snapshot.0));
-            if epochs.len() > EPOCHS_MAX {
-                epochs.pop_first();
+            let history = before.remove(&key).filter(|history| history.definition == definition);
+            let mut revisions = history.map(|history| history.revisions).unwrap_or_default();
+            // Otherwise the backup can lack a file that a later one has, although neither the file nor its path changed.
+            if target.base_unreadable.is_empty() && !definition.exclude_caches {
+                // A snapshot's ID is its revision.
+                revisions.insert(epoch, Revision(snapshot.0));
             }
-            known.insert(key, epochs);
+            if revisions.len() > EPOCHS_MAX {
+                revisions.pop_first();
+            }
+            known.insert(key, History { definition, revisions });
         }
         Ok(())
     }
 
-    /// Returns whether a file is in a policy's newest backup, and unchanged since one that a verification has covered, at
-    /// a site without known damage. Blocks.
+    /// Returns whether a file, as it is now, is in a policy's newest backup and in one that a verification has covered, at a
+    /// site without known damage. Blocks.
     pub fn contains(&self, view: &View, lin: Lin) -> Result<bool, PlanError> {
-        let changed = view.attributes(lin)?.revision;
         for policy in view.policies()? {
             for target in &policy.targets {
                 let record = Verification::of(view, &view.site(target.site)?)?;
@@ -51,16 +64,9 @@ impl VerifiedCoverage {
                     && record.damaged_metadata.is_empty()
                     && !record.lost_policies.contains(name);
                 let epoch = record.verified.as_ref().and_then(|checkpoint| checkpoint.backups.get(name));
-                let verified = epoch.and_then(|epoch| {
-                    let known = self.0.lock();
-                    Some(*known.get(&(target.site, target.set))?.range(..=epoch).next_back()?.1)
-                });
-                // A file can enter the set without a change of its own, so membership is judged as the backup saw it.
                 if is_intact
-                    && verified.is_some_and(|verified| changed <= verified)
-                    && target.base_unreadable.iter().all(|(unreadable, _)| *unreadable != lin)
-                    && let Some((snapshot, definition)) = target.base_snapshot.zip(target.base_definition.as_ref())
-                    && !members(&view.at(snapshot)?, definition, vec![lin])?.is_empty()
+                    && let Some(verified) = epoch.and_then(|epoch| self.revision(target, *epoch))
+                    && is_in_set_since(view, target, lin, verified)?
                 {
                     return Ok(true);
                 }
@@ -68,4 +74,27 @@ impl VerifiedCoverage {
         }
         Ok(false)
     }
+
+    /// Returns the revision of the target's newest known backup up to `epoch`.
+    fn revision(&self, target: &Target, epoch: Epoch) -> Option<Revision> {
+        if target.base? <= epoch {
+            return target.last_snapshot().map(|snapshot| Revision(snapshot.0));
+        }
+        let known = self.0.lock();
+        let history = known.get(&(target.site, target.set))?;
+        let (_, revision) = history.revisions.range(..=epoch).next_back()?;
+        (target.base_definition.as_ref() == Some(&history.definition)).then_some(*revision)
+    }
+}
+
+/// Returns whether a file is in a target's newest backup, and has had its content and its paths there since a revision.
+fn is_in_set_since(view: &View, target: &Target, lin: Lin, since: Revision) -> Result<bool, PlanError> {
+    let Some((snapshot, definition)) = target.base_snapshot.zip(target.base_definition.as_ref()) else {
+        return Ok(false);
+    };
+    let newest = view.at(snapshot)?;
+    Ok(view.attributes(lin)?.revision <= since
+        && newest.path_revision(lin)? <= since
+        && target.base_unreadable.iter().all(|(unreadable, _)| *unreadable != lin)
+        && !members(&newest, definition, vec![lin])?.is_empty())
 }

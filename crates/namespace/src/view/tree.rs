@@ -1,5 +1,7 @@
 //! File and directory reads.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use types::{
     Attributes, Device, FileExtent, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, SPARSE_SIZE_MIN,
@@ -11,7 +13,7 @@ use crate::error::{Failure, StoreError};
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
 use crate::schema::rows::{Body, ExtentRow, Stamped, end_of};
-use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Opens, SessionHandle, Xattrs};
+use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Links, Opens, SessionHandle, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{KeyAndVersion, ReadPoint, version, versions};
 use crate::storage::read::Read as _;
@@ -278,6 +280,24 @@ impl View {
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
         Ok(tree::links(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
+    }
+
+    /// Returns the revision since which all paths to an inode have been as they are: that of the newest of its links and
+    /// of the links of the directories above it.
+    pub fn path_revision(&self, lin: Lin) -> Result<Revision, StoreError> {
+        let mut newest = Revision::default();
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![lin];
+        while let Some(below) = pending.pop() {
+            for link in versions::<Links>(&*self.rows, self.point, KeyRange::prefix(below.encode())) {
+                let (key, version) = link?;
+                newest = newest.max(version.revision);
+                if seen.insert(key.parent) {
+                    pending.push(key.parent);
+                }
+            }
+        }
+        Ok(newest)
     }
 
     /// Returns the sessions that have an inode open. Always read at the head.
