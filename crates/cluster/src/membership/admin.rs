@@ -4,9 +4,10 @@
 //! exception is maintenance: the administrator stops the node on that answer, so it is atomic with the change of mode.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use control::{By, State};
-use namespace::View;
+use namespace::{StoreError, View};
 use types::{
     Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
 };
@@ -19,6 +20,8 @@ use crate::{ClusterError, ReplicatedState};
 
 /// Counting stops here; the number only serves as a warning.
 const SOLE_REPLICAS_MAX: usize = 10_000;
+/// The most urgent repairs of each member that are examined. The blocks with the fewest shards come first.
+const REPAIRS_CHECKED_MAX: usize = 100;
 
 /// Changes one node on behalf of an administrator.
 pub struct NodeAdmin<'a> {
@@ -48,10 +51,10 @@ impl NodeAdmin<'_> {
         let mut accept_loss = BTreeSet::new();
         if mode.is_leaving() {
             cluster.check_vote_can_move()?;
-            accept_loss = cluster.check_data_can_move(&cluster.node.volumes, force)?;
+            accept_loss = self.check_data_can_move(&cluster, &cluster.node.volumes, force).await?;
             check_drain(self.state, self.survey, &cluster.node.volumes).await?;
         } else if mode == Mode::Maintenance && !force {
-            return self.commit(Action::SetNodeMode, &resource, |states| cluster.enter_maintenance(states)).await;
+            return self.enter_maintenance(cluster, &resource).await;
         }
         self.update(Action::SetNodeMode, &resource, |state| {
             state.mode = mode;
@@ -80,7 +83,7 @@ impl NodeAdmin<'_> {
             let advice = "add another with `holdfast disk add`, or use `holdfast node remove`";
             return Err(refusal("last_volume", format!("this is the last disk of node {name}: {advice}")));
         }
-        let accept_loss = cluster.check_data_can_move(&[volume], accept_loss)?;
+        let accept_loss = self.check_data_can_move(&cluster, &[volume], accept_loss).await?;
         check_drain(self.state, self.survey, &[volume]).await?;
         self.update(Action::RetireVolume, &format!("{volume} on {name}"), |state| {
             state.retiring.retain(|other| volumes.contains(other));
@@ -90,7 +93,31 @@ impl NodeAdmin<'_> {
         .await
     }
 
-    async fn inspect(&self) -> Result<ClusterView, ClusterError> {
+    /// Checks that everything on `volumes` can be read from somewhere. If not, and the loss is accepted, returns the
+    /// volumes to give up.
+    async fn check_data_can_move(
+        &self,
+        cluster: &Arc<ClusterView>,
+        volumes: &[VolumeId],
+        accept_loss: bool,
+    ) -> Result<BTreeSet<VolumeId>, ClusterError> {
+        let working = cluster.working_volumes();
+        let failed: BTreeSet<VolumeId> = volumes.iter().copied().filter(|volume| !working.contains(volume)).collect();
+        if failed.is_empty() || accept_loss {
+            return Ok(failed);
+        }
+        let cluster = Arc::clone(cluster);
+        self.state.read(move |view| cluster.check_not_needed(&view, &failed)).await?;
+        Ok(BTreeSet::new())
+    }
+
+    async fn enter_maintenance(&self, cluster: Arc<ClusterView>, resource: &str) -> Result<(), ClusterError> {
+        let by = By::user(self.principal.clone(), Action::SetNodeMode, resource);
+        let prepare = move |view: &View| Ok::<_, StoreError>(cluster.enter_maintenance(view));
+        <dyn State>::transact(self.state, by, prepare, |update| Ok((update?, ()))).await
+    }
+
+    async fn inspect(&self) -> Result<Arc<ClusterView>, ClusterError> {
         let id = self.node;
         let statuses = self.survey.nodes().await?;
         let read = move |view: View| {
@@ -103,7 +130,7 @@ impl NodeAdmin<'_> {
                 sole_replicas: view.sole_replicas(id, SOLE_REPLICAS_MAX)?,
             })
         };
-        self.state.read(read).await
+        self.state.read(read).await.map(Arc::new)
     }
 
     async fn update(
@@ -112,23 +139,13 @@ impl NodeAdmin<'_> {
         resource: &str,
         change: impl Fn(&mut NodeState) + Send + Sync,
     ) -> Result<(), ClusterError> {
-        self.commit(action, resource, |states| {
+        let by = By::user(self.principal.clone(), action, resource);
+        <dyn State>::transact(self.state, by, NodeStates::read, |states| {
             let mut state = states.of(self.node).clone();
             change(&mut state);
-            Ok(states.update(self.node, &state))
+            Ok((states.update(self.node, &state), ()))
         })
         .await
-    }
-
-    /// Proposes the update that `prepare` derives from the current states, and starts over if they have changed.
-    async fn commit(
-        &self,
-        action: Action,
-        resource: &str,
-        prepare: impl Fn(&NodeStates) -> Result<RecordUpdate, ClusterError> + Send + Sync,
-    ) -> Result<(), ClusterError> {
-        let by = By::user(self.principal.clone(), action, resource);
-        <dyn State>::transact(self.state, by, NodeStates::read, |states| Ok((prepare(&states)?, ()))).await
     }
 }
 
@@ -151,6 +168,17 @@ impl ClusterView {
 
     fn voters(&self) -> Vec<NodeId> {
         self.statuses.iter().filter(|status| status.role() == v1::NodeRole::Voter).map(node_id).collect()
+    }
+
+    fn working_volumes(&self) -> BTreeSet<VolumeId> {
+        self.statuses.iter().flat_map(working_volumes).collect()
+    }
+
+    /// Returns whether a group has a block that its members on the given volumes cannot provide, because some lack their part.
+    fn lacks_block_on(view: &View, group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> Result<bool, StoreError> {
+        let members = group.replicas.iter().filter(|replica| volumes.contains(&replica.volume));
+        let nodes: Vec<NodeId> = members.map(|replica| replica.node).collect();
+        view.all_lack_a_block(group.id, &nodes, REPAIRS_CHECKED_MAX)
     }
 
     /// Counts the active replicas of a group that are on the given volumes.
@@ -179,29 +207,32 @@ impl ClusterView {
         Err(refusal("quorum", format!("{reason}; join a node or bring one back first")))
     }
 
-    /// Checks that everything on `volumes` can be read from somewhere. If not, and the loss is accepted, returns the
-    /// volumes to give up.
-    fn check_data_can_move(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<BTreeSet<VolumeId>, ClusterError> {
-        let working: BTreeSet<VolumeId> = self.statuses.iter().flat_map(working_volumes).collect();
-        let failed: BTreeSet<VolumeId> = volumes.iter().copied().filter(|volume| !working.contains(volume)).collect();
-        if failed.is_empty() || accept_loss {
-            return Ok(failed);
+    /// Checks that the working volumes suffice to rebuild what is on the `failed` ones.
+    fn check_not_needed(&self, view: &View, failed: &BTreeSet<VolumeId>) -> Result<(), ClusterError> {
+        let working = self.working_volumes();
+        let mut lost = 0;
+        for group in &self.groups {
+            // `sole_replicas` covers the single blocks of replicated groups.
+            let has_shards =
+                group.scheme.is_some() && group.replicas.iter().any(|member| failed.contains(&member.volume));
+            let is_lost = (Self::active_on(group, failed) > 0 && !Self::is_readable_on(group, &working))
+                || (has_shards && Self::lacks_block_on(view, group, &working)?);
+            lost += usize::from(is_lost);
         }
-        let is_lost =
-            |group: &&PlacementGroup| Self::active_on(group, &failed) > 0 && !Self::is_readable_on(group, &working);
-        let what = match (self.groups.iter().filter(is_lost).count(), self.sole_replicas) {
-            (0, 0) => return Ok(BTreeSet::new()),
-            (0, blocks) => format!("{blocks} blocks"),
-            (groups, _) => format!("{groups} placement groups"),
+        let what = match (lost, self.sole_replicas) {
+            (0, 0) => return Ok(()),
+            (0, blocks) => format!("the only replica of {blocks} blocks"),
+            (groups, _) => format!("the only replica or an essential shard of blocks in {groups} placement groups"),
         };
-        let reason = format!("node {} has the only replica of {what} and cannot serve it", self.node.name);
+        let reason = format!("node {} has {what}, and cannot serve it", self.node.name);
         Err(refusal("last_replicas", format!("{reason}: bring it back, or use --accept-loss to lose that data")))
     }
 
     /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
-    /// it fails if one of them has entered maintenance since `states` was read.
-    fn enter_maintenance(&self, states: &NodeStates) -> Result<RecordUpdate, ClusterError> {
-        self.check_can_stop(states)?;
+    /// it fails if one of them has entered maintenance since `view`.
+    fn enter_maintenance(&self, view: &View) -> Result<RecordUpdate, ClusterError> {
+        let states = NodeStates::read(view)?;
+        self.check_can_stop(view, &states)?;
         let mut state = states.of(self.node.id).clone();
         state.mode = Mode::Maintenance;
         let mut update = states.update(self.node.id, &state);
@@ -211,8 +242,8 @@ impl ClusterView {
         Ok(update)
     }
 
-    /// Checks that Raft and every placement group keep a quorum while the node is stopped.
-    fn check_can_stop(&self, states: &NodeStates) -> Result<(), ClusterError> {
+    /// Checks that Raft and every placement group keep a quorum, and every block stays readable, while the node is stopped.
+    fn check_can_stop(&self, view: &View, states: &NodeStates) -> Result<(), ClusterError> {
         let stays = |status: &&v1::NodeStatus| status.reachable && states.of(node_id(status)).mode != Mode::Maintenance;
         let available: Vec<_> = self.others().map(|(status, _)| status).filter(stays).collect();
         let name = &self.node.name;
@@ -235,10 +266,23 @@ impl ClusterView {
             };
             group.replica_of(self.node.id).is_some() && !serves
         };
-        match self.groups.iter().filter(lacks_quorum).count() {
-            0 => Ok(()),
-            groups => refuse(format!("{groups} placement groups without a quorum of replicas")),
+        match (self.groups.iter().filter(lacks_quorum).count(), self.count_unreadable(view, &volumes)?) {
+            (0, 0) => Ok(()),
+            (0, groups) => refuse(format!("{groups} placement groups with blocks that are unreadable until repaired")),
+            (groups, _) => refuse(format!("{groups} placement groups without a quorum of replicas")),
         }
+    }
+
+    /// Counts the groups whose blocks are all readable with the node, but not from `others` alone.
+    fn count_unreadable(&self, view: &View, others: &BTreeSet<VolumeId>) -> Result<usize, StoreError> {
+        let with_node = others.iter().chain(&self.node.volumes).copied().collect();
+        let mut count = 0;
+        for group in self.groups.iter().filter(|group| group.replica_of(self.node.id).is_some()) {
+            let is_needed =
+                Self::lacks_block_on(view, group, others)? && !Self::lacks_block_on(view, group, &with_node)?;
+            count += usize::from(is_needed);
+        }
+        Ok(count)
     }
 }
 
