@@ -10,7 +10,7 @@ use bytes::Bytes;
 use types::{BlockRange, Digest, ErasureScheme};
 
 use crate::table::{HEAD_LENGTH_MAX, Layout, assemble};
-use crate::{BlockError, Encoded, STORED_LENGTH_MAX, check, decode_shared, digest};
+use crate::{BlockError, Encoded, FrameTable, STORED_LENGTH_MAX, check, decode_shared, digest};
 
 /// Identifies the code: Leopard-RS over GF(2¹⁶), as in `reed-solomon-simd` 3.
 const CODEC: u8 = 1;
@@ -90,6 +90,18 @@ impl Shard {
         let stripe = Stripe { scheme, stored_length, digest: Digest(digest) };
         Ok(Self { stripe, piece: plain.slice(HEADER_LENGTH..), index })
     }
+
+    /// Parses a whole shard in its stored form, without copying or verifying its piece. [`join`] verifies the result.
+    ///
+    /// # Errors
+    /// Same as [`Self::parse`], or its head is corrupt.
+    pub fn parse_stored(stored: &Bytes, scheme: ErasureScheme, index: u8) -> Result<Self, BlockError> {
+        let table = FrameTable::parse(stored)?;
+        if !table.is_raw() || table.stored_length() != stored.len() {
+            return Err(bad("one is not stored as a shard"));
+        }
+        Self::parse(&stored.slice(table.head_length()..), scheme, index)
+    }
 }
 
 /// Verifies a stored block against its digest, and returns its shards in the order of their indexes.
@@ -113,8 +125,8 @@ pub fn split(stored: &Bytes, digest: Digest, scheme: ErasureScheme) -> Result<Ve
     (0..scheme.shards()).zip(pieces).map(|(index, piece)| stripe.shard(index, piece)).collect()
 }
 
-/// Returns the stored block, and its digest, from as many whole shards as the scheme has data shards. A block that had
-/// to be decoded is verified against its digest, any other against its CRC-32s.
+/// Returns the stored block, and its digest, from as many whole shards as the scheme has data shards. The block is
+/// verified against its own CRC-32s, as a replica is when it is read.
 ///
 /// # Errors
 /// The shards are too few, corrupt, or not of one block.
@@ -127,8 +139,7 @@ pub fn join(shards: &[Shard]) -> Result<(Bytes, Digest), BlockError> {
     let mut data: BTreeMap<usize, Bytes> =
         shards.iter().map(|shard| (shard.index.into(), shard.piece.clone())).collect();
     let parity = data.split_off(&count);
-    let needs_decoding = data.len() < count;
-    if needs_decoding {
+    if data.len() < count {
         let originals = data.iter().map(|(index, piece)| (*index, piece));
         let recovery = parity.iter().map(|(index, piece)| (index - count, piece));
         let restored = reed_solomon_simd::decode(count, stripe.scheme.parity.into(), originals, recovery)
@@ -139,9 +150,6 @@ pub fn join(shards: &[Shard]) -> Result<(Bytes, Digest), BlockError> {
     stored.truncate(stripe.stored_length as usize);
     let stored = Bytes::from(stored);
     check(&stored)?;
-    if needs_decoding {
-        decode_shared(&stored, &stripe.digest)?;
-    }
     Ok((stored, stripe.digest))
 }
 
@@ -162,9 +170,7 @@ mod tests {
 
     fn shards(block: &Encoded, scheme: &str) -> Vec<Shard> {
         let scheme = scheme.parse().unwrap();
-        let parse = |(index, shard): (u8, Encoded)| {
-            Shard::parse(&decode(&shard.stored, &shard.digest).unwrap(), scheme, index).unwrap()
-        };
+        let parse = |(index, shard): (u8, Encoded)| Shard::parse_stored(&shard.stored, scheme, index).unwrap();
         (0..).zip(split(&block.stored, block.digest, scheme).unwrap()).map(parse).collect()
     }
 
@@ -205,6 +211,7 @@ mod tests {
         assert!(split(&first.stored, Digest::default(), scheme).is_err());
         let shard = split(&first.stored, first.digest, scheme).unwrap().remove(1);
         assert!(Shard::parse(&decode(&shard.stored, &shard.digest).unwrap(), scheme, 0).is_err());
+        assert!(Shard::parse_stored(&shard.stored.slice(..shard.stored.len() - 1), scheme, 1).is_err());
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub enum SearchScope {
 #[derive(Clone)]
 pub struct BlockReader {
     pub(super) state: ReplicatedState,
-    peers: Peers,
+    pub(super) peers: Peers,
     volumes: Arc<Volumes>,
     pub(super) clock: Clock,
     cloud: Option<Arc<dyn CloudSource>>,

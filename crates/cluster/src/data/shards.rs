@@ -1,8 +1,10 @@
 //! Reads coded blocks, and rebuilds their shards (docs/protocols.md#erasure-coding).
 //!
 //! A small read takes the block's head from the first shard, and then its frames from the data shards that have them. If
-//! that fails, and for any other read, the block is assembled from whole shards, each verified against its digest.
+//! that fails, and for any other read, the block is assembled from whole shards, and verified against its CRC-32s. Only if
+//! that fails, or a shard is to be rebuilt, is each shard verified against its digest.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use block::erasure::{self, PREFIX, Shard};
@@ -11,7 +13,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runtime::blocking;
-use types::{BlockId, BlockPart, BlockRange, Digest, ErasureScheme, PlacementGroup};
+use types::{BlockId, BlockPart, BlockRange, Digest, ErasureScheme, NodeId, PlacementGroup};
 use wire::{Failure, v1};
 
 use super::read::{not_found, record_failure};
@@ -29,14 +31,14 @@ impl BlockReader {
         scheme: ErasureScheme,
         BlockPart { id, range }: BlockPart,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
-        let shards = ShardReader { reader: self.expecting_any(), group, scheme, block: id };
+        let shards = ShardReader::new(self, group, scheme, id);
         let message = |(stored, digest)| v1::StoredBlock::from(&StoredBlock { id, digest, stored });
         if let Some(range) = range
             && let Ok(Some(excerpt)) = self.clock.timeout(HEDGE_DELAY, Box::pin(shards.excerpt(range))).await
         {
             return Ok(Some(message(excerpt)));
         }
-        let Some((mut stored, digest)) = shards.assemble(SearchScope::AllNodes).await? else { return Ok(None) };
+        let Some((mut stored, digest)) = shards.read().await? else { return Ok(None) };
         if let Some(BlockRange { offset, length }) = range {
             stored = block::excerpt(&stored, offset, length).map_err(|error| invalid_block(id, &error))?;
         }
@@ -52,14 +54,14 @@ impl BlockReader {
         index: u8,
         scope: SearchScope,
     ) -> Result<StoredBlock, ClusterError> {
-        let shards = ShardReader { reader: self.expecting_any(), group, scheme, block };
-        if let Ok(Some((copy, _))) = shards.whole(index, SearchScope::Replicas).await {
+        let shards = ShardReader::new(self, group, scheme, block);
+        if let Ok(Some((copy, _))) = shards.whole(index, SearchScope::Replicas, Verify::Digest).await {
             return Ok(copy);
         }
         let (stored, digest) = match shards.assemble(scope).await {
             Ok(Some(found)) => found,
             // The shard itself may survive as a stray, although too few others do.
-            failed => match shards.whole(index, scope).await {
+            failed => match shards.whole(index, scope, Verify::Digest).await {
                 Ok(Some((copy, _))) => return Ok(copy),
                 _ => return Err(failed.err().unwrap_or_else(|| not_found(block, group.id).into())),
             },
@@ -71,15 +73,33 @@ impl BlockReader {
     }
 }
 
+/// What is verified of a whole shard, beyond the CRC-32 that its volume checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verify {
+    Header,
+    Digest,
+}
+
 /// Reads the shards of one block.
 struct ShardReader<'a> {
     reader: BlockReader,
     group: &'a PlacementGroup,
     scheme: ErasureScheme,
     block: BlockId,
+    /// Nodes that are probably down, although they may not count as offline yet.
+    overdue: BTreeSet<NodeId>,
 }
 
-impl ShardReader<'_> {
+impl<'a> ShardReader<'a> {
+    fn new(reader: &BlockReader, group: &'a PlacementGroup, scheme: ErasureScheme, block: BlockId) -> Self {
+        Self { reader: reader.expecting_any(), group, scheme, block, overdue: reader.peers.liveness.overdue() }
+    }
+
+    fn is_overdue(&self, index: u8) -> bool {
+        let mut holders = self.group.replicas.iter().filter(|member| member.shard == index);
+        holders.all(|member| self.overdue.contains(&member.node))
+    }
+
     /// Returns the excerpt that covers a range, unless a data shard that it needs is not intact on an online member.
     async fn excerpt(&self, BlockRange { offset, length }: BlockRange) -> Option<(Bytes, Digest)> {
         let first = Shard::parse(&self.range(0, PREFIX).await?, self.scheme, 0).ok()?;
@@ -95,18 +115,39 @@ impl ShardReader<'_> {
     }
 
     async fn range(&self, index: u8, range: BlockRange) -> Option<Bytes> {
+        if self.is_overdue(index) {
+            return None;
+        }
         let found = self.fetch(index, Some(range), SearchScope::Replicas).await.ok()??;
         block::decode_excerpt(&found.stored, range.offset, range.length).ok()
     }
 
-    /// Returns the stored block and its digest. Asks the online members first, and the rest of `scope` only if necessary.
+    /// Returns the stored block and its digest, without computing any digest unless the shards do not fit together.
+    async fn read(&self) -> Result<Option<(Bytes, Digest)>, ClusterError> {
+        let Some(shards) = self.gather(SearchScope::AllNodes, Verify::Header).await? else { return Ok(None) };
+        match blocking(move || erasure::join(&shards)).await {
+            Ok(joined) => Ok(Some(joined)),
+            Err(_) => Box::pin(self.assemble(SearchScope::AllNodes)).await,
+        }
+    }
+
+    /// Returns the stored block and its digest, from shards that match their own digests.
     async fn assemble(&self, scope: SearchScope) -> Result<Option<(Bytes, Digest)>, ClusterError> {
+        let Some(shards) = self.gather(scope, Verify::Digest).await? else { return Ok(None) };
+        let joined = blocking(move || erasure::join(&shards)).await;
+        Ok(Some(joined.map_err(|error| invalid_block(self.block, &error))?))
+    }
+
+    /// Returns as many shards as a block needs. Asks the online members first, and the rest of `scope` only if necessary.
+    async fn gather(&self, scope: SearchScope, verify: Verify) -> Result<Option<Vec<Shard>>, ClusterError> {
         let needed = usize::from(self.scheme.data);
         let mut shards = Vec::new();
         let mut absent = Vec::new();
         let mut failure = None;
-        let mut unasked = 0..self.scheme.shards();
-        let read = |index, scope| async move { (index, scope, self.whole(index, scope).await) };
+        let mut order: Vec<u8> = (0..self.scheme.shards()).collect();
+        order.sort_by_key(|index| self.is_overdue(*index));
+        let mut unasked = order.into_iter();
+        let read = |index, scope| async move { (index, scope, self.whole(index, scope, verify).await) };
         let mut running = FuturesUnordered::new();
         while shards.len() < needed {
             while shards.len() + running.len() < needed
@@ -130,21 +171,25 @@ impl ShardReader<'_> {
                 },
             }
         }
-        drop(running);
-        let joined = blocking(move || erasure::join(&shards)).await;
-        Ok(Some(joined.map_err(|error| invalid_block(self.block, &error))?))
+        Ok(Some(shards))
     }
 
-    /// Reads a whole shard, and verifies its digest and its header.
-    async fn whole(&self, index: u8, scope: SearchScope) -> Result<Option<(StoredBlock, Shard)>, ClusterError> {
+    /// Reads a whole shard.
+    async fn whole(
+        &self,
+        index: u8,
+        scope: SearchScope,
+        verify: Verify,
+    ) -> Result<Option<(StoredBlock, Shard)>, ClusterError> {
         let Some(found) = self.fetch(index, None, scope).await? else { return Ok(None) };
         let found = StoredBlock::try_from(found)?;
-        let scheme = self.scheme;
-        let verify = move || {
-            let shard = Shard::parse(&block::decode_shared(&found.stored, &found.digest)?, scheme, index)?;
-            Ok::<_, BlockError>((found, shard))
-        };
-        Ok(Some(blocking(verify).await.map_err(|error| invalid_block(self.block, &error))?))
+        let invalid = |error| invalid_block(self.block, &error);
+        if verify == Verify::Digest {
+            let StoredBlock { stored, digest, .. } = found.clone();
+            blocking(move || block::decode_shared(&stored, &digest)).await.map_err(invalid)?;
+        }
+        let shard = Shard::parse_stored(&found.stored, self.scheme, index).map_err(invalid)?;
+        Ok(Some((found, shard)))
     }
 
     /// Looks for a shard as for a replica whose group is the members that hold its index.
