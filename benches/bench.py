@@ -36,10 +36,13 @@ class Cluster:
             self.daemons.append(self.start(number, port, metrics_port))
         for number in range(1, self.nodes + 1):
             wait_until(lambda: is_listening(self.socket(number)), "the admin socket")
-        response = json.loads(self.cli("--json", "cluster", "init", "--bootstrap-expect", str(self.nodes)))
-        for number, token in zip(range(2, self.nodes + 1), response["tokens"]):
+        founders = max(count for count in (1, 3, 5) if count <= self.nodes)
+        response = json.loads(self.cli("--json", "cluster", "init", "--bootstrap-expect", str(founders)))
+        for number, token in zip(range(2, founders + 1), response["tokens"]):
             self.cli("cluster", "join", token, node=number)
         wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "the cluster to become ready")
+        for number in range(founders + 1, self.nodes + 1):
+            self.cli("cluster", "join", self.cli("cluster", "token").strip(), node=number)
 
     def node(self, number):
         return self.directory / f"n{number}"
