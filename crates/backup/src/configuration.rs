@@ -148,6 +148,9 @@ pub struct SavedPool {
     pub pool: Pool,
     /// The directories that have these rules.
     pub directories: Vec<Lin>,
+    /// Those of them whose rule is best effort.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub best_effort: Vec<Lin>,
 }
 
 /// A replicated record.
@@ -365,7 +368,12 @@ fn pools(view: &View) -> Result<Vec<SavedPool>, Failure> {
     let rules = view.records::<PlacementRule>()?;
     let with_rules = |pool: Pool| {
         let own = rules.iter().filter(|rule| rule.value.pool == pool.id);
-        SavedPool { directories: own.filter_map(|rule| rule.name.parse().ok()).collect(), pool }
+        let best_effort = own.clone().filter(|rule| rule.value.best_effort).filter_map(|rule| rule.name.parse().ok());
+        SavedPool {
+            best_effort: best_effort.collect(),
+            directories: own.filter_map(|rule| rule.name.parse().ok()).collect(),
+            pool,
+        }
     };
     Ok(view.pools()?.into_iter().filter(|pool| pool.shards.is_none()).map(with_rules).collect())
 }

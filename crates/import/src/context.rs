@@ -30,8 +30,13 @@ pub trait Host: Send + Sync + 'static {
     /// Waits until mounts have sent the changes that they have buffered.
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>>;
 
-    /// Sets a directory's placement rule, if the nodes can meet it.
-    fn set_rule(&self, directory: Lin, constraint: Constraint) -> BoxFuture<'_, Result<(), ClusterError>>;
+    /// Sets a directory's placement rule, if the nodes can meet it or it is best effort.
+    fn set_rule(
+        &self,
+        directory: Lin,
+        constraint: Constraint,
+        best_effort: bool,
+    ) -> BoxFuture<'_, Result<(), ClusterError>>;
 
     /// Returns whether another node has responded recently.
     fn is_online(&self, node: NodeId) -> bool;

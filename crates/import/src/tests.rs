@@ -62,7 +62,7 @@ impl Host for Node {
         Box::pin(async { Ok(()) })
     }
 
-    fn set_rule(&self, _: Lin, _: types::Constraint) -> BoxFuture<'_, Result<(), ClusterError>> {
+    fn set_rule(&self, _: Lin, _: types::Constraint, _: bool) -> BoxFuture<'_, Result<(), ClusterError>> {
         panic!("the restore of a path sets no rule")
     }
 

@@ -32,9 +32,14 @@ impl import::Host for ImportHost {
         Box::pin(self.state.flush_holders())
     }
 
-    fn set_rule(&self, directory: Lin, constraint: Constraint) -> BoxFuture<'_, Result<(), ClusterError>> {
+    fn set_rule(
+        &self,
+        directory: Lin,
+        constraint: Constraint,
+        best_effort: bool,
+    ) -> BoxFuture<'_, Result<(), ClusterError>> {
         let principal = Principal::Node(self.state.node);
-        Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint))
+        Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint, best_effort))
     }
 
     fn is_online(&self, node: NodeId) -> bool {

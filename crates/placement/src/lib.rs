@@ -2,10 +2,12 @@
 //!
 //! - [`spread()`] lays out the placement groups of the first pool.
 //! - [`PlacementMap`] chooses the placement group for new blocks.
+//! - [`excluded_members()`] tells which members of a group may not receive them.
 //! - [`Topology`] describes the cluster. From it follow the next replica moves ([`Topology::plan`]), the redundancy of
 //!   the data ([`Topology::redundancy`]) and the usable space ([`Topology::usable_space`]).
 //! - [`choose_sites()`] chooses the sites for the copies of a backup.
 
+mod exclusion;
 mod map;
 mod plan;
 mod redundancy;
@@ -13,6 +15,7 @@ mod sites;
 mod spread;
 mod topology;
 
+pub use exclusion::excluded_members;
 pub use map::{Group, PlacementKey, PlacementMap};
 pub use plan::{DrainError, Plan};
 pub use redundancy::Redundancy;

@@ -97,6 +97,11 @@ impl PlacementMap {
         self.pools.keys().next().copied().filter(|_| self.pools.len() == 1)
     }
 
+    /// Returns whether a writable group is in the default pool.
+    pub fn is_in_default_pool(&self, group: Group) -> bool {
+        self.pools.get(&PoolId::DEFAULT).is_some_and(|groups| groups.contains(&group))
+    }
+
     /// Returns whether no group is writable.
     pub fn is_empty(&self) -> bool {
         self.pools.values().all(Vec::is_empty)

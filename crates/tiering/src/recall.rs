@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
 use futures::stream::{self, StreamExt as _};
-use namespace::View;
+use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
-use types::{BlockId, ErrorKind, Lin, PgId, PoolId, SnapshotId};
+use types::{BlockId, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
 use wire::Failure;
 
 use crate::scan::{LocatedExtent, Scan};
@@ -86,12 +86,16 @@ impl Tiering {
         Ok(lost)
     }
 
-    /// Recalls every tiered block into the pool of the root directory. Sets `damage` if the sites have lost some.
+    /// Recalls every tiered block, into the pool of the root directory if no rule governs it. Sets `damage` if the sites have lost some.
     pub async fn recall_remaining(
         &self,
         progress: &Totals,
         damage: &mut Option<ClusterError>,
     ) -> Result<(), ClusterError> {
+        // Nothing leads from a block to its files, so the trees with rules come first.
+        for rule in self.state.read(|view| view.records::<PlacementRule>()).await? {
+            self.recall_governed(rule.name.parse().unwrap_or_default(), progress, damage).await?;
+        }
         let mut after = None;
         loop {
             let page = self.state.read(move |view| view.tiered_blocks(after, PAGE)).await?;
@@ -106,6 +110,29 @@ impl Tiering {
                 return Ok(());
             }
         }
+    }
+
+    /// Recalls the blocks below a directory, including those that only snapshots have.
+    async fn recall_governed(
+        &self,
+        directory: Lin,
+        progress: &Totals,
+        damage: &mut Option<ClusterError>,
+    ) -> Result<(), ClusterError> {
+        let mut walk = PlacementWalk::for_tiered_blocks(directory);
+        while !walk.is_finished() {
+            let step = move |view: View| view.misplaced_blocks(&mut walk).map(|found| (found, walk));
+            let found;
+            (found, walk) = self.state.read(step).await?;
+            let item = |MisplacedBlock { block, length, lin, offset, .. }| RecallItem {
+                block,
+                length: length.into(),
+                lin,
+                offset,
+            };
+            self.recall_blocks(found.into_iter().map(item).collect(), progress, damage).await?;
+        }
+        Ok(())
     }
 
     async fn recall_blocks(
@@ -165,7 +192,7 @@ fn batches(view: &View, items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterErr
     // A block that several extents use would otherwise be stored once for each batch, because batches run concurrently.
     let mut seen = BTreeSet::new();
     for RecallItem { block, length, lin, offset } in items.into_iter().filter(|item| seen.insert(item.block)) {
-        let pool = view.pool_for(lin)?;
+        let pool = view.pool_for_block(lin, block)?;
         let bytes = open.filter(|&(known, bytes)| known == pool && bytes < BATCH_BYTES).map(|(_, bytes)| bytes);
         if bytes.is_none() {
             let key = PlacementKey::of_file(lin, offset);

@@ -159,7 +159,7 @@ alert_codes! {
         "The node cannot do the work that needs them.",
         "Start a node that has them; they are fetched automatically.";
     PlacementUnmet = "placement_unmet", Warning,
-        "The files are on nodes that the rule excludes.",
+        "The files are on nodes that the rule excludes, and writes may fail.",
         "Add nodes that meet the rule, or change it with `holdfast placement set`.";
     CertificateExpiring = "certificate_expiring", Warning,
         "The user cannot connect once it has expired.",

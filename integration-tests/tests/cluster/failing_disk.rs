@@ -74,6 +74,11 @@ fn failed_volume_recovers_without_restart_or_data_loss() {
         if failed_volumes(&cluster, 2).is_empty() { Err("not reported yet") } else { Ok(()) }
     })
     .unwrap();
+    wait_for("the replica on the failed volume not to count", DEADLINE, || {
+        let losses = cluster.cli(1).json("fs stat /before")["placement"]["survivable_losses"].clone();
+        if losses == 1 { Ok(()) } else { Err(losses) }
+    })
+    .unwrap();
     assert_reads(&cluster, 2, &names);
     wait_for_failed_reopen(&mut cluster, 2);
     disk.set_state(DeviceState::Healthy);

@@ -10,8 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use client::{Client, FilePath, LastLink, Options};
-use serde_json::json;
-use testkit::cluster::{Cli, Cluster, Daemon, wait_for};
+use nfs3_types::nfs3::{nfsstat3, stable_how};
+use serde_json::{Value, json};
+use testkit::cluster::{Cli, Cluster, Daemon, PASSPHRASE, wait_for};
+
+use crate::{mount, nfs};
 
 const DEADLINE: Duration = Duration::from_mins(3);
 /// Every poll starts a process.
@@ -155,6 +158,103 @@ fn report_and_remove_unmet_rule(cli: &Cli, demoted: u64) {
     })
     .unwrap();
     cli.ok("fsck");
+}
+
+/// Waits until the only rule is in a state.
+#[track_caller]
+fn wait_for_rule(cli: &Cli, state: &str) {
+    wait_for(state, DEADLINE, || {
+        let rule = cli.try_json("placement list").map_err(|error| error.to_string())?;
+        if rule["state"] == state {
+            return Ok(());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        Err(rule.to_string())
+    })
+    .unwrap();
+}
+
+/// Changes the ranks of nodes, and returns once node 1 has applied that.
+fn set_rank(cli: &Cli, nodes: &[u64], rank: &str) {
+    nodes.iter().for_each(|node| drop(cli.ok(&format!("node update n{node} --rank {rank}"))));
+    cli.ok("placement list");
+}
+
+#[test]
+fn writes_avoid_excluded_nodes_or_fail_unless_the_rule_is_best_effort() {
+    const REFUSAL: &str = "the placement rule (rank A)";
+    let seed = testkit::seed();
+    let [tiered, degraded, refused] = [(); 3].map(|()| random(&seed, 20_000));
+    let fixture = nfs::Fixture::new(3);
+    let finance = fixture.export("finance");
+    let cluster = &fixture.cluster;
+    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+    set_rank(&cli, &[1, 2, 3], "A");
+    cli.ok("placement set /finance --rank A");
+    fs::create_dir(cluster.path("repository")).unwrap();
+    cli.add_site(&format!("file://{}", cluster.path("repository").display()));
+    put(cluster, "/finance/tiered", &tiered);
+    cli.all_ok(&["policy create p --site cloud /finance", "backup run p", "fs tier /finance", "snapshot create old"]);
+    cli.ok("fs rm /finance/tiered");
+
+    set_rank(&cli, &[3], "B");
+    put(cluster, "/finance/degraded", &degraded);
+
+    set_rank(&cli, &[2], "B");
+    fs::write(cluster.path("refused"), &refused).unwrap();
+    cli.fails("fs put DIR/refused /finance/refused", REFUSAL);
+    cli.finds("fs recall /", REFUSAL);
+    cli.finds("restore --kit DIR/kit --path /finance/tiered --to-cluster /finance/restored", REFUSAL);
+    let nfs = fixture.client(1, 0);
+    let file = nfs.create(&finance, "nfs", 0o644).unwrap();
+    assert_eq!(nfs.write(&file, 0, &refused.repeat(10), stable_how::FILE_SYNC), Err(nfsstat3::NFS3ERR_IO));
+    assert_eq!(disks_with(cluster, &refused), [].into());
+    assert_eq!(disks_with(cluster, &degraded), [1, 2].into(), "neither the write nor its repair reached node 3");
+
+    // The NFS server still has the rule's pool cached.
+    fs::write(cluster.path("rule.toml"), "[placement.\"/finance\"]\nrank = \"A\"\nbest_effort = true\n").unwrap();
+    cli.exits(0, "apply -f DIR/rule.toml").assert_stdout("+ best_effort = true");
+    cli.exits(0, "apply -f DIR/rule.toml").assert_stdout("No changes");
+    let file = nfs.create(&finance, "nfs again", 0o644).unwrap();
+    nfs.write(&file, 0, &refused.repeat(10), stable_how::FILE_SYNC).unwrap();
+    cli.all_ok(&["fs put DIR/refused /finance/refused", "fs recall /"]);
+    cli.exits(0, "placement list").assert_stdout("rank A; best effort").assert_stdout("goes to the default pool");
+    set_rank(&cli, &[2, 3], "A");
+    wait_for_rule(&cli, "met");
+    assert_eq!(cli.json("pool show default")["blocks"], 0);
+    assert_eq!(cli.bytes("fs cat /finance/refused"), refused);
+    wait_until_placed(cluster, "/finance/degraded", &degraded, &[1, 2, 3]);
+
+    let mut cluster = fixture.cluster;
+    best_effort_rule_yields_while_its_node_is_down(&mut cluster, &random(&seed, 20_000));
+    if mount::can_mount() {
+        cli.ok("placement set /finance --rank A");
+        cli.ok("node update n3 --rank B");
+        (1..=3).for_each(|node| wait_for_rule(&cluster.cli(node), "not met"));
+        let mut fixture = mount::Fixture::of(cluster);
+        fixture.mount("a", &[]);
+        fixture.shell(
+            "fails dd if=/dev/urandom of=a/finance/mounted bs=200k count=1 conv=fsync
+            dd if=/dev/urandom of=a/outside bs=200k count=1 conv=fsync",
+        );
+    }
+}
+
+/// Leaves node 3 as the only one that the rule allows.
+fn best_effort_rule_yields_while_its_node_is_down(cluster: &mut Cluster, content: &[u8]) {
+    let cli = cluster.cli(1);
+    let pool = cli.json("placement list")["pool"].as_str().unwrap().to_owned();
+    cli.ok(&format!("pool set {pool} --replicas 1"));
+    set_rank(&cli, &[1, 2], "B");
+    wait_for_rule(&cli, "met");
+    cluster.node(3).kill().unwrap();
+    fs::write(cluster.path("source"), content).unwrap();
+    wait_for("a write", DEADLINE, || cli.try_ok("fs put DIR/source /finance/late")).unwrap();
+    let placement = || -> Value { cli.json("fs stat /finance/late")["placement"].clone() };
+    assert_eq!(placement()["complies"], false);
+    cluster.node(3).start().unwrap();
+    wait_for_rule(&cli, "met");
+    assert_eq!(placement()["complies"], true);
 }
 
 /// The delay of everything that the distant node answers.

@@ -60,6 +60,15 @@ def in_parallel(*functions):
         return [future.result() for future in [pool.submit(function) for function in functions]]
 ";
 
+/// Returns whether this user can mount, and reports a skipped test if not.
+pub fn can_mount() -> bool {
+    let is_possible = rustix::process::geteuid().is_root() && OpenOptions::new().write(true).open("/dev/fuse").is_ok();
+    if !is_possible {
+        testkit::skip("mounting needs root and /dev/fuse");
+    }
+    is_possible
+}
+
 /// A cluster, and mounts of it inside the cluster's temporary directory.
 pub struct Fixture {
     mounts: Vec<(&'static str, Child)>,
@@ -83,14 +92,15 @@ impl Fixture {
 
     /// Starts nodes that are not members of a cluster yet.
     fn unformed(nodes: usize, configuration: &str) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() || OpenOptions::new().write(true).open("/dev/fuse").is_err() {
-            testkit::skip("mounting needs root and /dev/fuse");
-            return None;
-        }
-        let mut cluster = Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
+        let start = || Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
+        can_mount().then(|| Self::of(start()))
+    }
+
+    /// Takes over a cluster; see [`can_mount`].
+    pub fn of(mut cluster: Cluster) -> Self {
         fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).unwrap();
         let metrics_port = cluster.node(1).metrics_port();
-        Some(Self { mounts: Vec::new(), cluster, metrics_port })
+        Self { mounts: Vec::new(), cluster, metrics_port }
     }
 
     pub fn mount(&mut self, name: &'static str, options: &[&str]) {

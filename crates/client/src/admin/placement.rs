@@ -19,9 +19,14 @@ impl Client {
     /// Sets or replaces a directory's placement rule. Existing data moves in the background.
     ///
     /// # Errors
-    /// `Conflict` if the nodes cannot meet the rule.
-    pub async fn set_rule(&self, directory: Lin, constraint: Constraint) -> Result<v1::PlacementRule, ClientError> {
-        let request = v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()) };
+    /// `Conflict` if the nodes cannot meet a rule that is not `best_effort`.
+    pub async fn set_rule(
+        &self,
+        directory: Lin,
+        constraint: Constraint,
+        best_effort: bool,
+    ) -> Result<v1::PlacementRule, ClientError> {
+        let request = v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()), best_effort };
         call!(self, "set the placement rule", placement.set_rule(request)).await
     }
 

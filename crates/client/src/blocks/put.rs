@@ -23,6 +23,8 @@ use crate::{ClientError, PlacementKey, Session};
 
 /// The number of placement groups to try before reporting that the cluster is full.
 const GROUPS_TRIED: u32 = 4;
+/// How often a write is repeated after a placement rule refused it, since the cached pool may be outdated.
+const REFUSALS_MAX: u32 = 2;
 /// A request is closed once it holds this many stored bytes.
 const REQUEST_LENGTH: usize = 8 << 20;
 /// Or this many uncompressed bytes, which the node must verify.
@@ -107,8 +109,8 @@ impl Session {
         first: u32,
     ) -> Result<Vec<(usize, Unpublished)>, ClientError> {
         let (indices, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
-        let Some(key) = blocks.first().map(|block| block.key) else { return Ok(Vec::new()) };
-        let mut batch = PutBatch { session: self, key, blocks, to: None };
+        let mut batch = PutBatch { session: self, blocks, to: None };
+        let mut refusals = 0;
         let mut retries = self.client().router().retries(PUT);
         loop {
             match batch.send_with_fallback(first.saturating_add(retries.number())).await {
@@ -116,6 +118,11 @@ impl Session {
                 // The placement map is stale. The retry refreshes it and assigns new block IDs.
                 Err(error) if matches!(&error, ClientError::Rejected { failure, .. } if is_stale_placement(failure)) => {
                     retries.retry_after(error).await?;
+                }
+                Err(error)
+                    if error.code() == code::RULE_NOT_MET && !error.is_transient() && refusals < REFUSALS_MAX =>
+                {
+                    refusals += 1;
                 }
                 Err(error) => {
                     // Abandoned blocks count towards the limit on unpublished ones until the cluster knows about them.
@@ -132,7 +139,6 @@ impl Session {
 /// A batch of blocks that is sent to successive placement groups until one accepts it.
 struct PutBatch<'a> {
     session: &'a Session,
-    key: PlacementKey,
     blocks: Vec<EncodedBlock>,
     /// The group of the latest attempt, and the block IDs used for it.
     to: Option<(Group, Vec<Reserved>)>,
@@ -155,7 +161,8 @@ impl PutBatch<'_> {
 
     async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
         let client = self.session.client();
-        let group = client.choose_groups(&[self.key], attempt).await?.pop().ok_or(ClientError::NoPlacement)?;
+        let keys: Vec<PlacementKey> = self.blocks.iter().map(|block| block.key).collect();
+        let group = client.choose_common_group(&keys, attempt).await?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
         let send = |to: wire::Connection| {

@@ -100,6 +100,15 @@ impl Client {
         groups.ok_or(ClientError::NoPlacement).inspect_err(|_| self.shared.placement.forget())
     }
 
+    /// Returns one group for keys that were in the same pool. If the rule of some has been suspended since, the others
+    /// must not follow them into the default pool.
+    pub(crate) async fn choose_common_group(&self, keys: &[PlacementKey], attempt: u32) -> Result<Group, ClientError> {
+        let groups = self.choose_groups(keys, attempt).await?;
+        let placement = self.placement().await?;
+        let governed = groups.iter().find(|group| !placement.is_in_default_pool(**group));
+        governed.or(groups.first()).copied().ok_or(ClientError::NoPlacement)
+    }
+
     async fn pools_of(&self, owners: BTreeSet<Lin>) -> Result<BTreeMap<Lin, PoolId>, ClientError> {
         let action = "look up the placement rules";
         let cache = &self.shared.placement.pools;

@@ -9,7 +9,8 @@
 //! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
 //! its own pace, and stops lagging with its first timely response.
 //!
-//! A replica whose memory budget stays exhausted for the grace period counts as failed.
+//! A replica whose memory budget stays exhausted for the grace period counts as failed. So does one that a placement rule
+//! excludes, which is sent nothing (docs/protocols.md#pool-assignment).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -22,12 +23,12 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
-use types::{NodeId, PgId};
+use types::{NodeId, PgId, Pool};
 use wire::{Failure, InvalidMessage, code, peer, v1};
 
 use super::in_flight::{InFlight, ReplicaWrites};
 use crate::net::{Peers, Traffic, timed_out};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, rules};
 
 /// How long to wait for slow replicas after the quorum is reached.
 const GRACE: Duration = Duration::from_millis(500);
@@ -105,10 +106,10 @@ impl BlockWriter {
     /// Writes the blocks to all replicas and returns the replicas that acknowledged all of them.
     ///
     /// # Errors
-    /// Fewer than a write quorum of active replicas acknowledged.
+    /// Fewer than a write quorum of active replicas acknowledged, or are allowed by the pool's placement rule.
     pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
-        let pool = put.group.pool;
-        let needed = put.group.write_quorum(&self.state.peek(|view| view.pool(pool))?);
+        let (pool, excluded) = self.check_rule(&put.group).await?;
+        let needed = put.group.write_quorum(&pool);
         let send = |put: Arc<Put>, replica: Replica| {
             let writer = self.clone();
             async move { writer.write_replica(&put, &replica).await }
@@ -119,22 +120,41 @@ impl BlockWriter {
             in_flight: &self.in_flight,
             needed,
             overdue: self.peers.liveness.overdue(),
+            excluded,
         }
         .run(put, send)
         .await
+        .map_err(|error| rules::with_rule(error, &pool))
+    }
+
+    /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.
+    async fn check_rule(&self, group: &PlacementGroup) -> Result<(Pool, BTreeSet<NodeId>), ClusterError> {
+        let (pool, excluded) = self.state.peek(|view| {
+            let pool = view.pool(group.pool)?;
+            let excluded = rules::excluded_members(&view, &pool, group)?;
+            Ok::<_, ClusterError>((pool, excluded))
+        })?;
+        let needed = group.write_quorum(&pool);
+        let counted = group.replicas.iter().filter(|member| member.state.counts_towards_quorum());
+        if excluded.is_empty() || counted.filter(|member| !excluded.contains(&member.node)).count() >= needed.into() {
+            return Ok((pool, excluded));
+        }
+        Err(self.state.read_local(move |view| rules::refusal(&view, &pool, needed)).await?.into())
     }
 
     /// Writes to each member of a coded group the blocks at the index of its shard, and returns those that acknowledged.
     ///
     /// # Errors
-    /// A member that counts did not acknowledge.
+    /// A member that counts did not acknowledge, or is excluded by the pool's placement rule.
     pub(super) async fn store_shards(
         &self,
         group: &PlacementGroup,
         shards: &[Vec<StoredBlock>],
     ) -> Result<ReplicaSet, ClusterError> {
+        let excluded = &self.check_rule(group).await?.1;
         let writes = group.replicas.iter().map(|member| async move {
-            let blocks = shards.get(usize::from(member.shard)).filter(|blocks| !blocks.is_empty()).cloned();
+            let blocks = shards.get(usize::from(member.shard));
+            let blocks = blocks.filter(|blocks| !blocks.is_empty() && !excluded.contains(&member.node)).cloned();
             let blocks = blocks.ok_or(OperationError::NoReplica { pg: group.id, node: member.node })?;
             self.write_replica(&Put { group: group.clone(), blocks }, member).await
         });
@@ -174,6 +194,8 @@ struct QuorumWrite<'a> {
     needed: u16,
     /// Nodes that are probably down, and not worth waiting for after the quorum.
     overdue: BTreeSet<NodeId>,
+    /// Nodes that may not receive the blocks.
+    excluded: BTreeSet<NodeId>,
 }
 
 impl QuorumWrite<'_> {
@@ -188,6 +210,9 @@ impl QuorumWrite<'_> {
         let quorum = Arc::new(OnceLock::new());
         let mut awaited = BTreeMap::new();
         for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
+            if self.excluded.contains(&replica.node) {
+                continue;
+            }
             let writes = self.in_flight.replica(&replica);
             if !writes.is_lagging() && !self.overdue.contains(&replica.node) {
                 awaited.insert(index, Arc::clone(&writes));
@@ -365,8 +390,14 @@ mod tests {
         let in_flight = InFlight::default();
         let (open, gate) = watch::channel(false);
         let sent = Arc::new(AtomicU64::new(0));
-        let write =
-            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, overdue: BTreeSet::new() };
+        let write = QuorumWrite {
+            tasks: &tasks,
+            clock: &clock,
+            in_flight: &in_flight,
+            needed: 2,
+            overdue: BTreeSet::new(),
+            excluded: BTreeSet::new(),
+        };
         let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
@@ -406,8 +437,14 @@ mod tests {
         let tasks = Tasks::new("test");
         let clock = Clock::real();
         let in_flight = InFlight::default();
-        let write =
-            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, overdue: BTreeSet::new() };
+        let write = QuorumWrite {
+            tasks: &tasks,
+            clock: &clock,
+            in_flight: &in_flight,
+            needed: 2,
+            overdue: BTreeSet::new(),
+            excluded: BTreeSet::new(),
+        };
         let sent = Arc::new(AtomicU64::new(0));
         let put = |third_ms: u64, second_fails: bool| {
             let stored = Bytes::from_static(b"block");

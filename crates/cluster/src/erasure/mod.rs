@@ -12,7 +12,7 @@ mod settings;
 pub use converter::{BackedUp, Converter, ConverterContext};
 use placement::Topology;
 pub(crate) use settings::requested_policy;
-use types::{BlockLocation, ErrorKind, PgId, PlacementGroup, Pool, PoolId};
+use types::{BlockLocation, ErrorKind, PgId, Pool, PoolId};
 use wire::Failure;
 
 use crate::balance::observe;
@@ -44,14 +44,9 @@ fn find_pool(topology: &Topology, id: PoolId) -> Option<&Pool> {
     topology.pools.iter().find(|pool| pool.id == id)
 }
 
-/// Returns one of the groups of a pool that have a write quorum online. Consecutive turns go through all of them.
+/// Returns one of the writable groups of a pool. Consecutive turns go through all of them.
 fn choose_group(topology: &Topology, pool: &Pool, turn: u64) -> Result<PgId, Failure> {
-    let is_writable = |group: &&PlacementGroup| {
-        let counted = group.replicas.iter().filter(|member| member.state.counts_towards_quorum());
-        let volumes = counted.filter_map(|member| topology.volumes.get(&member.volume));
-        volumes.filter(|volume| volume.space.is_some()).count() >= group.write_quorum(pool).into()
-    };
-    let groups: Vec<_> = topology.groups_of(pool).filter(is_writable).collect();
+    let groups: Vec<_> = topology.groups_of(pool).filter(|group| topology.is_writable(pool, group)).collect();
     let chosen = turn.checked_rem(groups.len() as u64).and_then(|index| groups.get(usize::try_from(index).ok()?));
     let unwritable = || format!("pool {} has no writable placement group", pool.name());
     chosen.map(|group| group.id).ok_or_else(|| Failure::new(ErrorKind::Unavailable, "no_placement", unwritable()))

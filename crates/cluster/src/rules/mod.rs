@@ -2,10 +2,14 @@
 //!
 //! A rule assigns a directory tree to the pool with the rule's constraint, and the balancer keeps that pool's placement
 //! groups on the nodes that the constraint admits. What remains for this module is to get blocks into the right pool:
-//! [`Targets`] for new ones, and the [`RuleEnforcer`] for existing ones.
+//! [`Targets`] for new ones, and the [`RuleEnforcer`] for existing ones. Until the balancer has replaced a node that
+//! is no longer allowed, `exclusion` keeps new blocks off it. If too few are left, writes fail, or the [`RuleSuspender`] lets
+//! them go elsewhere.
 
 mod enforcer;
+mod exclusion;
 mod report;
+mod suspender;
 mod targets;
 
 use types::{
@@ -15,7 +19,9 @@ use types::{
 use wire::Failure;
 
 pub use self::enforcer::RuleEnforcer;
+pub(crate) use self::exclusion::{excluded_members, refusal, with_rule};
 pub use self::report::{alerts, explain, list};
+pub use self::suspender::RuleSuspender;
 pub use self::targets::Targets;
 use crate::balance::{ensure_pool, observe};
 use crate::net::Survey;
@@ -29,26 +35,26 @@ const POOL_ATTEMPTS_MAX: u32 = 8;
 /// Sets or replaces a directory's rule, and requests a check of its tree.
 ///
 /// # Errors
-/// The inode is not a directory, or the nodes cannot meet the constraint.
+/// The inode is not a directory, or the nodes cannot meet the constraint of a rule that is not `best_effort`.
 pub async fn set(
     state: &ReplicatedState,
     survey: &Survey,
     principal: Principal,
     directory: Lin,
     constraint: Constraint,
+    best_effort: bool,
 ) -> Result<(), ClusterError> {
     let (path, pools) =
         state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
-    check_feasible(state, survey, &constraint, &pools).await?;
+    if !best_effort {
+        check_feasible(state, survey, &constraint, &pools).await?;
+    }
     let name = directory.to_string();
-    let resource = format!("{path}: {constraint}");
+    let resource = format!("{path}: {constraint}{}", if best_effort { "; best effort" } else { "" });
     let mut pool = ensure_pool(state, survey, constraint.clone()).await?.id;
     let put = |pool| {
-        RecordUpdate::default().put(&name, &PlacementRule { pool }, Condition::Any).put(
-            &name,
-            &PlacementCheck::default(),
-            Condition::Any,
-        )
+        let rule = PlacementRule { pool, best_effort, is_suspended: false };
+        RecordUpdate::default().put(&name, &rule, Condition::Any).put(&name, &PlacementCheck::default(), Condition::Any)
     };
     state.propose_for(principal, put(pool).audited(Action::SetPlacement, resource).into()).await?;
     // An unused pool can be deleted until a rule names it.
@@ -118,7 +124,7 @@ async fn check_feasible(
     }
     let text = format!(
         "the rule ({constraint}) cannot be met (replicas: {replicas}, qualifying nodes: {eligible}): see `holdfast \
-         node list`, then add or relabel nodes, or relax the rule"
+         node list`, then add or relabel nodes, relax the rule, or use --best-effort"
     );
     Err(Failure::new(ErrorKind::Conflict, "rule_unsatisfiable", text).into())
 }

@@ -1,18 +1,19 @@
 //! Reports whether the rules are met, and where a file's data is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
 use types::{
     BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
-    PlacementRule, Pool, SnapshotId,
+    PlacementRule, Pool, Replica, SnapshotId, VolumeId,
 };
 use wire::{AlertCode, v1};
 
 use crate::balance::read_topology;
 use crate::membership::{Health, NodeStates};
+use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
 /// The pending checks that a report considers.
@@ -40,12 +41,16 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
 /// The inode or the snapshot does not exist, or the state cannot be read.
 pub async fn explain(
     state: &ReplicatedState,
+    survey: &Survey,
     lin: Lin,
     snapshot: Option<SnapshotId>,
 ) -> Result<v1::Explanation, ClusterError> {
+    let statuses = survey.last_known().await?;
+    let failed = statuses.iter().flat_map(|status| &status.failed_volumes);
+    let failed: BTreeSet<VolumeId> = failed.filter_map(|failed| failed.volume.parse().ok()).collect();
     let read = move |view: View| -> Result<v1::Explanation, ClusterError> {
         let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
-        Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?)
+        Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?, &failed)
     };
     state.read(read).await
 }
@@ -123,7 +128,7 @@ impl<'a> Report<'a> {
     fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClusterError> {
         let mut rules = Vec::new();
         for stored in self.view.records::<PlacementRule>()? {
-            let rule = InheritedRule { directory: stored.name.parse().unwrap_or_default(), pool: stored.value.pool };
+            let rule = InheritedRule::new(stored.name.parse().unwrap_or_default(), stored.value);
             rules.push(self.rule(rule)?);
         }
         rules.sort_by(|a, b| a.path.cmp(&b.path));
@@ -138,17 +143,21 @@ impl<'a> Report<'a> {
         let parts = self.topology.pools.iter().filter(|part| part.owner() == rule.pool);
         let is_violated =
             parts.flat_map(|part| self.topology.groups_of(part)).any(|group| !self.obeys(group, &constraint));
+        let suspension = "too few allowed nodes are available, so new data goes to the default pool";
+        let problem =
+            rule.is_suspended.then(|| suspension.to_owned()).or(shortfall.map(|shortfall| shortfall.to_string()));
         Ok(v1::PlacementRule {
             directory: rule.directory.0,
             path: path(self.view, rule.directory)?,
             constraint: Some(constraint.into()),
             pool: pool.map(|pool| pool.name()).unwrap_or_default(),
             moving: check.is_some() || is_violated,
-            problem: shortfall.map(|shortfall| shortfall.to_string()).or(check.cloned().flatten()).unwrap_or_default(),
+            problem: problem.or(check.cloned().flatten()).unwrap_or_default(),
+            best_effort: rule.best_effort,
         })
     }
 
-    fn explain(&self, lin: Lin, layout: &Layout) -> Result<v1::Explanation, ClusterError> {
+    fn explain(&self, lin: Lin, layout: &Layout, failed: &BTreeSet<VolumeId>) -> Result<v1::Explanation, ClusterError> {
         let rule = self.view.rule_for(lin)?;
         let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
         let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
@@ -158,7 +167,7 @@ impl<'a> Report<'a> {
         let states = NodeStates::read(self.view)?;
         for group in &self.topology.groups {
             let Some(blocks) = layout.groups.get(&group.id) else { continue };
-            spare_members.push(self.count_replicas(group, blocks, &states, &mut held)?);
+            spare_members.push(self.count_replicas(group, blocks, &states, failed, &mut held)?);
             if let Some(scheme) = group.scheme {
                 *coded_bytes.entry(scheme.to_string()).or_default() +=
                     blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
@@ -187,12 +196,13 @@ impl<'a> Report<'a> {
     }
 
     /// Adds the bytes of `blocks` to what each member of their group has and lacks, in that order. Returns how many more
-    /// nodes all of them can lose.
+    /// nodes all of them can lose. A member on a `failed` volume lacks them all.
     fn count_replicas(
         &self,
         group: &PlacementGroup,
         blocks: &[(BlockId, u64)],
         states: &NodeStates,
+        failed: &BTreeSet<VolumeId>,
         held: &mut BTreeMap<NodeId, (u64, u64)>,
     ) -> Result<Option<usize>, ClusterError> {
         let data_shards = group.scheme.map_or(1, |scheme| u64::from(scheme.data));
@@ -202,10 +212,10 @@ impl<'a> Report<'a> {
             let missing =
                 if usage.missing.is_empty() { Vec::new() } else { self.view.nodes_missing(group.id, block)? };
             let mut sources = Vec::new();
-            for node in group.replicas.iter().map(|replica| replica.node) {
+            for &Replica { node, volume, .. } in &group.replicas {
                 let is_scanned = usage.backfills.get(&node).is_none_or(|backfill| backfill.has_scanned(block));
                 let (present, lacking) = held.entry(node).or_default();
-                let is_present = is_scanned && !missing.contains(&node);
+                let is_present = is_scanned && !missing.contains(&node) && !failed.contains(&volume);
                 let total = if is_present { present } else { lacking };
                 *total += bytes.div_ceil(data_shards);
                 sources.extend((is_present && states.of(node).health == Health::Up).then_some(node));

@@ -31,12 +31,12 @@ impl Configurer<'_> {
                 )),
             }
         }
-        for SavedPool { pool, directories } in &saved.pools {
+        for SavedPool { pool, directories, best_effort } in &saved.pools {
             if pool.replicas_fixed && (pool.id == PoolId::DEFAULT || !directories.is_empty()) {
                 self.set_replicas(pool, nodes.len()).await?;
             }
             for &directory in directories {
-                self.add_rule(directory, pool).await?;
+                self.add_rule(directory, pool, best_effort.contains(&directory)).await?;
             }
             if pool.id == PoolId::DEFAULT || !directories.is_empty() {
                 self.set_erasure(pool, nodes.len()).await?;
@@ -73,13 +73,18 @@ impl Configurer<'_> {
         if pool.erasure.is_some() { Ok(()) } else { self.add(what, Operation::Pool(set)).await }
     }
 
-    async fn add_rule(&mut self, directory: Lin, Pool { constraint, .. }: &Pool) -> Result<(), ImportError> {
+    async fn add_rule(
+        &mut self,
+        directory: Lin,
+        Pool { constraint, .. }: &Pool,
+        best_effort: bool,
+    ) -> Result<(), ImportError> {
         let path = self.context.state.read(move |view| optional(view.directory_path(directory))).await?;
         let Some(path) = path else {
             self.job.warn(format!("a placement rule ({constraint}) was not restored: no backup has its directory"));
             return Ok(());
         };
-        match self.context.host.set_rule(directory, constraint.clone()).await {
+        match self.context.host.set_rule(directory, constraint.clone(), best_effort).await {
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::InvalidRequest) => {
                 let path = String::from_utf8_lossy(path.as_deref().unwrap_or_default());
                 self.job.warn(format!("the placement rule of {path} was not restored: {error}"));

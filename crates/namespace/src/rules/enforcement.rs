@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use types::{Change, Content, Lin, NewExtent, OperationError, PgId, PlacementCheck, PoolId};
 
-use super::{Ancestry, pool_of, record_key};
+use super::{Ancestry, pool_for_new_blocks, pool_of, record_key};
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::RecordRow;
@@ -44,8 +44,8 @@ impl Transaction<'_> {
         if !self.has_several_pools()? {
             return Ok(());
         }
-        let (before, ancestry) = self.required_pool(from)?;
-        let mut is_needed = from != to && before != self.required_pool(to)?.0;
+        let (before, ancestry) = self.allowed_pools(from)?;
+        let mut is_needed = from != to && before != self.allowed_pools(to)?.0;
         for &above in &ancestry.0 {
             is_needed = is_needed || self.row::<Records>(&record_key::<PlacementCheck>(above))?.is_some();
         }
@@ -66,10 +66,10 @@ impl Transaction<'_> {
         if extents.is_empty() || !self.has_several_pools()? {
             return Ok(None);
         }
-        let (pool, _) = self.required_pool(lin)?;
+        let (pools, _) = self.allowed_pools(lin)?;
         let groups: BTreeSet<PgId> = extents.iter().map(|new| new.extent.pg).collect();
         for pg in groups {
-            if self.row::<Pgs>(&pg)?.is_some_and(|group| group.pool != pool) {
+            if self.row::<Pgs>(&pg)?.is_some_and(|group| !pools.contains(&group.pool)) {
                 return Ok(Some(pg));
             }
         }
@@ -81,10 +81,12 @@ impl Transaction<'_> {
         Ok(others.find(|row| !matches!(row, Ok((_, pool)) if pool.shards.is_some())).transpose()?.is_some())
     }
 
-    fn required_pool(&mut self, lin: Lin) -> Result<(PoolId, Ancestry), StoreError> {
+    /// Returns the pool that an inode's rule assigns, and the one for its new blocks. They differ while it is suspended.
+    fn allowed_pools(&mut self, lin: Lin) -> Result<([PoolId; 2], Ancestry), StoreError> {
         let ancestry = Ancestry::of(&*self, lin)?;
         self.budget.charge(ancestry.0.len());
-        Ok((pool_of(ancestry.rule(&*self)?), ancestry))
+        let rule = ancestry.rule(&*self)?;
+        Ok(([pool_of(rule), pool_for_new_blocks(rule)], ancestry))
     }
 }
 

@@ -29,6 +29,17 @@ pub struct InheritedRule {
     pub directory: Lin,
     /// The pool that it assigns.
     pub pool: PoolId,
+    /// See [`PlacementRule::best_effort`].
+    pub best_effort: bool,
+    /// See [`PlacementRule::is_suspended`].
+    pub is_suspended: bool,
+}
+
+impl InheritedRule {
+    /// Pairs a rule with its directory.
+    pub const fn new(directory: Lin, PlacementRule { pool, best_effort, is_suspended }: PlacementRule) -> Self {
+        Self { directory, pool, best_effort, is_suspended }
+    }
 }
 
 /// Returns the pool that a rule assigns, or the default pool.
@@ -36,10 +47,15 @@ pub fn pool_of(rule: Option<InheritedRule>) -> PoolId {
     rule.map_or(PoolId::DEFAULT, |rule| rule.pool)
 }
 
+/// Returns the pool in which new blocks are stored under a rule.
+pub fn pool_for_new_blocks(rule: Option<InheritedRule>) -> PoolId {
+    pool_of(rule.filter(|rule| !rule.is_suspended))
+}
+
 /// Returns whether some rule assigns a pool.
 pub fn names_pool(rows: &impl Rows, pool: PoolId) -> Result<bool, StoreError> {
     for row in rows.rows::<Records>(RecordKey::range(PlacementRule::KIND, "")) {
-        if serde_json::from_slice(&row?.1.value).ok() == Some(PlacementRule { pool }) {
+        if serde_json::from_slice::<PlacementRule>(&row?.1.value).is_ok_and(|rule| rule.pool == pool) {
             return Ok(true);
         }
     }
@@ -69,8 +85,8 @@ impl Ancestry {
     pub fn rule(&self, rows: &impl Rows) -> Result<Option<InheritedRule>, StoreError> {
         for &directory in &self.0 {
             let row = rows.row::<Records>(&record_key::<PlacementRule>(directory))?;
-            if let Some(PlacementRule { pool }) = row.and_then(|row| serde_json::from_slice(&row.value).ok()) {
-                return Ok(Some(InheritedRule { directory, pool }));
+            if let Some(rule) = row.and_then(|row| serde_json::from_slice(&row.value).ok()) {
+                return Ok(Some(InheritedRule::new(directory, rule)));
             }
         }
         Ok(None)

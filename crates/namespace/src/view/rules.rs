@@ -1,11 +1,11 @@
 //! Queries for placement rules, and the search for blocks that violate them.
 
-use types::{BlockId, Digest, FileKind, Lin, PgId, PoolId};
+use types::{BlockId, BlockLocation, Digest, FileKind, Lin, PgId, PoolId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded};
 use crate::error::StoreError;
-use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_of};
+use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_for_new_blocks, pool_of};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
 use crate::schema::rows::{EntryRow, Stamped};
@@ -44,6 +44,8 @@ pub struct MisplacedBlock {
 #[derive(Clone, Debug)]
 pub struct PlacementWalk {
     root: Lin,
+    /// Whether it looks for tiered blocks instead of those in another pool.
+    finds_tiered: bool,
     pending: Vec<PendingRows>,
 }
 
@@ -58,10 +60,15 @@ struct PendingRows {
 impl PlacementWalk {
     /// Starts at a file or directory, which need not exist any more.
     pub fn new(root: Lin) -> Self {
-        let mut walk = Self { root, pending: Vec::new() };
+        let mut walk = Self { root, finds_tiered: false, pending: Vec::new() };
         walk.push(root, FILE);
         walk.push(root, DIRECTORY);
         walk
+    }
+
+    /// Starts a walk for which only the tiered blocks count as misplaced.
+    pub fn for_tiered_blocks(root: Lin) -> Self {
+        Self { finds_tiered: true, ..Self::new(root) }
     }
 
     /// Returns whether the whole tree has been visited.
@@ -81,9 +88,14 @@ impl View {
         Ancestry::of(&*self.rows, lin)?.rule(&*self.rows)
     }
 
-    /// Returns the pool for the blocks of a file, or of the new files of a directory.
+    /// Returns the pool for the new blocks of a file, or of the new files of a directory.
     pub fn pool_for(&self, lin: Lin) -> Result<PoolId, StoreError> {
-        self.rule_for(lin).map(pool_of)
+        self.rule_for(lin).map(pool_for_new_blocks)
+    }
+
+    /// Returns the pool for new replicas of a block of a file, which may share it with clones under other rules.
+    pub fn pool_for_block(&self, lin: Lin, block: BlockId) -> Result<PoolId, StoreError> {
+        self.rule_of_sharers(block)?.map_or_else(|| self.pool_for(lin), |rule| Ok(pool_for_new_blocks(Some(rule))))
     }
 
     /// Returns whether an inode has a name, now or in a snapshot.
@@ -106,7 +118,7 @@ impl View {
             if DIRECTORY.contains(&family) {
                 page.into_iter().try_for_each(|entry| self.descend(walk, lin, family, entry))?;
             } else if !page.is_empty() {
-                misplaced.extend(self.misplaced_among(lin, family, page)?);
+                misplaced.extend(self.misplaced_among(walk, lin, family, page)?);
             }
         }
         Ok(misplaced)
@@ -126,15 +138,24 @@ impl View {
         Ok(())
     }
 
-    fn misplaced_among(&self, lin: Lin, family: Family, page: Vec<Pair>) -> Result<Vec<MisplacedBlock>, StoreError> {
+    fn misplaced_among(
+        &self,
+        walk: &PlacementWalk,
+        lin: Lin,
+        family: Family,
+        page: Vec<Pair>,
+    ) -> Result<Vec<MisplacedBlock>, StoreError> {
         let rule = self.rule_for(lin)?;
         let mut misplaced = Vec::new();
         for pair in page {
             let Some(Use { mapping, row, .. }) = decoded(family, Ok(pair))? else { continue };
-            let Some(pg) = self.group_of_block(row.block)? else { continue };
+            let Some(location) = self.block_location(row.block)? else { continue };
             let pool = pool_of(self.rule_of_sharers(row.block)?.or(rule));
-            let Some(group) = self.rows.row::<Pgs>(&pg)? else { continue };
-            if group.pool != pool && self.rows.row::<Pools>(&group.pool)?.is_none_or(|own| own.owner() != pool) {
+            let is_misplaced = match location {
+                BlockLocation::Cloud(_) => walk.finds_tiered,
+                BlockLocation::Replicas { pg, .. } => !walk.finds_tiered && self.is_in_other_pool(pg, pool)?,
+            };
+            if is_misplaced {
                 let offset = mapping.start;
                 let block = row.block;
                 let length = row.block_length;
@@ -144,8 +165,10 @@ impl View {
         Ok(misplaced)
     }
 
-    fn group_of_block(&self, block: BlockId) -> Result<Option<PgId>, StoreError> {
-        Ok(self.block_location(block)?.and_then(|location| location.pg()))
+    /// A shard pool counts as part of its parent.
+    fn is_in_other_pool(&self, pg: PgId, pool: PoolId) -> Result<bool, StoreError> {
+        let Some(group) = self.rows.row::<Pgs>(&pg)? else { return Ok(false) };
+        Ok(group.pool != pool && self.rows.row::<Pools>(&group.pool)?.is_none_or(|own| own.owner() != pool))
     }
 
     /// Returns the rule of the oldest directory among those that govern the clones of a block. All clones must agree on

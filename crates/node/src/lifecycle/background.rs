@@ -14,7 +14,7 @@ use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekee
 use cluster::membership::{FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
-use cluster::rules::RuleEnforcer;
+use cluster::rules::{RuleEnforcer, RuleSuspender};
 use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
 use control::TaskRunner;
@@ -146,6 +146,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
     let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
     runner.spawn("placement rules", enforcer);
+    runner.spawn("best-effort rules", RuleSuspender::new(state(), member.survey.clone()));
     let conversion = ConverterContext {
         state: state(),
         survey: member.survey.clone(),

@@ -9,7 +9,8 @@ use crate::Disposition;
 type Rule = fn(&mut Projection<'_>, &ProjectedGroup<'_>) -> Option<()>;
 
 /// The rules by priority. The urgent ones come first for all groups, and so get the free space.
-const RULES: [Rule; 6] = [cancel_backfill, replace_lost, add_missing, remove_surplus, move_misplaced, spread_locations];
+const RULES: [Rule; 7] =
+    [cancel_backfill, replace_lost, replace_excluded, add_missing, remove_surplus, move_misplaced, spread_locations];
 
 /// Applies to each group the first rule that changes it.
 pub fn repair_groups(projection: &mut Projection<'_>) {
@@ -74,6 +75,15 @@ fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> 
         let to = fill(projection, &ReplicaSlot::new(group, Some(lost)))?;
         projection.change(group, ReplicaChange::Replace { from: lost.node, to });
     }
+    Some(())
+}
+
+/// Rebuilds a replica elsewhere if its node is no longer admitted, because there it would never receive its blocks.
+fn replace_excluded(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
+    let mut rebuilding = group.current.replicas.iter().filter(|replica| replica.state == ReplicaState::Rebuilding);
+    let &Replica { node, volume, .. } = rebuilding.find(|replica| !projection.topology.admits(group.pool, replica))?;
+    let to = fill(projection, &ReplicaSlot::new(group, Some(NodeVolume { node, volume })))?;
+    projection.change(group, ReplicaChange::Replace { from: node, to });
     Some(())
 }
 

@@ -6,9 +6,9 @@ mod simulation;
 
 use std::collections::BTreeSet;
 
-use placement::{Disposition, DrainError};
+use placement::{Disposition, DrainError, excluded_members};
 use types::{
-    Backfill, BlockCount, Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, PoolOperation, ReplicaChange,
+    Backfill, BlockCount, Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, PoolOperation, Rank, ReplicaChange,
     ReplicaState, RoundTrips,
 };
 
@@ -210,6 +210,27 @@ fn replicas_spread_over_locations_and_obey_the_constraint() {
 }
 
 #[test]
+fn excluded_member_does_not_count_for_writes_and_is_not_rebuilt() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000; 4]);
+    cluster.write(GIB / 4);
+    let group = &mut cluster.topology.groups[0];
+    group.replicas[0].state = ReplicaState::Rebuilding;
+    let group = group.clone();
+    cluster.topology.usage.entry(group.id).or_default().backfills.insert(group.replicas[0].node, Backfill::new(None));
+    cluster.topology.volumes.values_mut().for_each(|volume| volume.labels.rank = Rank::A);
+    cluster.topology.pools[0].constraint.rank = Rank::A;
+    let demote = |cluster: &mut Simulation, index: usize| {
+        cluster.topology.volumes.get_mut(&group.replicas[index].volume).unwrap().labels.rank = Rank::B;
+        cluster.topology.is_writable(&cluster.topology.pools[0], &group)
+    };
+
+    assert!(demote(&mut cluster, 0));
+    let replaces = |change| matches!(change, ReplicaChange::Replace { from, .. } if from == group.replicas[0].node);
+    assert!(changes(&cluster).into_iter().any(replaces));
+    assert!(!demote(&mut cluster, 1));
+}
+
+#[test]
 fn replicas_gather_within_the_largest_distance() {
     for mut cluster in simulations(&[1000; 5]) {
         for from in 1..=5 {
@@ -217,6 +238,12 @@ fn replicas_gather_within_the_largest_distance() {
             cluster.topology.distances.0.insert(NodeId(from), RoundTrips { micros });
         }
         cluster.topology.pools[0].constraint.max_distance_us = Some(1000);
+        let topology = &cluster.topology;
+        for group in &topology.groups {
+            let near = nodes(group).into_iter().filter(|node| *node > 2).count();
+            let minority = nodes(group).into_iter().filter(|node| (*node > 2) == (near == 1)).map(NodeId).collect();
+            assert_eq!(excluded_members(group, &topology.pools[0].constraint, &topology.distances, |_| true), minority);
+        }
         cluster.settle();
         assert!(cluster.topology.groups.iter().all(|group| nodes(group) == BTreeSet::from([3, 4, 5])));
     }

@@ -9,6 +9,19 @@ use crate::{PoolId, Record};
 pub struct PlacementRule {
     /// The pool.
     pub pool: PoolId,
+    /// Whether the rule is suspended while its pool accepts no writes. Otherwise they fail.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub best_effort: bool,
+    /// Whether new blocks go to the default pool for now.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_suspended: bool,
+}
+
+impl PlacementRule {
+    /// Returns a rule that is never suspended.
+    pub const fn strict(pool: PoolId) -> Self {
+        Self { pool, best_effort: false, is_suspended: false }
+    }
 }
 
 impl Record for PlacementRule {

@@ -28,7 +28,8 @@ pub enum Command {
     /// Set or replace a directory's rule; it applies to everything below that has no nearer rule
     ///
     /// Existing data moves in the background. Metadata, files of up to 4 KiB and recent small appends are stored on
-    /// every node, whatever the rule. A rule that the nodes cannot meet is refused.
+    /// every node, whatever the rule. Without --best-effort, a rule that the nodes cannot meet is refused, and writes fail
+    /// while too few allowed nodes are available.
     #[command(after_help = examples(&[
         "holdfast placement set /finance --rank A --locations tokyo,osaka",
         "holdfast placement set /render --organizations studio --max-distance 5ms --wait",
@@ -38,6 +39,9 @@ pub enum Command {
         path: OsString,
         #[command(flatten)]
         constraint: ConstraintOptions,
+        /// Write to other nodes while too few allowed ones are available, and move the data later
+        #[arg(long)]
+        best_effort: bool,
         /// Wait until the existing data has moved
         #[arg(long)]
         wait: bool,
@@ -65,16 +69,16 @@ pub enum Command {
 pub struct ConstraintOptions {
     /// Allow only nodes of this rank or better: A, B or C
     #[arg(long)]
-    rank: Option<Rank>,
+    pub rank: Option<Rank>,
     /// Allow only nodes in these locations
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    locations: Vec<String>,
+    pub locations: Vec<String>,
     /// Allow only nodes of these organizations
     #[arg(long, value_name = "NAMES", value_delimiter = ',', alias = "organisations")]
-    organizations: Vec<String>,
+    pub organizations: Vec<String>,
     /// Keep the replicas of each block within this round-trip time of each other, such as 20ms
     #[arg(long, value_name = "DURATION", value_parser = text::parse_duration)]
-    max_distance: Option<Duration>,
+    pub max_distance: Option<Duration>,
 }
 
 impl From<ConstraintOptions> for Constraint {
@@ -91,8 +95,8 @@ impl From<ConstraintOptions> for Constraint {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let rules = match command {
-        Command::Set { path, constraint, wait } => {
-            let rule = client.set_rule(resolve(&client, &path).await?, constraint.into()).await?;
+        Command::Set { path, constraint, best_effort, wait } => {
+            let rule = client.set_rule(resolve(&client, &path).await?, constraint.into(), best_effort).await?;
             warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
             vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
         }
@@ -103,8 +107,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Delete { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),
     };
-    let cells =
-        |rule: &v1::PlacementRule| vec![path(rule), constraint(rule).to_string(), rule.pool.clone(), state(rule)];
+    let cells = |rule: &v1::PlacementRule| vec![path(rule), description(rule), rule.pool.clone(), state(rule)];
     let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
     invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
 }
@@ -153,12 +156,16 @@ async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<
     Err(client::ClientError::Rejected { action: "move the data", failure }.into())
 }
 
-fn path(rule: &v1::PlacementRule) -> String {
+pub fn path(rule: &v1::PlacementRule) -> String {
     if rule.path.is_empty() { format!("(removed directory {})", rule.directory) } else { printable(&rule.path) }
 }
 
-fn constraint(rule: &v1::PlacementRule) -> Constraint {
+pub fn constraint(rule: &v1::PlacementRule) -> Constraint {
     rule.constraint.clone().and_then(|message| message.try_into().ok()).unwrap_or_default()
+}
+
+fn description(rule: &v1::PlacementRule) -> String {
+    if rule.best_effort { format!("{}; best effort", constraint(rule)) } else { constraint(rule).to_string() }
 }
 
 const fn state_name(rule: &v1::PlacementRule) -> &'static str {
@@ -186,6 +193,7 @@ fn rule_value(rule: &v1::PlacementRule) -> Value {
         "locations": locations,
         "organizations": organizations,
         "max_distance_ms": max_distance_us.map(|micros| micros as f64 / 1000.0),
+        "best_effort": rule.best_effort,
         "pool": rule.pool,
         "state": state_name(rule),
         "problem": Some(&rule.problem).filter(|problem| !problem.is_empty()),
@@ -196,7 +204,7 @@ fn rule_value(rule: &v1::PlacementRule) -> Value {
 pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
     let rule = found.rule.as_ref();
     let mut lines = vec![match rule {
-        Some(rule) => format!("rule    {} (set on {})", constraint(rule), path(rule)),
+        Some(rule) => format!("rule    {} (set on {})", description(rule), path(rule)),
         None => "rule    none".to_owned(),
     }];
     for holder in &found.nodes {

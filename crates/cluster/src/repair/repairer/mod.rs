@@ -36,7 +36,7 @@ use crate::data::{BlockReader, SearchScope, StoredBlock, to_message};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
 use crate::pacing::transfer_time;
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, rules};
 
 /// Queue entries per operation.
 const BATCH_SIZE: usize = 64;
@@ -203,7 +203,7 @@ impl RepairContext {
 
 /// Consecutive queue entries for the same volume.
 struct Batch {
-    /// `None` if this node has left their placement groups.
+    /// `None` if this node has left their placement groups, or a placement rule excludes it.
     volume: Option<VolumeId>,
     groups: BTreeMap<PgId, PlacementGroup>,
     repairs: Vec<Repair>,
@@ -218,9 +218,12 @@ impl Batch {
     fn read(view: &View, node: NodeId, after: Option<Repair>) -> Result<Option<Self>, ClusterError> {
         let queued = view.repairs(node, after, BATCH_SIZE)?;
         let Some(&first) = queued.first() else { return Ok(None) };
-        let volume_in = |group: &PlacementGroup| group.replica_of(node).map(|replica| replica.volume);
+        let volume_in = |group: &PlacementGroup| {
+            let is_allowed = !rules::excluded_members(view, &view.pool(group.pool)?, group)?.contains(&node);
+            Ok::<_, ClusterError>(group.replica_of(node).filter(|_| is_allowed).map(|replica| replica.volume))
+        };
         let mut batch = Self {
-            volume: volume_in(&view.placement_group(first.pg)?),
+            volume: volume_in(&view.placement_group(first.pg)?)?,
             groups: BTreeMap::new(),
             repairs: Vec::new(),
             lengths: BTreeMap::new(),
@@ -229,7 +232,7 @@ impl Batch {
         };
         for repair in queued {
             let group = view.placement_group(repair.pg)?;
-            if volume_in(&group) != batch.volume {
+            if volume_in(&group)? != batch.volume {
                 break;
             }
             batch.groups.insert(repair.pg, group);

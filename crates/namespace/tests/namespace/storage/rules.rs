@@ -15,7 +15,7 @@ fn set_rule(fixture: &mut Fixture, directory: Lin) -> PoolId {
     let constraint = Constraint { rank: Rank::A, ..Constraint::default() };
     fixture.run(Operation::Pool(PoolOperation::Ensure { constraint })).unwrap();
     let pool = fixture.view().pools().unwrap().last().unwrap().id;
-    let update = RecordUpdate::default().put(&directory.to_string(), &PlacementRule { pool }, Condition::Any);
+    let update = RecordUpdate::default().put(&directory.to_string(), &PlacementRule::strict(pool), Condition::Any);
     fixture.run(update.into()).unwrap();
     pool
 }
@@ -101,6 +101,23 @@ fn operations_that_may_change_the_pool_request_a_check() {
     assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], pool));
     fixture.remove(ruled, "a").unwrap();
     assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], PoolId::DEFAULT));
+}
+
+#[test]
+fn suspended_rule_admits_the_default_pool_until_a_file_leaves_it() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let [strict, suspended] = ["strict", "suspended"].map(|name| fixture.directory(Lin::ROOT, name));
+    let pool = set_rule(&mut fixture, strict);
+    let rule = PlacementRule { pool, best_effort: true, is_suspended: true };
+    fixture.run(RecordUpdate::default().put(&suspended.to_string(), &rule, Condition::Any).into()).unwrap();
+    let file = fixture.file(suspended, "file");
+    assert_eq!(fixture.view().pool_for(file).unwrap(), PoolId::DEFAULT);
+    fixture.write(file, Content::Extents(vec![extent(session, 1, 0, 10)])).unwrap();
+    assert_eq!(misplaced(&fixture, suspended), BTreeSet::from([1]));
+
+    take_checks(&mut fixture);
+    fixture.rename((suspended, "file"), (strict, "file"), RenameMode::Replace).unwrap();
+    assert_eq!(take_checks(&mut fixture), [file], "although both rules name the same pool");
 }
 
 #[test]

@@ -37,11 +37,11 @@ impl Placement for AdminService {
     async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> RpcResult<v1::PlacementRule> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::SetRuleRequest { directory, constraint } = request.into_inner();
+        let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
         member.state.flush_holders().await?;
-        rules::set(&member.state, &member.survey, principal, Lin(directory), constraint).await?;
+        rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
         member.state.flush_holders().await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, "no_rule", "the rule was removed concurrently");
@@ -66,8 +66,9 @@ impl Placement for AdminService {
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::Explanation> {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
-        self.daemon.member()?.state.flush_holders().await?;
-        Ok(Response::new(rules::explain(&self.daemon.member()?.state, Lin(lin), snapshot.map(SnapshotId)).await?))
+        let member = self.daemon.member()?;
+        member.state.flush_holders().await?;
+        Ok(Response::new(rules::explain(&member.state, &member.survey, Lin(lin), snapshot.map(SnapshotId)).await?))
     }
 
     async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {

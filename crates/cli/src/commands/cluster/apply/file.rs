@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{Network, UserRole};
+use types::{Network, Rank, UserRole};
 
 use crate::commands::protection::site::SiteOptions;
 use crate::error::CliError;
@@ -32,6 +32,8 @@ pub struct Declarations {
     /// By the address with its prefix length.
     pub address: BTreeMap<String, Spanned<AddressEntry>>,
     pub pool: BTreeMap<String, Spanned<PoolEntry>>,
+    /// By the path of the directory.
+    pub placement: BTreeMap<RootPath, Spanned<PlacementEntry>>,
     pub user: BTreeMap<String, Spanned<UserEntry>>,
     /// By the path of the directory.
     pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
@@ -77,6 +79,17 @@ pub struct PoolEntry {
     pub erasure_after: Option<Period>,
     #[serde(default)]
     pub erasure_without_backup: bool,
+}
+
+/// `[placement."PATH"]`
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PlacementEntry {
+    pub rank: Option<Rank>,
+    pub locations: Vec<String>,
+    pub organizations: Vec<String>,
+    pub max_distance: Option<Period>,
+    pub best_effort: bool,
 }
 
 /// `[user.NAME]`

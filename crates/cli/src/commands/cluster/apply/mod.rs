@@ -8,6 +8,7 @@ mod addresses;
 mod diff;
 mod file;
 mod notifications;
+mod placement;
 mod pools;
 mod quotas;
 
@@ -17,7 +18,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::Client;
 use serde_json::{Value, json};
-use types::{Account, Limits, PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
+use types::{Account, Constraint, Limits, Lin, PolicySpec, Revision, Site, SiteSettings, SnapshotSchedule};
 use wire::v1;
 
 use self::diff::{Action, Diff};
@@ -34,9 +35,9 @@ use crate::ui::passphrase::PassphraseSource;
 
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
 
-pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `quota set` and
-the `create` commands of `policy`, `snapshot schedule`, `export`, `address`,
-`user` and `notify`:
+pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `quota set`,
+`placement set` and the `create` commands of `policy`, `snapshot schedule`,
+`export`, `address`, `user` and `notify`:
   [site.cloud]
   url = "s3://bucket/prefix"
   kit = "cloud.kit"
@@ -93,6 +94,11 @@ enum Desired {
     UpdateExport(v1::UpdateExportRequest),
     Address(v1::CreateAddressRequest),
     Pool(v1::UpdatePoolRequest),
+    Placement {
+        directory: Lin,
+        constraint: Constraint,
+        best_effort: bool,
+    },
     CreateUser(user::Create),
     UpdateUser(v1::UpdateUserRequest),
     Quota(Account, Limits),
@@ -129,10 +135,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let pools = Box::pin(pools::plan(&source, &declared, &client)).await?;
+    let rules = Box::pin(placement::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
     // A quota precedes the export that it limits, an address its shares, and an export its users.
     let steps: Steps =
-        [backups, pools, quotas, addresses, exports, users, notifications].into_iter().flatten().collect();
+        [backups, pools, rules, quotas, addresses, exports, users, notifications].into_iter().flatten().collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -325,6 +332,9 @@ async fn execute(
         (Desired::UpdateExport(request), _) => drop(client.update_export(request).await?),
         (Desired::Address(request), _) => drop(client.create_address(request).await?),
         (Desired::Pool(request), _) => drop(client.update_pool(request).await?),
+        (Desired::Placement { directory, constraint, best_effort }, _) => {
+            client.set_rule(directory, constraint, best_effort).await?;
+        }
         (Desired::CreateUser(arguments), _) => user::create(arguments, client, invocation).await?,
         (Desired::UpdateUser(request), _) => drop(client.update_user(request).await?),
         (Desired::Quota(account, limits), _) => drop(client.set_quota(account, limits).await?),

@@ -1,0 +1,60 @@
+//! Keeps blocks off the members of a placement group that its pool's constraint excludes.
+
+use std::collections::BTreeSet;
+
+use namespace::{StoreError, View};
+use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool};
+use wire::{Failure, code};
+
+use crate::ClusterError;
+use crate::balance::read_topology;
+
+/// Returns the members that may not receive blocks. Reads nothing for a pool without a constraint.
+pub(crate) fn excluded_members(
+    view: &View,
+    pool: &Pool,
+    group: &PlacementGroup,
+) -> Result<BTreeSet<NodeId>, StoreError> {
+    let constraint = &pool.constraint;
+    if constraint.allows_all() {
+        return Ok(BTreeSet::new());
+    }
+    let mut admitted = BTreeSet::new();
+    for member in &group.replicas {
+        let labels = view.record::<Labels>(&member.node.to_string())?.map(|stored| stored.value);
+        admitted.extend(constraint.admits(&labels.unwrap_or_default()).then_some(member.node));
+    }
+    let distances = if constraint.max_distance_us.is_some() { view.distances()? } else { Distances::default() };
+    Ok(placement::excluded_members(group, constraint, &distances, |member| admitted.contains(&member.node)))
+}
+
+/// Returns the error for a write to a group with fewer than `needed` allowed members. It is transient while there are enough
+/// allowed nodes to move the group to, or a rule of the pool is about to be suspended.
+pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, ClusterError> {
+    let Pool { constraint, .. } = pool;
+    let allowed = read_topology(view)?.eligible_nodes(constraint);
+    let rule = format!("the placement rule ({constraint}) of pool {}", pool.name());
+    if allowed >= usize::from(needed) {
+        let text = format!("{rule} excludes nodes whose replicas are still being moved: see `holdfast placement list`");
+        return Ok(Failure::new(ErrorKind::Unavailable, code::RULE_NOT_MET, text));
+    }
+    let rules = view.records::<PlacementRule>()?;
+    let mut rules = rules.iter().map(|stored| stored.value).filter(|rule| rule.pool == pool.id);
+    let will_yield = rules.any(|rule| rule.best_effort && !rule.is_suspended);
+    let kind = if will_yield { ErrorKind::Unavailable } else { ErrorKind::Conflict };
+    let text = format!(
+        "{rule} allows {allowed} nodes, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
+         nodes, or set the rule with --best-effort"
+    );
+    Ok(Failure::new(kind, code::RULE_NOT_MET, text))
+}
+
+/// Names the rule in the error of a write that too few replicas acknowledged.
+pub(crate) fn with_rule(error: ClusterError, pool: &Pool) -> ClusterError {
+    if pool.constraint.allows_all() {
+        return error;
+    }
+    let failure = Failure::from(error);
+    let message = format!("{}; only nodes within the placement rule ({}) count", failure.message, pool.constraint);
+    Failure { message, ..failure }.into()
+}

@@ -1,0 +1,71 @@
+//! Suspends the best-effort rules whose pools accept no writes, and resumes them.
+//!
+//! Resuming a rule requests a check of its tree in the same operation, which moves what was written meanwhile. Writers
+//! learn of either change from the failure of their next write.
+
+use std::time::Duration;
+
+use control::Task;
+use placement::Topology;
+use runtime::Clock;
+use types::{Condition, OperationError, PlacementCheck, PlacementRule, PoolId, RecordUpdate};
+
+use crate::balance::observe;
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
+
+/// Far below the time for which clients retry a write.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The leader's task that lets best-effort rules give way to writes.
+pub struct RuleSuspender {
+    state: ReplicatedState,
+    survey: Survey,
+}
+
+impl RuleSuspender {
+    /// Creates the task.
+    pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
+        Self { state, survey }
+    }
+}
+
+impl Task for RuleSuspender {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        if !self.state.consensus.is_leader() {
+            return Ok(INTERVAL);
+        }
+        let mut rules = self.state.read_local(|view| view.records::<PlacementRule>()).await?;
+        rules.retain(|stored| stored.value.best_effort);
+        if rules.is_empty() {
+            return Ok(INTERVAL);
+        }
+        let topology = observe(&self.state, &self.survey).await?;
+        for stored in rules {
+            let is_suspended = !accepts_writes(&topology, stored.value.pool);
+            if is_suspended == stored.value.is_suspended {
+                continue;
+            }
+            tracing::info!(directory = stored.name, is_suspended, "changing the state of a best-effort rule");
+            let rule = PlacementRule { is_suspended, ..stored.value };
+            let mut update = RecordUpdate::default().put(&stored.name, &rule, Condition::Unchanged(stored.modified));
+            if !is_suspended {
+                update = update.put(&stored.name, &PlacementCheck::default(), Condition::Any);
+            }
+            match self.state.propose(update.into()).await {
+                // An administrator has changed the rule, and the next step sees that.
+                Ok(_) | Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(INTERVAL)
+    }
+}
+
+/// One writable group suffices, because a writer tries them in turn.
+fn accepts_writes(topology: &Topology, pool: PoolId) -> bool {
+    let pool = topology.pools.iter().find(|known| known.id == pool);
+    pool.is_some_and(|pool| topology.groups_of(pool).any(|group| topology.is_writable(pool, group)))
+}
