@@ -5,9 +5,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use nfs3_types::nfs3::{Nfs3Option, sattr3};
 use serde_json::{Value, json};
-use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
+use testkit::cluster::{Cli, Cluster, PASSPHRASE, free_ports, wait_for};
 
+use crate::mount;
+use crate::nfs::client::Client as NfsClient;
 use crate::support::{files_under, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(3);
@@ -16,6 +19,7 @@ const MIB: u64 = 1 << 20;
 const ONE_BLOCK: u64 = 200_000;
 /// Short ticks end the quarantine of freed replicas soon.
 const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 30\n";
+const RARE_SCRUB: &str = "scrub_days = 365\n";
 
 /// Waits until the JSON output of a command satisfies a condition, and returns it.
 #[track_caller]
@@ -97,6 +101,15 @@ fn corrupt(cluster: &Cluster, bytes: &[u8]) {
     assert!(found > 0);
 }
 
+/// Restarts all nodes with a part of their configuration replaced.
+fn restart_with(cluster: &mut Cluster, from: &str, to: &str) {
+    for node in 1..=cluster.nodes().len() {
+        cluster.node(node).kill().unwrap();
+        cluster.node(node).reconfigure(from, to).unwrap();
+        cluster.node(node).start().unwrap();
+    }
+}
+
 fn add_policy(cluster: &Cluster) -> Cli {
     let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
     fs::create_dir(cluster.path("repository")).unwrap();
@@ -107,10 +120,12 @@ fn add_policy(cluster: &Cluster) -> Cli {
 
 #[test]
 fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
-    let mut cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+    let mut cluster = Cluster::formed_with(3, &format!("{SHORT_TICKS}[blocks]\n{RARE_SCRUB}")).unwrap();
     let saved = put(&cluster, "saved", ONE_BLOCK);
     put(&cluster, "small", 20_000);
+    put(&cluster, "moved", ONE_BLOCK);
     let cli = add_policy(&cluster);
+    cli.all_ok(&["fs mkdir /inbox", "fs mv /tree/moved /inbox"]);
     cli.fails("pool set default --erasure 4+2", "needs 6 nodes, one for each shard, but pool default has 3");
     cli.fails("pool set default --erasure 1+1", "invalid erasure scheme");
     cli.fails("pool set default --erasure-after 1h", "add a scheme");
@@ -120,7 +135,7 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     cli.fails("pool set default:2+1 --replicas 1", "holds the shards of pool default");
     cli.ok("repo verify cloud");
     assert_eq!(wait_until_coded(&cli, "/tree/saved", "2+1")["placement"]["survivable_losses"], 1);
-    let replicated = 3 * (ONE_BLOCK + 20_000);
+    let replicated = 3 * (2 * ONE_BLOCK + 20_000);
     settle(&cli, replicated + coded(ONE_BLOCK).start..replicated + coded(ONE_BLOCK).end);
     cli.exits(0, "status").assert_stdout("coded as 2+1").assert_stdout("survives the loss of 1 node;");
     cli.exits(0, "fs df").assert_stdout("coded as 2+1");
@@ -138,6 +153,8 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     }
     cli.ok("backup run p --full");
     assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/saved")).unwrap() == saved);
+    cli.ok("repo verify cloud");
+    wait_until_coded(&cli, "/tree/unsaved", "2+1");
 
     cli.ok("pool set default --erasure-after 1h");
     [2000, 160_000].into_iter().for_each(|offset| corrupt(&cluster, &saved[offset..offset + 32]));
@@ -146,6 +163,11 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     assert_reads(&cli, "/tree/saved", &saved);
     cli.ok("fsck");
 
+    moved_directory_waits_for_its_own_verification(&cli);
+    scrub_finds_a_corrupt_shard_that_makes_the_others_essential(&mut cluster, &saved);
+    assert_reads(&cli, "/tree/saved", &saved);
+
+    cli.all_ok(&["pool set default --erasure-after 1h", "placement set /tree/inbox --rank A --best-effort"]);
     cli.ok("backup run p");
     cluster.destroy().unwrap();
     let recovered = Cluster::formed(3).unwrap();
@@ -153,11 +175,57 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     new.ok("cluster recover --kit DIR/kit");
     let pool = new.json("pool show default");
     assert_eq!([&pool["erasure"], &pool["erasure_after_seconds"]], [&json!("2+1"), &json!(3600)]);
+    assert_eq!(new.json("placement list")["best_effort"], true);
+}
+
+/// Starts with `saved` replicated, and a file in `/inbox` that is older than the verified backup.
+fn moved_directory_waits_for_its_own_verification(cli: &Cli) {
+    cli.all_ok(&["fs mv /inbox /tree", "backup run p", "pool set default --erasure-after 0s"]);
+    // If both files qualified, they would be converted in one batch.
+    wait_until_coded(cli, "/tree/saved", "2+1");
+    assert_eq!(coded_bytes(&cli.json("fs stat /tree/inbox/moved"), "2+1"), 0);
+    cli.ok("repo verify cloud");
+    wait_until_coded(cli, "/tree/inbox/moved", "2+1");
+}
+
+fn scrub_finds_a_corrupt_shard_that_makes_the_others_essential(cluster: &mut Cluster, saved: &[u8]) {
+    // A shorter period starts a pass at once, and full volumes keep the shard from being rebuilt.
+    const SCRUB_WITHOUT_REPAIR: &str = "scrub_days = 1\ncapacity_mib = 1\n";
+    corrupt(cluster, &saved[3000..3032]);
+    restart_with(cluster, RARE_SCRUB, SCRUB_WITHOUT_REPAIR);
+    let lacking = |stat: &Value| {
+        let mut nodes = stat["placement"]["nodes"].as_array().unwrap().iter();
+        nodes.find(|node| node["missing_bytes"] != 0).and_then(|node| node["node"].as_u64())
+    };
+    let stat = wait_until(&cluster.cli(1), "fs stat /tree/saved", "the scrub", |stat| lacking(stat).is_some());
+    let damaged = lacking(&stat).unwrap() as usize;
+    let essential = damaged % 3 + 1;
+    let cli = cluster.cli(damaged);
+    let refuses = |command: &str, reason: &str| {
+        wait_for(command, DEADLINE, || {
+            let output = cli.run(&format!("{command} n{essential}"));
+            assert_ne!(output.code, Some(0), "{output}");
+            if output.stderr.contains(reason) { Ok(()) } else { Err(output.stderr) }
+        })
+        .unwrap();
+    };
+    refuses("node maintenance", "unreadable until repaired");
+    cluster.node(essential).kill().unwrap();
+    refuses("node remove", "an essential shard");
+    cluster.node(essential).start().unwrap();
+    restart_with(cluster, SCRUB_WITHOUT_REPAIR, RARE_SCRUB);
+    wait_until(&cli, "fs stat /tree/saved", "the repair", |stat| stat["placement"]["survivable_losses"] == 1);
+    settle(&cli, 0..u64::MAX);
 }
 
 #[test]
 fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
-    let cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+    let ports = free_ports(4).unwrap();
+    let tables = |node: usize| format!("{SHORT_TICKS}[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node - 1]);
+    let cluster = Cluster::start_prepared(4, |node| node.configure(&tables(node.number())).unwrap()).unwrap();
+    cluster.cli(1).json("cluster init --bootstrap-expect 3");
+    (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
+    cluster.wait_until_ready().unwrap();
     let content = put(&cluster, "file", 3 * MIB);
     let cli = add_policy(&cluster);
     let settings = "[pool.default]\nerasure = \"2+1\"\nerasure_after = \"0s\"\nerasure_without_backup = true\n";
@@ -166,6 +234,8 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
     cli.exits(0, "apply -f DIR/pool.toml").assert_stdout("No changes");
     wait_until_coded(&cli, "/tree/file", "2+1");
     cli.fails("node drain n3", "needs 3 nodes");
+    invoice_counts_the_size_of_files(&cli, "0.003145728");
+    nfs_and_prune_read_shards(&cluster, &cli, ports[1]);
 
     cli.ok("backup run p");
     assert_eq!(cli.json("fs tier /tree")["tiered_bytes"], content.len());
@@ -182,12 +252,45 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
 
     cli.all_ok(&["fs put DIR/tree/file /doomed", "fs put DIR/tree/file /held"]);
     ["/doomed", "/held"].into_iter().for_each(|path| drop(wait_until_coded(&cli, path, "2+1")));
+    cluster.join(4, 1).unwrap();
+    wait_until(&cli, "pool show default:2+1", "shards on the new node", |pool| {
+        let mut volumes = pool["volumes"].as_array().unwrap().iter();
+        volumes.any(|volume| volume["node"] == "n4" && volume["data_bytes"] != 0)
+    });
+    settle(&cli, 0..u64::MAX);
+    ["/tree/file", "/doomed", "/held"].into_iter().for_each(|path| assert_reads(&cli, path, &content));
     cli.all_ok(&["fs rm /doomed", "snapshot create before", "fs rm /held", "pool set default --erasure off"]);
     wait_until(&cli, "status", "the shard pool to be deleted", |status| status["shard_pools"] == json!([]));
     settle(&cli, 18 * MIB..18 * MIB * 101 / 100);
     assert_reads(&cli, "/tree/file", &content);
     assert_reads(&cli, "/held --at before", &content);
     cli.ok("fsck");
+}
+
+fn invoice_counts_the_size_of_files(cli: &Cli, gb: &str) {
+    cli.ok("billing update --enable --interval 1s");
+    wait_until(cli, "billing invoice", "an invoice", |statement| statement["invoices"][0]["lines"][0]["gb"] == gb);
+    cli.ok("billing update --disable");
+}
+
+/// Leaves one block of a file in an upload object, which a prune then repacks.
+fn nfs_and_prune_read_shards(cluster: &Cluster, cli: &Cli, port: u16) {
+    const KEPT: u64 = 150_000;
+    cli.all_ok(&["backup run p", "export create tree /tree --nfs --insecure --clients 127.0.0.0/8 --no-root-squash"]);
+    let content = put(cluster, "shrunk", 10 * MIB);
+    wait_until_coded(cli, "/tree/shrunk", "2+1");
+    cli.ok("backup run p");
+    let nfs = NfsClient::connect(port, 0);
+    let tree = wait_for("the export", DEADLINE, || nfs.mount("/tree")).unwrap();
+    let file = nfs.lookup(&tree, "shrunk").unwrap();
+    assert!(nfs.read(&file).unwrap() == content);
+
+    nfs.set_attributes(&file, sattr3 { size: Nfs3Option::Some(KEPT), ..sattr3::default() }).unwrap();
+    cli.all_ok(&["policy update p --keep-last 1", "backup run p"]);
+    let pruned = cli.run_json("repo prune cloud --grace 0s").last_row();
+    assert!(pruned["objects_repacked"] != 0 && pruned["bytes_downloaded"] == 0, "{pruned}");
+    assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/shrunk")).unwrap() == content[..KEPT as usize]);
+    cli.ok("fs rm /tree/shrunk");
 }
 
 #[test]
@@ -240,4 +343,9 @@ fn double_parity_survives_a_kill_during_conversion_two_losses_and_a_drain() {
     [others[3], others[4]].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
     assert_reads(&cli, "/tree/file", &content);
     wait_until(&cli, "pool show default:4+2", "the losses to show", |pool| pool["survivable_losses"] == 0);
+    if mount::can_mount() {
+        let mut fixture = mount::Fixture::of(cluster);
+        fixture.mount("mounted", &[]);
+        fixture.shell("cmp -i 9000000 -n 4000 tree/file mounted/tree/file; cmp tree/file mounted/tree/file");
+    }
 }
