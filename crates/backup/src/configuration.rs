@@ -17,7 +17,7 @@ use types::{
 };
 
 use crate::BackupContext;
-use crate::sites::{GrantedKey, SiteHistory, SiteSpace, TieringKey, Verification};
+use crate::sites::{GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -86,6 +86,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),
     ("SMB host", Recovery::Dropped),
+    (SavedCommit::KIND, Recovery::Dropped),
     (SiteHistory::KIND, Recovery::Dropped),
     (SiteSpace::KIND, Recovery::Dropped),
     (TieringKey::KIND, Recovery::Dropped),

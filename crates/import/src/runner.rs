@@ -1,5 +1,6 @@
 //! Runs this node's share of every job, and deletes grants that are no longer needed.
 
+use backup::sites::SiteHead;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -187,6 +188,10 @@ impl Runner {
                 prepare::upload_adoption(job, &repository)
                     .await
                     .map_err(|error| prepare::end_if_misconfigured(error.into()))?;
+                if let Some(ticket) = &job.adoption {
+                    let head = SiteHead::new(&*context.state, &job.site, repository.site(), repository.keys());
+                    head.save::<ImportError>(ticket).await?;
+                }
                 Box::pin(configure::attach_early(context, job, &grant)).await
             }
             Stage::Compare => {

@@ -58,6 +58,7 @@ pub use keys::{
 pub use metadata::bootstrap::Bootstrap;
 pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
 pub use metadata::head::{Head, NewCommit};
+pub use metadata::head_copy::{Corrupt, HeadCopy};
 pub use metadata::manifest::{
     BackupInfo, CommitTotals, Manifest, ManifestReference, Origin, RootRecord, StateReference, definition_hash,
 };

@@ -190,7 +190,9 @@ fn failed_job_is_delivered_after_the_receiver_recovers() {
     cli.exits(0, "status").assert_stdout("Files in no policy: 1, with 28 B, such as /scratch/file.");
 
     webhook.answer_with(503);
-    ["commits", "mirror/commits"].iter().for_each(|dir| fs::remove_dir_all(format!("{vault}/{dir}")).unwrap());
+    for dir in ["tables", "mirror/tables", "commits", "mirror/commits"] {
+        fs::remove_dir_all(format!("{vault}/{dir}")).unwrap();
+    }
     cli.exits(4, "repo prune vault");
     other.wait_for("firing", "notification_failing hook");
     webhook.answer_with(200);

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
-use testkit::cluster::eventually;
+use testkit::cluster::{Cluster, eventually};
 
 use super::{Fixture, assert_contains, edit};
 use crate::support::files_under;
@@ -134,6 +134,57 @@ fn verification_heals_every_backup_that_live_data_can_heal() {
     assert_contains(&report, "tables/objects/");
     assert_contains(&report, "verified 1 object");
     fixture.assert_state("/tree", 1, "suspect");
+}
+
+#[test]
+fn losing_both_copies_of_the_head_raises_an_alert_and_stops_nothing() {
+    let fixture = Fixture::with_backups(2);
+    let head = || fixture.objects("commits/").remove(0);
+    let manifest = || fixture.objects("manifests/").pop().unwrap();
+    let delete = |name: String| fixture.shell(&format!("rm repository/{{,mirror/}}{name}"));
+    let corrupt = |name: String| [format!("mirror/{name}"), name].iter().for_each(|copy| fixture.flip_byte(copy));
+    let expect_alert = || _ = fixture.cli.exits(1, "status").assert_stdout("the cluster used its own");
+    let expect_intact = || fixture.cli.all_ok(&["repo verify cloud", "status", "repo check --kit kit --deep"]);
+
+    // A backup uploads what is missing.
+    delete(manifest());
+    delete(head());
+    fixture.cli.ok("backup run p");
+    expect_alert();
+    expect_intact();
+
+    // A verification replaces what is corrupt.
+    corrupt(manifest());
+    corrupt(head());
+    fixture.cli.exits(7, "restore --kit kit out");
+    assert_contains(&fixture.cli.run("repo verify cloud").text(), "no intact copy of it");
+    expect_alert();
+    expect_intact();
+
+    // Backups never delete, so they supersede what is corrupt. So does a prune, which then deletes it.
+    for name in [&head as &dyn Fn() -> String, &manifest] {
+        corrupt(name());
+        fixture.shell("head -c 50000 /dev/urandom >> tree/file-2");
+        fixture.put_and_back_up();
+        expect_alert();
+        fixture.restore("--kit kit");
+    }
+    corrupt(head());
+    fixture.cli.ok("repo prune cloud --grace 0");
+    expect_intact();
+    for backup in 1..=5 {
+        fixture.cli.ok(&format!("restore --kit kit --backup {backup} out-{backup}"));
+        fixture.shell(&format!("cmp tree/file-1 out-{backup}/tree/file-1"));
+    }
+
+    // A recovered cluster has a copy of the commit by which it adopted the repository.
+    let recovered = Cluster::formed(1).unwrap();
+    let cli = recovered.cli(1);
+    cli.ok(&format!("cluster recover --kit {}", fixture.cluster.path("kit").display()));
+    delete(head());
+    fixture.cli.run("backup run p").assert_stderr("fenced");
+    cli.ok("backup run p");
+    fixture.restore("--kit kit");
 }
 
 #[test]

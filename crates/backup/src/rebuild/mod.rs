@@ -265,10 +265,8 @@ impl Copying<'_> {
     }
 
     async fn inventory(&self) -> Result<(Inventory, Vec<PolicyTarget>), MaintenanceError> {
-        let ClaimedSite { record, site, keys, .. } = self.lock.session;
         let (head, policies) = self.lock.session.head().await?;
-        let name = head.map(|head| head.commit.name().to_string());
-        Ok((Box::pin(Inventory::open(site, record.repository, keys, name.as_deref())).await?, policies))
+        Ok((Inventory::at(self.lock.session.repository(), head), policies))
     }
 
     /// Copies a backup from the first of its sources that is intact.

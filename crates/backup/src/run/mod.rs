@@ -17,10 +17,11 @@ pub(crate) mod worker;
 
 use control::StateError;
 use namespace::{StoreError, View};
-use repo::{Head, RepoError, Resumable, WriterKeys};
+use repo::{RepoError, Resumable, WriterKeys};
 use types::{Job, JobId, ObjectReport, PolicyTarget, Site};
 
 use crate::BackupContext;
+use crate::sites::SiteHead;
 
 /// Object reports read per page.
 const PAGE: usize = 1000;
@@ -66,9 +67,6 @@ async fn resumable<E: From<StateError> + From<RepoError>>(
     if reports.is_empty() {
         return Ok(None);
     }
-    let head = match &record.state.head {
-        Some(head) => Some(Box::pin(Head::read(site, &head.name, record.repository, keys)).await?),
-        None => None,
-    };
+    let head = SiteHead::new(&*context.state, &record, site, keys).read::<E>(record.state.head.as_ref()).await?;
     Ok(Some(Resumable::new(reports, record.generation, head.as_ref())))
 }

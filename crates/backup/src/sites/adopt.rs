@@ -16,7 +16,6 @@ use types::{
 use wire::Failure;
 
 use super::SiteAdmin;
-use super::maintenance::session::ClaimedSite;
 use super::maintenance::{Maintainer, MaintenanceError};
 use crate::Sites;
 
@@ -174,11 +173,7 @@ impl SiteAdmin {
 impl Maintainer {
     /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation.
     pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
-        let session = Box::pin(ClaimedSite::open(self, site)).await?;
-        let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Adopt, |_, _| Ok(()))).await;
-        lock.release(false).await?;
-        result
+        self.commit_unchanged(site, CommitKind::Adopt).await
     }
 }
 

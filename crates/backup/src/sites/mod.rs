@@ -2,6 +2,7 @@
 
 mod admin;
 mod adopt;
+mod head;
 pub(crate) mod history;
 pub(crate) mod maintenance;
 mod open;
@@ -14,6 +15,8 @@ pub(crate) mod verification;
 
 pub use admin::{SiteAdmin, SiteUpdate};
 pub use adopt::UnfencedSite;
+pub(crate) use head::SavedCommit;
+pub use head::SiteHead;
 pub(crate) use history::SiteHistory;
 pub(crate) use open::Repositories;
 pub use open::{OpenError, OpenRepository};

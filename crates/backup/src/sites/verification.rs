@@ -114,6 +114,8 @@ pub struct Verification {
     pub lost_policies: BTreeSet<String>,
     /// Metadata objects that could not be repaired, with the reason.
     pub damaged_metadata: Vec<String>,
+    /// The name of a commit that the site lost while it was the newest, until the next verification.
+    pub lost_head: Option<String>,
     /// The last restore drill.
     pub drill: Option<Drill>,
     /// The number of drills that have passed.
@@ -149,6 +151,7 @@ impl Default for Verification {
             missing_tiered_blocks: 0,
             lost_policies: BTreeSet::new(),
             damaged_metadata: Vec::new(),
+            lost_head: None,
             drill: None,
             drills_passed: 0,
             drills_failed: 0,
@@ -237,7 +240,13 @@ impl Verification {
                 "{blocks} tiered blocks are missing: recall or delete their files, then repeat `holdfast site rebuild`"
             )
         });
-        let lost = lost.into_iter().chain(tiered).chain(read).chain(missing);
+        let head = self.lost_head.as_ref().map(|name| {
+            format!(
+                "both copies of {name} or of its manifest were lost, and the cluster used its own: find the cause, then \
+                 run `holdfast repo verify`"
+            )
+        });
+        let lost = lost.into_iter().chain(tiered).chain(read).chain(missing).chain(head);
         let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
         let drill = drill.map(|reason| format!("the last restore drill failed: {reason}"));
         failure.chain(suspected).chain(lost).chain(drill).chain(self.damaged_metadata.iter().cloned()).collect()

@@ -2,7 +2,7 @@
 //!
 //! A verification needs no private key and no lock. Its durable steps, in order:
 //!
-//! 1. Damaged copies of metadata are rewritten from their mirrors.
+//! 1. Damaged copies of metadata are rewritten from their mirrors, and a lost head from the cluster's copy.
 //! 2. Missing and corrupt data objects ([`scan`]) are recorded in Raft, so that no worker deduplicates against them.
 //! 3. Their blocks are uploaded again from local replicas, and the new locations are committed.
 //! 4. The result is recorded in Raft ([`Verification`]), with the files that remain damaged.
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use control::StateError;
 use control::job::Progress;
 use repo::mirror::Damage;
-use repo::{DamagedFiles, Interval, Inventory, ObjectNumber};
+use repo::{CommitKind, Corrupt, DamagedFiles, Interval, Inventory, ObjectNumber};
 use types::{SiteId, TargetId};
 use wire::v1;
 
@@ -32,7 +32,7 @@ pub(crate) use self::job::job_error;
 pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::sites::OpenRepository;
+use crate::sites::{OpenRepository, SiteHead};
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
 use crate::{Maintainer, MaintenanceError};
@@ -78,7 +78,11 @@ impl Maintainer {
         read: ReadData,
         progress: &Progress,
     ) -> Result<v1::VerifyReport, MaintenanceError> {
+        let reported_head = target.record.lost_head.clone();
+        let lost_head = Box::pin(self.heal_head(&target.site)).await?;
+        let target = if lost_head.is_some() { self.target(target.site.id).await? } else { target };
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
+        found.metadata.extend(lost_head);
         progress.begin("healing");
         self.restart_journals(&target, &mut found).await?;
         let DamagedFiles { files, total, current, objects: mut lost } = Box::pin(self.heal(&target, &found)).await?;
@@ -99,6 +103,8 @@ impl Maintainer {
             record.lost_tiered_bytes = lost_tiered_bytes;
             record.damaged_inodes.clone_from(&current);
             record.damaged_metadata.clone_from(&unrepaired);
+            // The alert outlasts the verification that raised it, since the loss may have been an attack.
+            record.lost_head.take_if(|lost| reported_head.as_ref() == Some(lost));
             record.verified = Some(target.checkpoint.clone());
             record.metadata_cursor.clone_from(&found.metadata_cursor);
             record.object_bytes = found.counts.bytes;
@@ -107,6 +113,22 @@ impl Maintainer {
         });
         let status = record.await?.status(&target.site);
         Ok(v1::VerifyReport { status: Some(status), ..found.report(&lost) })
+    }
+
+    /// Rewrites the newest commit if the site has lost it, or supersedes it if its corrupt copies cannot be deleted.
+    async fn heal_head(&self, record: &types::Site) -> Result<Option<Damage>, MaintenanceError> {
+        let Some(commit) = &record.state.head else { return Ok(None) };
+        let OpenRepository { site, keys, .. } = self.context.repositories(&self.options).open(record).await?;
+        let head = SiteHead::new(&*self.context.state, record, &site, &keys);
+        if head.is_intact(commit).await? {
+            return Ok(None);
+        }
+        let Some((_, true)) = head.recover::<MaintenanceError>(commit, Corrupt::Replace).await? else { return Ok(None) };
+        if !head.is_intact(commit).await? {
+            self.commit_unchanged(record.id, CommitKind::Catalog).await?;
+        }
+        let reason = "no intact copy of it or of its manifest".to_owned();
+        Ok(Some(Damage { name: commit.name.clone(), reason, has_intact_copy: false, is_repaired: true }))
     }
 
     /// Scans the repository. What seems lost may have been pruned meanwhile, so new damage is confirmed against the newest

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use repo::{CommitKind, NewCommit};
 use runtime::Files;
 use types::{ClusterId, Generation, JobPhase, Lin, NodeId, Policy};
 
@@ -72,25 +73,51 @@ async fn many_stray_commit_names_do_not_block_backups() {
     cluster.stop().await;
 }
 
+/// The head would reference tables that are gone, and hide the commits before it.
 #[tokio::test(flavor = "multi_thread")]
-async fn corrupt_head_fails_job_before_packing() {
+async fn head_that_was_lost_with_its_tables_fails_job_before_packing() {
     let (cluster, policy) = backed_up_once().await;
+    let site = cluster.dir.path().join("site");
     let commit = only_commit(&cluster);
-    let intact = Files::real().read(&commit).unwrap();
-    let mut damaged = intact.clone();
-    damaged[intact.len() / 2] ^= 1;
-    write(&commit, &damaged);
-    write(&cluster.dir.path().join("site/mirror/commits").join(commit.file_name().unwrap()), &damaged);
+    let name = commit.file_name().unwrap().to_str().unwrap();
+    write(&commit, b"junk");
+    write(&site.join("mirror/commits").join(name), b"junk");
+    let move_tables = |from: &str, to: &str| {
+        for copy in [site.clone(), site.join("mirror")] {
+            std::fs::rename(copy.join(from), copy.join(to)).unwrap();
+        }
+    };
+    move_tables("tables", "moved");
     let fetched = cluster.blocks_fetched();
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
     let job = cluster.view().job(job.id).unwrap();
-    let name = commit.file_name().unwrap().to_str().unwrap();
     assert!(reason.contains(name) && reason.contains("restore it from a copy"), "{reason}");
     assert_eq!((cluster.blocks_fetched() - fetched, job.totals.objects), (0, 0), "nothing was packed");
 
-    write(&commit, &intact);
+    move_tables("moved", "tables");
     cluster.back_up(&policy).await;
+    assert_eq!(cluster.repository().await.backups().len(), 2);
+    cluster.stop().await;
+}
+
+/// A cluster that was rolled back must not take the commit that it wrote since for a loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_head_is_not_rewritten_below_an_unknown_commit() {
+    let (cluster, policy) = backed_up_once().await;
+    let repository = cluster.repository().await;
+    let head = repository.head_state().unwrap();
+    let (site, lost) = (repository.site(), head.commit.name().to_string());
+    let writer = head.commit.writer.with_sequence(u64::MAX);
+    let unknown = NewCommit::after(Some(head), repository.id(), writer, CommitKind::Catalog, head.commit.time);
+    let ticket = unknown.prepare(site, repository.keys(), &cluster.seed).await.unwrap();
+    repo::mirror::put(site, &ticket.commit.name, ticket.bytes).await.unwrap();
+    for copy in repo::mirror::names(&lost) {
+        site.delete(&copy).await.unwrap();
+    }
+    let reason = cluster.fail(&cluster.start_job(&policy, cluster.nodes[0])).await;
+    assert!(reason.contains("another cluster wrote"), "{reason}");
+    only_commit(&cluster);
     cluster.stop().await;
 }
 

@@ -128,9 +128,9 @@ async fn failed_automatic_prune_raises_an_alert() {
     cluster.start_all(backup::Options { prune_interval: Duration::from_secs(1), ..small() });
     cluster.back_up(&policy).await;
     let site = cluster.repository().await.site().clone();
-    for prefix in ["commits/", "mirror/commits/"] {
-        for commit in site.list(prefix, None, 10).await.unwrap() {
-            site.delete(&commit.name).await.unwrap();
+    for prefix in ["tables/", "mirror/tables/", "commits/", "mirror/commits/"] {
+        for object in site.list(prefix, None, 10).await.unwrap() {
+            site.delete(&object.name).await.unwrap();
         }
     }
     cluster.update_policy(&policy, |spec| spec.retention.last = 1);

@@ -52,10 +52,15 @@ impl Inventory {
     /// Reads the commit `head` with a node's keys.
     pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self, RepoError> {
         let head = match head {
-            Some(name) => Some(Arc::new(Head::read(site, name, id, keys).await?)),
+            Some(name) => Some(Head::read(site, name, id, keys).await?),
             None => None,
         };
-        Ok(Self::new(Repository::with_keys(site, id, keys).shared, head))
+        Ok(Self::at(Repository::with_keys(site, id, keys), head))
+    }
+
+    /// Returns the inventory of a commit that has been read already.
+    pub fn at(repository: Repository, head: Option<Head>) -> Self {
+        Self::new(repository.shared, head.map(Arc::new))
     }
 
     /// Returns the inventory of a repository's newest commit.

@@ -8,7 +8,7 @@ use crate::metadata::manifest::StoredManifest;
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
 use crate::{
-    BackupInfo, Commit, CommitKind, Manifest, ManifestReference, ParentReference, RepoError, Repository, WriterKeys,
+    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, RepoError, Repository, WriterKeys,
 };
 
 /// A manifest extends a checkpoint of at least this many backups, by at most this many.
@@ -66,16 +66,48 @@ impl Head {
         commit: Commit,
         reference: ParentReference,
     ) -> Result<Self, RepoError> {
-        let stored = StoredManifest::read(shared, commit.manifest).await?;
+        Self::with_copy(shared, commit, reference, &HeadCopy::default()).await
+    }
+
+    /// Takes each manifest from `copy` if that has it, and else from the site.
+    pub(crate) async fn with_copy(
+        shared: &Shared,
+        commit: Commit,
+        reference: ParentReference,
+        copy: &HeadCopy,
+    ) -> Result<Self, RepoError> {
+        let read = |manifest: ManifestReference| async move {
+            match copy.get(&manifest.name().to_string()) {
+                Some(bytes) => StoredManifest::open(shared, manifest, &bytes),
+                None => StoredManifest::read(shared, manifest).await.map(|(stored, _)| stored),
+            }
+        };
+        let stored = read(commit.manifest).await?;
         let mut manifest = stored.manifest;
         let mut checkpoint_length = manifest.backups.len();
         if let Some(checkpoint) = stored.checkpoint {
-            let older = StoredManifest::read(shared, checkpoint).await?.manifest.backups;
+            let older = read(checkpoint).await?.manifest.backups;
             checkpoint_length = older.len();
             manifest.backups.splice(..0, older);
         }
         let checkpoint = stored.checkpoint.unwrap_or(commit.manifest);
         Ok(Self { commit, reference, manifest, checkpoint, checkpoint_length })
+    }
+
+    /// Makes the next commit write a complete manifest, so that it depends on no earlier one.
+    pub(crate) fn without_checkpoint(self) -> Self {
+        Self { checkpoint_length: 0, ..self }
+    }
+
+    /// Returns whether `newest`, the newest authentic commit at the site, can be an ancestor of this one or is this one.
+    /// Otherwise somebody else has written to the repository.
+    pub fn may_follow(&self, newest: Option<&str>) -> bool {
+        let Some(newest) = newest else { return true };
+        let Ok(name @ Name::Commit { number, writer }) = newest.parse() else { return false };
+        let is_ancestor = |parent: &ParentReference| {
+            name == parent.name() || (number < parent.number && writer.generation <= parent.writer.generation)
+        };
+        name == self.commit.name() || self.commit.parent.as_ref().is_some_and(is_ancestor)
     }
 
     /// Returns the manifest objects that make up [`Head::manifest`].

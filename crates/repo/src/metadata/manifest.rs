@@ -187,15 +187,20 @@ impl ManifestReference {
 }
 
 impl StoredManifest {
-    /// Reads whichever copy is intact.
-    pub(crate) async fn read(shared: &Shared, reference: ManifestReference) -> Result<Self, RepoError> {
-        let name = &reference.name().to_string();
+    /// Reads whichever copy is intact. Also returns its sealed bytes.
+    pub(crate) async fn read(shared: &Shared, reference: ManifestReference) -> Result<(Self, Bytes), RepoError> {
         let read = |copy: String| async move {
             let bytes = mirror::get(&shared.site, &copy).await?;
-            verify_hash(name, &bytes, reference.hash)?;
-            Self::decode(name, &KIND.open(name, shared.id, &shared.keys, &bytes)?)
+            Ok((Self::open(shared, reference, &bytes)?, bytes))
         };
-        mirror::read_either(name, &shared.damage, read).await
+        mirror::read_either(&reference.name().to_string(), &shared.damage, read).await
+    }
+
+    /// Verifies and decrypts the sealed bytes.
+    pub(crate) fn open(shared: &Shared, reference: ManifestReference, bytes: &[u8]) -> Result<Self, RepoError> {
+        let name = &reference.name().to_string();
+        verify_hash(name, bytes, reference.hash)?;
+        Self::decode(name, &KIND.open(name, shared.id, &shared.keys, bytes)?)
     }
 
     pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {

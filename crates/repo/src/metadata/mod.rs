@@ -5,6 +5,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod commit;
 pub(crate) mod head;
+pub(crate) mod head_copy;
 pub(crate) mod manifest;
 pub(crate) mod owner;
 pub(crate) mod sealed;

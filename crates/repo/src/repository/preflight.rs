@@ -16,7 +16,7 @@ use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name};
 use crate::requests::try_all;
-use crate::{Head, Inventory, Manifest, ObjectNumber, RepoError, RunReference, Table, WriterKeys};
+use crate::{Head, Inventory, Manifest, ManifestReference, ObjectNumber, RepoError, RunReference, Table, WriterKeys};
 
 /// Maximum number of runs in the sample.
 const SAMPLE_RUNS: usize = 32;
@@ -38,12 +38,12 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// Verifies the objects that a new backup of `set` would depend on. `head` names the newest confirmed commit.
+    /// Verifies the objects that a new backup of `set` would depend on. `head` is the newest confirmed commit.
     pub async fn run(
         site: &Site,
         id: RepositoryId,
         keys: &WriterKeys,
-        head: Option<&str>,
+        head: Option<Head>,
         set: SetId,
     ) -> Result<Self, RepoError> {
         let repository = Repository::new(site, id, keys.clone(), None);
@@ -62,16 +62,20 @@ impl Preflight {
         Self { damage: Vec::new(), lost_runs: Vec::new(), lost_objects: BTreeSet::new(), inventory }
     }
 
-    async fn history(shared: &Arc<Shared>, head: &str, set: SetId) -> Result<Self, RepoError> {
+    async fn history(shared: &Arc<Shared>, head: Head, set: SetId) -> Result<Self, RepoError> {
         let verifier = Verifier::repairing(shared);
-        let (commit, reference) = verifier.commit(head.to_owned()).await?;
-        let head = Arc::new(Head::of_commit(shared, commit, reference).await?);
+        let head = Arc::new(head);
         let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
-        let manifests =
-            head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();
+        // The next commit needs neither the head nor its manifests to be intact at the site.
+        let commit = async { unless_damaged(verifier.commit(head.commit.name().to_string()).await) };
+        let verify = |manifest: ManifestReference| async move {
+            unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)
+        };
+        let manifests = head.manifests().into_iter().map(verify).collect();
         let runs = sample(&head.manifest, set).into_iter().map(|run| lost_run(shared, run)).collect();
         let objects = async { unless_damaged(inventory.list_objects().await) };
-        let (_, (), runs, objects) = futures::try_join!(
+        let (_, _, (), runs, objects) = futures::try_join!(
+            Box::pin(commit),
             try_all(manifests),
             Box::pin(recent_commits(shared, &head)),
             try_all(runs),

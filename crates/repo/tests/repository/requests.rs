@@ -148,12 +148,12 @@ async fn preflight_finds_the_loss_of_an_object_beyond_the_first_page() {
         reports.push(fixture.put(&object.finish().unwrap()).await);
     }
     fixture.commit(1, None, &reports).await;
-    let head = fixture.open().await.list().await.unwrap().head().unwrap().name().to_string();
+    let head = fixture.open().await.list().await.unwrap().head_state().cloned();
     fixture.memory.replace(&reports[1001].name, None);
 
     let _ = fixture.recording.take();
     let keys = &fixture.keys.keys.writer;
-    let found = repo::Preflight::run(&fixture.site, REPOSITORY, keys, Some(&head), SET).await.unwrap();
+    let found = repo::Preflight::run(&fixture.site, REPOSITORY, keys, head, SET).await.unwrap();
     assert_eq!(found.lost_objects.len(), 1);
     let requests = fixture.recording.take();
     assert!(requests.total() < 50, "{requests:?}");

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use control::StateError;
 use repo::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, NewCommit, RepoError,
     RootRecord, RunOptions,
 };
 use site::Site;
@@ -24,14 +24,15 @@ use crate::plan::resolve_roots;
 use crate::retention;
 use crate::run::resumable;
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::{OpenError, SiteHistory, SiteSpace};
+use crate::sites::{OpenError, SiteHead, SiteHistory, SiteSpace};
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
 
 impl Coordinator {
     /// Verifies that the site's newest commit is the one recorded in Raft (docs/protocols.md#repository-owner), or this
-    /// job's prepared commit, which an earlier coordinator may have uploaded.
+    /// job's prepared commit, which an earlier coordinator may have uploaded. A head that the site has lost passes if
+    /// the cluster has a usable copy (docs/protocols.md#lost-head).
     pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
@@ -43,17 +44,20 @@ impl Coordinator {
         if found == known || found == name(&before) || is_other_job || is_own(job, found.as_deref()) {
             return Ok(());
         }
-        if let Some(known) = &known {
-            match Commit::read(site, known, self.record.repository, &self.keys).await {
-                Ok(_) | Err(RepoError::Missing { .. }) => {}
-                Err(source) if source.is_damage() => {
-                    return Err(CoordinatorError::CorruptHead { site: record.name, source });
-                }
-                Err(error) => return Err(error.into()),
+        match self.head(site).read(record.state.head.as_ref()).await {
+            Ok(Some(head)) if head.may_follow(found.as_deref()) => return Ok(()),
+            Ok(_) | Err(CoordinatorError::Repository(RepoError::Missing { .. })) => {}
+            Err(CoordinatorError::Repository(source)) if source.is_damage() => {
+                return Err(CoordinatorError::CorruptHead { site: record.name, source });
             }
+            Err(error) => return Err(error),
         }
         let text = |name: Option<String>| name.unwrap_or_else(|| "none".to_owned());
         Err(CoordinatorError::UnexpectedHead { site: record.name, found: text(found), known: text(known) })
+    }
+
+    pub(super) fn head(&self, site: &Site) -> SiteHead<'_> {
+        SiteHead::new(&*self.context.state, &self.record, site, &self.keys)
     }
 
     /// Verifies that the site still holds the expected repository.
@@ -134,7 +138,7 @@ impl Coordinator {
         self.propose(job, JobOperation::Confirm { job: job.id, fence: job.fence }).await
     }
 
-    /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.
+    /// Uploads the commit, reads it back and saves a copy, after checking the repository's identity, owner and head.
     async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
         let name = ticket.commit.name.as_str();
         let repositories = self.context.repositories(&self.options.without_retries());
@@ -151,7 +155,8 @@ impl Coordinator {
         site.put_same(name, ticket.bytes.clone()).await?;
         let [_, mirror] = repo::mirror::names(name);
         let (read, _) = futures::try_join!(site.get(name), site.put_same(&mirror, ticket.bytes.clone()))?;
-        Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
+        Commit::open(name, self.record.repository, &self.keys, &read)?;
+        self.head(&site).save(ticket).await
     }
 
     /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs
@@ -164,10 +169,7 @@ impl Coordinator {
     ) -> Result<CommitTicket, CoordinatorError> {
         let repository = self.record.repository;
         let dir = self.scratch_dir(job);
-        let read_head = async {
-            let Some(head) = head else { return Ok(None) };
-            Ok(Some(Head::read(&self.site, &head.name, repository, &self.keys).await?))
-        };
+        let read_head = async { self.head(&self.site).read(head).await };
         let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
         let view = self.context.state.latest().await?;
         let mut policy = view.policy_target(job.target())?;

@@ -64,7 +64,7 @@ pub enum CoordinatorError {
          backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
     )]
     Shrunk { policy: String, before: u64, now: u64 },
-    /// The newest commit at the site is corrupt, so no commit can be built on it.
+    /// The newest commit at the site is corrupt and the cluster has no usable copy, so no commit can be built on it.
     #[error(
         "both copies of the newest commit at site {site} are damaged: {source}; restore it from a copy of the site, or \
          back up to a new site"

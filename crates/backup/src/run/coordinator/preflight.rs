@@ -46,10 +46,13 @@ impl Coordinator {
     pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, CoordinatorError> {
         // First, because the verification rewrites missing copies.
         repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
-        let head = self.site_record().await?.state.head.map(|head| head.name);
+        let head = self.site_record().await?.state.head;
         let repository = self.record.repository;
         let policy = &self.policy.spec.name;
-        let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);
+        let preflight = Box::pin(async {
+            let head = self.head(&self.site).read::<CoordinatorError>(head.as_ref()).await?;
+            Ok::<_, CoordinatorError>(Preflight::run(&self.site, repository, &self.keys, head, job.set).await?)
+        });
         let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
         checked?;
         let mut found = found?;

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use control::StateError;
-use repo::{BlockRow, Inventory, ObjectNumber, RepoError, WriterKeys};
+use repo::{BlockRow, Inventory, ObjectNumber, RepoError, Repository, WriterKeys};
 use site::Site;
 use types::{Job, SiteId};
 
@@ -27,7 +27,7 @@ pub use self::resumed::ResumedBlocks;
 use super::worker::WorkerError;
 use crate::BackupContext;
 use crate::plan::Piece;
-use crate::sites::Verification;
+use crate::sites::{SiteHead, Verification};
 
 /// Up to this many bytes of inline data are cheaper to upload than the index is to bring up to date.
 const INLINE_LENGTH_MIN: usize = 256 << 10;
@@ -108,8 +108,11 @@ impl Deduplicator {
             Ok::<_, StateError>((Verification::of(&view, &record)?.lost, record))
         });
         let (lost, record) = read.await?;
-        let Some(head) = record.state.head else { return Ok(IndexState::Unavailable) };
-        let inventory = Box::pin(Inventory::open(&self.site, record.repository, &self.keys, Some(&head.name))).await?;
+        let site_head = SiteHead::new(&*self.context.state, &record, &self.site, &self.keys);
+        let Some(head) = site_head.read::<WorkerError>(record.state.head.as_ref()).await? else {
+            return Ok(IndexState::Unavailable);
+        };
+        let inventory = Inventory::at(Repository::with_keys(&self.site, record.repository, &self.keys), Some(head));
         let files = self.cache.update(record.repository, &inventory).await?.into();
         Ok(IndexState::Open(Box::new(Index { inventory, files, lost, confirmed: BTreeMap::new() })))
     }

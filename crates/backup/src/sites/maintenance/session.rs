@@ -15,7 +15,7 @@ use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outco
 
 use super::{Maintainer, MaintenanceError};
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::{OpenRepository, SiteHistory, SiteSpace};
+use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace};
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,12 +82,24 @@ impl Maintainer {
         let repositories = self.context.repositories(&self.options.without_retries());
         let upload = || async {
             let site = repositories.open_site(record).await?;
-            Ok::<_, MaintenanceError>(repo::mirror::put(&site, &ticket.commit.name, ticket.bytes.clone()).await?)
+            repo::mirror::put(&site, &ticket.commit.name, ticket.bytes.clone()).await?;
+            // A node without the keys may have taken over the lock.
+            let Ok(keys) = repositories.keys(record).await else { return Ok(()) };
+            SiteHead::new(&*self.context.state, record, &site, &keys).save::<MaintenanceError>(ticket).await
         };
         let retry = self.options.commit_retry(&self.context.clock);
         Box::pin(retry.run("upload the commit", MaintenanceError::kind, upload)).await?;
         self.step(record.id, MaintenanceStep::Confirm { fence: lock.fence }).await?;
         Ok(())
+    }
+
+    /// Writes a commit that leaves the backups as they are.
+    pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<(), MaintenanceError> {
+        let session = Box::pin(ClaimedSite::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let result = Box::pin(lock.commit(kind, |_, _| Ok(()))).await;
+        lock.release(false).await?;
+        result
     }
 
     async fn pause(&self) {
@@ -165,14 +177,20 @@ impl ClaimedSite {
         let read = move |view: &View| Ok((view.site(id)?.state, view.policies_at(id)?));
         let (state, policies) = self.maintainer().read(read).await?;
         let known = state.head.as_ref().map(|head| head.name.as_str());
-        if repo::newest_commit(&self.site, repository, &self.keys).await?.as_deref() != known {
+        let newest = repo::newest_commit(&self.site, repository, &self.keys).await?;
+        let head = self.site_head().read::<MaintenanceError>(state.head.as_ref()).await;
+        let is_recovered = matches!(&head, Ok(Some(head)) if head.may_follow(newest.as_deref()));
+        if newest.as_deref() != known && !is_recovered {
             let (now, _) = self.maintainer().read(read).await?;
             if now.head == state.head && !now.has_pending_commit() {
                 return Err(MaintenanceError::UnexpectedHead { site: self.record.name.clone() });
             }
         }
-        let Some(name) = known else { return Ok((None, policies)) };
-        Ok((Some(Box::pin(Head::read(&self.site, name, repository, &self.keys)).await?), policies))
+        Ok((head?, policies))
+    }
+
+    pub fn site_head(&self) -> SiteHead<'_> {
+        SiteHead::new(self.state(), &self.record, &self.site, &self.keys)
     }
 
     /// Takes the site's lock. Jobs that start from now on wait until it is released.

@@ -170,8 +170,8 @@ async fn look_up(session: &ClaimedSite, moved: Vec<(BlockId, CloudCopy)>) -> Res
 async fn head(session: &ClaimedSite) -> Result<Option<(Inventory, u64)>, MaintenanceError> {
     let id = session.record.id;
     let Some(head) = session.state().read(move |view| view.site(id)).await?.state.head else { return Ok(None) };
-    let open = Inventory::open(&session.site, session.record.repository, &session.keys, Some(&head.name));
-    Ok(Some((Box::pin(open).await?, head.number)))
+    let read = session.site_head().read::<MaintenanceError>(Some(&head)).await?;
+    Ok(Some((Inventory::at(session.repository(), read), head.number)))
 }
 
 /// The blocks that are tiered to a site, as of one view.
