@@ -115,6 +115,9 @@ patch! {
         /// Limit the combined upload rate of all nodes, such as 10MiB/s; 0 is unlimited
         #[arg(long, value_name = "RATE")]
         bandwidth_limit: Option<Rate> => bandwidth_limit;
+        /// Compress file data again for the site, at this zstd level from 1 to 19 [default: upload it as it is stored]
+        #[arg(long, value_name = "LEVEL")]
+        compression_level: Option<u8> => compression_level;
         /// Between backups, send changes to the site at this interval, such as 5s
         #[arg(long, value_name = "INTERVAL")]
         continuous: Option<Period> => continuous;

@@ -53,6 +53,11 @@ pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
     if spec.bandwidth_limit == Some(0) {
         return Err(PolicyError::Range("the bandwidth limit must be positive; omit it for no limit"));
     }
+    if spec.compression_level.is_some_and(|level| !(1..=19).contains(&level)) {
+        return Err(PolicyError::Range(
+            "the compression level must be from 1 to 19; remove it with --clear compression-level",
+        ));
+    }
     if spec.continuous.is_some_and(|interval| interval.is_zero()) {
         return Err(PolicyError::Range("the interval of continuous protection must be positive"));
     }

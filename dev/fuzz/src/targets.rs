@@ -271,7 +271,7 @@ fn blocks() -> Vec<Vec<u8>> {
 
 /// Returns an upload object's trailer, preceded by its length.
 fn trailers() -> Vec<Vec<u8>> {
-    let options = repo::ObjectOptions { capacity: 1 << 20, bundle_length: 1 << 16 };
+    let options = repo::ObjectOptions { capacity: 1 << 20, bundle_length: 1 << 16, ..repo::ObjectOptions::default() };
     let object = repo::ObjectWriter::new(writer(), samples::repository(), &writer_keys(), &Seed::fixed(2), options);
     let mut object = object.expect("valid keys");
     object.add_inline(b"some bytes").expect("the object has space");

@@ -85,6 +85,42 @@ fn data_that_a_site_already_has_is_neither_read_nor_uploaded() {
 }
 
 #[test]
+fn compression_level_shrinks_backups_which_stay_small_and_usable() {
+    let mut fixture = Fixture::new();
+    // Content that repeats only across files, or beyond the frames of a block.
+    fixture.shell(
+        "head -c 100K /dev/urandom > unit; cd tree; for n in {1..30}; do echo $n; cat ../unit; done > large
+        for n in {1..40}; do (echo $n; head -c 50K ../unit) > small-$n; done; echo inline > inline; cp large copy",
+    );
+    fixture.cli.ok("fs put -r tree /");
+    fixture.cli.run("policy update p --compression-level 20").assert_stderr("from 1 to 19");
+    fixture.cli.ok("policy update p --compression-level 3");
+    let compressed = fixture.growth("p");
+    assert!(compressed < 2 * MIB, "{compressed} bytes of 5 MiB");
+    fixture.restore("--kit kit");
+
+    // Healing repacks from the local replicas, which are not compressed in this way.
+    fixture.shell("rm repository/objects/*");
+    assert_contains(&fixture.cli.ok("repo verify cloud"), "all healed");
+    let healed: u64 = files_under(&fixture.repository.join("objects")).iter().map(|path| path.metadata().unwrap().len()).sum();
+    assert!(healed < 2 * MIB, "{healed} bytes of 5 MiB");
+    fixture.cli.ok("repo check --kit kit --deep");
+
+    fixture.cli.ok("policy create q --site cloud /tree");
+    assert!(fixture.growth("q") < MIB / 4, "blocks are deduplicated whatever their compression");
+    fixture.corrupt_replica("tree/small-7");
+    fixture.cli.exits(7, "fs cat /tree/small-7");
+    fixture.cli.all_ok(&["repo heal --kit kit", "fs tier /tree --kit kit", "fs get -r /tree tiered"]);
+    fixture.shell("diff -r tree tiered");
+
+    let recovered = Cluster::formed(1).unwrap();
+    let [kit, out] = ["kit", "recovered"].map(|name| fixture.cluster.path(name).display().to_string());
+    recovered.cli(1).all_ok(&[&format!("cluster recover --kit {kit}"), &format!("fs get -r /tree {out}")]);
+    fixture.shell("diff -r tree recovered");
+    assert_contains(&recovered.cli(1).ok("policy show p"), "compression_level");
+}
+
+#[test]
 fn verification_heals_every_backup_that_live_data_can_heal() {
     let mut fixture = Fixture::with_backups(3);
     let objects = fixture.objects("objects/");

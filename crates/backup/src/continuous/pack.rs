@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
-use repo::{JournalId, JournalObject, RootRecord};
+use repo::{JournalId, JournalObject, MemberCodec, RootRecord};
 use site::Retry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -98,7 +98,7 @@ impl Packing<'_> {
     ) -> Result<Vec<(Lin, u64)>, JournalError> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
         let length_max = object_length(self.bandwidth_limit()).min(OBJECT_LENGTH_MAX);
-        let shared_blocks = SharedBlocks::new();
+        let shared_blocks = SharedBlocks::new(MemberCodec::Frames);
         let mut unreadable = Vec::new();
         let mut is_last = false;
         while !is_last {

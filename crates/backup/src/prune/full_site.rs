@@ -59,7 +59,7 @@ impl Maintainer {
             *deleted += Box::pin(self.make_room(lock, purpose, grace, &mut discarded)).await?;
             let room = space::measure(&self.context, record).await.map_or(deleted.bytes, |space| space.free);
             // The other half is for the tables.
-            let options = PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..self.prune_options() };
+            let options = PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
             let rewrite = async {
                 lock.complete_commit().await?;
                 self.rewrite(lock, options, purpose, progress).await
@@ -153,7 +153,7 @@ impl Maintainer {
         manifest: &Manifest,
     ) -> Result<BTreeMap<Writer, ObjectNumber>, MaintenanceError> {
         let roots = Box::pin(tiered::roots(session)).await?;
-        let prune = Box::pin(repo::Prune::plan(session.resources(), manifest, roots, self.prune_options())).await?;
+        let prune = Box::pin(repo::Prune::plan(session.resources(), manifest, roots, PruneOptions::default())).await?;
         // The journal that an adopted backup came from may still be retained.
         let unused = prune.unused().iter().filter(|(writer, _)| !writer.is_journal());
         Ok(unused.take(DISCARDED_MAX).map(|(writer, number)| (*writer, *number)).collect())

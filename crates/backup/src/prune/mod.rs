@@ -109,7 +109,7 @@ impl Maintainer {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
         let mut deleted = Amount::default();
-        let mut result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose, progress)).await;
+        let mut result = Box::pin(self.rewrite(&lock, PruneOptions::default(), purpose, progress)).await;
         if result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.rewrite_full_site(&lock, purpose, grace, progress, &mut deleted)).await;
         }
@@ -134,7 +134,7 @@ impl Maintainer {
         let decisions =
             Purpose::ManualPrune.expire(&mut manifest, &policies, &session.record, &session.view().await?)?;
         let roots = Box::pin(tiered::roots(&session)).await?;
-        let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, self.prune_options()))
+        let objects = Box::pin(repo::Prune::plan(session.resources(), &manifest, roots, PruneOptions::default()))
             .await?
             .report()
             .clone();
@@ -162,7 +162,7 @@ impl Maintainer {
     pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
+        let options = PruneOptions { damaged, unused_percent_max: None, ..PruneOptions::default() };
         let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing, &Progress::default())).await;
         lock.release(false).await?;
         Box::pin(tiered::update_addresses(&session)).await;
@@ -229,6 +229,7 @@ impl Maintainer {
         let decisions = purpose.expire(&mut manifest, &policies, record, &lock.session.view().await?)?;
         let unused_keys = Box::pin(tiered::unused_keys(lock.session)).await?;
         let roots = Box::pin(tiered::roots(lock.session)).await?;
+        let options = PruneOptions { objects: self.object_options(&policies), ..options };
         let prune = Box::pin(repo::Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
         let planned = prune.report();
         let rewrites = match purpose {
@@ -268,10 +269,6 @@ impl Maintainer {
         Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
         tiered::delete_keys(lock.session, &unused_keys).await;
         Ok(result)
-    }
-
-    fn prune_options(&self) -> PruneOptions {
-        PruneOptions { objects: self.options.objects, ..PruneOptions::default() }
     }
 }
 

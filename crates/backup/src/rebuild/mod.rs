@@ -291,14 +291,14 @@ impl Copying<'_> {
 
     async fn copy(&mut self, source: &Backup) -> Result<BackupInfo, MaintenanceError> {
         let epoch = self.lock.next_epoch().await?;
-        let (existing, _) = Box::pin(self.inventory()).await?;
+        let (existing, policies) = Box::pin(self.inventory()).await?;
         let context = self.lock.session.resources();
         let previous = self.previous.get(&source.info().policy);
         let set = previous.map_or(SetId(FIRST_SET + epoch.0), |previous| previous.set);
         let base = previous.map(|previous| previous.epoch);
         let before = previous.map(|previous| &previous.source);
         let fallbacks: Vec<_> = self.sources.iter().map(|other| Fallback::new(&other.repository)).collect();
-        let objects = self.maintainer.options.objects;
+        let objects = self.maintainer.object_options(&policies);
         let share = source.info().totals.bytes_uploaded;
         let uploaded = &|bytes: u64| self.progress.set_bytes(self.bytes_done.saturating_add(bytes.min(share)));
         let copier =

@@ -13,6 +13,7 @@ use runtime::blocking;
 use types::{ObjectReport, SetId};
 
 use self::changes::{Changes, Target};
+use crate::rows::BUNDLED_LENGTH_MAX;
 use crate::{
     Backup, BlockReader, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow,
     Fallback, InodeRow, Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectWriter, ReadOptions,
@@ -23,8 +24,6 @@ use crate::{
 const BATCH: usize = 1 << 16;
 /// Uncompressed bytes of blocks that are read before they are added to objects.
 const READ_LENGTH_MAX: u64 = 64 << 20;
-/// Blocks of up to this many bytes are bundled (docs/protocols.md#bundles).
-const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Copies backups into one repository.
 #[derive(Clone, Copy)]

@@ -16,7 +16,7 @@ use crate::rows::{KeyedDigest, Location, MemberCodec, SLOT_LENGTH_MAX};
 pub(super) enum SlotCodec {
     /// Uncompressed, because the members are already compressed.
     Plain = 0,
-    /// One zstd frame, used to compress the inline data of many files together.
+    /// One zstd frame, of the inline data of many files or of blocks that a backup compressed again.
     Zstd = 1,
 }
 

@@ -16,7 +16,7 @@ use super::{CopiedSlot, OBJECT_VERSION, SlotKey};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{
-    BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow,
+    BUNDLED_LENGTH_MAX, BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow,
     Row, SLOT_LENGTH_MAX,
 };
 use crate::{RepoError, WriterKeys};
@@ -25,18 +25,28 @@ const MAGIC: &[u8; 7] = b"HFobjct";
 /// Estimated size of a row in bytes, excluding names, link targets and extended attributes.
 const ROW_LENGTH: usize = 100;
 
-/// Target sizes of objects and bundles.
+/// Target sizes of objects and bundles, and their compression.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectOptions {
     /// Size in bytes at which an object is full. It should fit in one request yet amortize the per-request price.
     pub capacity: usize,
     /// Size in bytes at which a bundle is sealed. Reading one member fetches the entire bundle.
     pub bundle_length: usize,
+    /// The zstd level for data that is added uncompressed.
+    pub compression_level: u8,
 }
 
 impl Default for ObjectOptions {
     fn default() -> Self {
-        Self { capacity: 64 << 20, bundle_length: 1 << 20 }
+        Self { capacity: 64 << 20, bundle_length: 1 << 20, compression_level: 3 }
+    }
+}
+
+impl ObjectOptions {
+    /// Sets the compression level, if one is given.
+    #[must_use]
+    pub fn with_compression_level(self, level: Option<u8>) -> Self {
+        Self { compression_level: level.unwrap_or(self.compression_level), ..self }
     }
 }
 
@@ -185,16 +195,40 @@ impl ObjectWriter {
         Ok(self.record_member(member, number, offset, stored_length))
     }
 
-    /// Adds inline file data or a tail. Such data is bundled and compressed together.
+    /// Like [`Self::add_plain`], for data whose digest is not known, such as inline file data or a tail.
     pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
-        let length = self.slot_length(plain.len())?;
-        let block = StoredBlock::new(block::digest(plain), length, plain);
-        let member = self.member_key(block.identity, MemberCodec::Plain);
+        let digest = block::digest(plain);
+        let member = self.plain_member(digest, plain)?;
+        Ok((member.digest, self.add_plain_member(member, plain)))
+    }
+
+    /// Adds uncompressed data, whose digest the caller must have verified. Small blocks are bundled and compressed together,
+    /// and a large one is compressed as a whole.
+    ///
+    /// # Errors
+    /// [`RepoError::Limit`] if the data exceeds the maximum slot size.
+    pub fn add_plain(&mut self, digest: Digest, plain: &[u8]) -> Result<Location, RepoError> {
+        let member = self.plain_member(digest, plain)?;
+        Ok(self.add_plain_member(member, plain))
+    }
+
+    fn plain_member(&self, digest: Digest, plain: &[u8]) -> Result<MemberKey, RepoError> {
+        let identity = BlockIdentity { digest, plain_length: self.slot_length(plain.len())? };
+        Ok(self.member_key(identity, MemberCodec::Plain))
+    }
+
+    fn add_plain_member(&mut self, member: MemberKey, plain: &[u8]) -> Location {
         if let Some(location) = self.members.get(&member) {
-            return Ok((member.digest, *location));
+            return *location;
         }
-        let (number, offset) = self.append_to_bundle(MemberCodec::Plain, plain);
-        Ok((member.digest, self.record_member(member, number, offset, length)))
+        let (number, offset) = if plain.len() <= BUNDLED_LENGTH_MAX {
+            self.append_to_bundle(MemberCodec::Plain, plain)
+        } else {
+            let number = self.reserve();
+            self.seal_compressed(number, plain, member.plain_length);
+            (number, 0)
+        };
+        self.record_member(member, number, offset, member.plain_length)
     }
 
     /// Adds a slot copied from another object. Returns the new location of each of its members.
@@ -341,6 +375,11 @@ impl ObjectWriter {
         self.place(number, &sealed);
     }
 
+    fn seal_compressed(&mut self, number: u32, plain: &[u8], opened_length: u32) {
+        let compressed = zstd::bulk::compress(plain, self.options.compression_level.into());
+        self.seal(number, SlotCodec::Zstd, compressed.expect("in-memory zstd compression cannot fail"), opened_length);
+    }
+
     fn place(&mut self, number: u32, sealed: &[u8]) {
         let range = self.slots.get_mut(number as usize).expect("the slot was reserved");
         range.offset = self.body.len() as u64;
@@ -379,10 +418,7 @@ impl ObjectWriter {
         let opened_length = u32::try_from(bytes.len()).expect("a bundle is at most 8 MiB");
         match codec {
             MemberCodec::Frames => self.seal(number, SlotCodec::Plain, bytes, opened_length),
-            MemberCodec::Plain => {
-                let text = zstd::bulk::compress(&bytes, 3).expect("in-memory zstd compression cannot fail");
-                self.seal(number, SlotCodec::Zstd, text, opened_length);
-            }
+            MemberCodec::Plain => self.seal_compressed(number, &bytes, opened_length),
         }
     }
 

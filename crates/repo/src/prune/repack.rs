@@ -15,12 +15,9 @@ use super::mark::{LiveBlock, Marked, next_slot};
 use super::{Input, PruneReport};
 use crate::object::CopiedSlot;
 use crate::requests::try_all;
-use crate::rows::{KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
+use crate::rows::{BUNDLED_LENGTH_MAX, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
 use crate::sort::{Sortable, Sorted, Sorter};
 use crate::{ObjectReader, ObjectWriter, RepoError, SlotKey, StoredBlock, Writer, WriterKeys};
-
-/// Blocks of up to this many stored bytes are bundled (docs/protocols.md#bundles).
-const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Reads file data from the cluster.
 pub trait LocalBlocks: Sync {
@@ -68,8 +65,21 @@ pub(super) struct Repacked {
 
 /// A local block whose content matches its digest.
 struct Verified {
-    block: LocalBlock,
+    /// The uncompressed data, or the block store's encoding of it, as `codec` says.
+    bytes: Bytes,
+    codec: MemberCodec,
     digest: types::Digest,
+}
+
+impl Verified {
+    fn add_to(&self, object: &mut ObjectWriter, plain_length: u32) -> Result<Location, RepoError> {
+        let stored = StoredBlock::new(self.digest, plain_length, &self.bytes);
+        match self.codec {
+            MemberCodec::Plain => object.add_plain(self.digest, &self.bytes),
+            MemberCodec::Frames if self.bytes.len() <= BUNDLED_LENGTH_MAX => object.add_small_block(&stored),
+            MemberCodec::Frames => object.add_block(&stored),
+        }
+    }
 }
 
 struct Repacker<'a> {
@@ -152,9 +162,11 @@ impl Repacker<'_> {
         let to_copy: Vec<_> = to_copy.map(|(block, _)| (block.location, block.digest)).collect();
         let is_copied = !to_copy.is_empty() && self.copy(slot, &to_copy).await?;
         if !(is_copied && copies_all) {
+            let mut verified = Vec::new();
             for (block, found) in blocks.iter().zip(found) {
-                found.map_or(Ok(()), |found| self.add(block, &found))?;
+                verified.extend(found.map(|found| (block.location, block.digest, found)));
             }
+            self.add(verified).await?;
         }
         if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
             self.flush().await?;
@@ -162,20 +174,22 @@ impl Repacker<'_> {
         Ok(())
     }
 
-    fn add(&mut self, block: &LiveBlock, found: &Verified) -> Result<(), RepoError> {
-        let object = self.open()?;
-        let new = match &found.block {
-            LocalBlock::Inline(plain) => object.add_inline(plain)?.1,
-            LocalBlock::Stored(bytes) => {
-                let stored = StoredBlock::new(found.digest, block.location.plain_length, bytes);
-                if bytes.len() <= BUNDLED_LENGTH_MAX {
-                    object.add_small_block(&stored)?
-                } else {
-                    object.add_block(&stored)?
-                }
+    /// Adds blocks, given with their old rows. Compressing them can take seconds, so that runs on a blocking thread.
+    async fn add(&mut self, blocks: Vec<(Location, KeyedDigest, Verified)>) -> Result<(), RepoError> {
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        let mut object = self.take_open()?;
+        let added = blocking(move || {
+            let mut moved = Vec::new();
+            for (old, digest, block) in blocks {
+                moved.push(Relocation { old: (old, digest), new: block.add_to(&mut object, old.plain_length)? });
             }
-        };
-        self.pending.push(Relocation { old: (block.location, block.digest), new });
+            Ok::<_, RepoError>((object, moved))
+        });
+        let (object, moved) = added.await?;
+        self.open = Some(object);
+        self.pending.extend(moved);
         Ok(())
     }
 
@@ -191,7 +205,8 @@ impl Repacker<'_> {
         if let Some(key) = held.into_iter().flatten().find(|key| key.salt == copied.salt()) {
             self.copied_keys.insert(key.salt, key.clone());
         }
-        let moved = self.open()?.add_copied_slot(&copied, members);
+        let object = self.take_open()?;
+        let moved = self.open.insert(object).add_copied_slot(&copied, members);
         self.pending.extend(members.iter().zip(moved).map(|(old, new)| Relocation { old: *old, new }));
         Ok(true)
     }
@@ -206,14 +221,14 @@ impl Repacker<'_> {
         Ok(self.source.clone())
     }
 
-    fn open(&mut self) -> Result<&mut ObjectWriter, RepoError> {
+    /// Takes the open object, or starts one. The caller puts it back.
+    fn take_open(&mut self) -> Result<ObjectWriter, RepoError> {
         let context = &self.input.context;
         let options = self.input.options.objects;
-        let object = match self.open.take() {
-            Some(object) => object,
-            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, options)?,
-        };
-        Ok(self.open.insert(object))
+        match self.open.take() {
+            Some(object) => Ok(object),
+            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, options),
+        }
     }
 
     /// Uploads the open object, if any, and records where its blocks are.
@@ -251,8 +266,8 @@ async fn read_local(
 ) -> Result<Option<Verified>, RepoError> {
     for (lin, offset) in &block.extents {
         let Some(found) = local.read(*lin, *offset, block.digest).await else { continue };
-        let length = block.location.plain_length;
-        let verified = blocking(move || verify(found, length)).await;
+        let location = block.location;
+        let verified = blocking(move || verify(found, &location)).await;
         if let Some(verified) = verified.filter(|verified| keys.keyed(&verified.digest) == block.digest) {
             return Ok(Some(verified));
         }
@@ -261,12 +276,18 @@ async fn read_local(
 }
 
 /// Computes the digest from the content, because the one in the cluster is only a client's claim.
-fn verify(block: LocalBlock, length: u32) -> Option<Verified> {
+///
+/// A block that a backup has compressed again is repacked in that form too. As it is stored, it could be several times larger.
+fn verify(block: LocalBlock, old: &Location) -> Option<Verified> {
     let plain = match &block {
         LocalBlock::Inline(plain) => plain.clone(),
         LocalBlock::Stored(stored) => block::decode_range(stored, 0, block::plain_length(stored).ok()?).ok()?,
     };
-    (plain.len() == length as usize).then(|| Verified { digest: block::digest(&plain), block })
+    let digest = block::digest(&plain);
+    (plain.len() == old.plain_length as usize).then(|| match block {
+        LocalBlock::Stored(bytes) if old.codec == MemberCodec::Frames => Verified { bytes, codec: old.codec, digest },
+        _ => Verified { bytes: plain, codec: MemberCodec::Plain, digest },
+    })
 }
 
 /// Turns the error for a damaged, missing or archived object into `None`. An outage of the site remains an error.

@@ -11,6 +11,9 @@ pub(crate) const SLOT_LENGTH_MAX: usize = 8 << 20;
 /// Maximum size of a sealed slot. zstd expands its input by less than 1/128; header and tag take 33 bytes.
 const SEALED_LENGTH_MAX: usize = SLOT_LENGTH_MAX + SLOT_LENGTH_MAX / 128 + 64;
 
+/// Blocks of up to this many bytes are bundled (docs/protocols.md#bundles).
+pub(crate) const BUNDLED_LENGTH_MAX: usize = 128 << 10;
+
 /// Encoding of a slot member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberCodec {
@@ -56,6 +59,14 @@ impl Location {
     /// Returns the bytes of the object that the sealed slot occupies.
     pub const fn slot_range(&self) -> std::ops::Range<u64> {
         self.slot_offset..self.slot_offset.saturating_add(self.slot_length as u64)
+    }
+
+    /// Returns whether the slot probably holds other blocks too.
+    pub const fn is_bundled(&self) -> bool {
+        match self.codec {
+            MemberCodec::Plain => self.plain_length as usize <= BUNDLED_LENGTH_MAX,
+            MemberCodec::Frames => self.offset > 0 || self.stored_length < self.slot_length / 2,
+        }
     }
 
     /// Returns whether the slot and block lengths are within the format's limits. Readers allocate buffers of these

@@ -18,7 +18,7 @@ pub(crate) use column::{Column, ColumnRow, Fields};
 pub use entry::{EntryRecord, EntryRow};
 pub use extent::{ExtentRecord, ExtentRow};
 pub use inode::{InodeRecord, InodeRow};
-pub(crate) use location::SLOT_LENGTH_MAX;
+pub(crate) use location::{BUNDLED_LENGTH_MAX, SLOT_LENGTH_MAX};
 pub use location::{Location, MemberCodec};
 pub use object::ObjectRow;
 pub(crate) use schema::{GROUP_LENGTH_MAX, schema_of};

@@ -112,7 +112,7 @@ impl Fixture {
     }
 
     pub fn object(&self, epoch: u64, sequence: u64) -> ObjectWriter {
-        let options = ObjectOptions { capacity: 3 << 20, bundle_length: 64 << 10 };
+        let options = ObjectOptions { capacity: 3 << 20, bundle_length: 64 << 10, ..ObjectOptions::default() };
         let writer = self.writer(epoch, sequence);
         ObjectWriter::new(writer, REPOSITORY, &self.keys.keys.writer, &self.seed, options).unwrap()
     }

@@ -76,7 +76,7 @@ impl BlockCache {
     /// Returns a verified block. Concurrent calls for one block share a request.
     pub async fn block(&self, backup: &Backup, location: Location, digest: KeyedDigest) -> Result<Bytes, RepoError> {
         let load = async {
-            let is_bundled = location.offset > 0 || location.stored_length < location.slot_length / 2;
+            let is_bundled = location.is_bundled();
             let key = (location.object, location.slot_offset);
             let fetch = Box::pin(backup.slot(&location));
             let slot = if is_bundled { self.bundles.get_or_insert_async(&key, fetch).await? } else { fetch.await? };

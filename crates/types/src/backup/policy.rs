@@ -179,6 +179,9 @@ pub struct PolicySpec {
     /// The minimum retention: how long a backup can neither expire nor be deleted (docs/protocols.md#minimum-retention).
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub keep_within: Option<Duration>,
+    /// The zstd level at which backups compress file data again; `None` uploads blocks as they are stored.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub compression_level: Option<u8>,
 }
 
 impl PolicySpec {

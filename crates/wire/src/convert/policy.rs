@@ -26,6 +26,7 @@ impl From<PolicySpec> for v1::PolicySpec {
             keep_within: spec.keep_within.map(duration_message),
             tier_after: spec.tier_after.map(duration_message),
             tier_watermark: spec.tier_watermark.map(u32::from),
+            compression_level: spec.compression_level.map(u32::from),
         }
     }
 }
@@ -47,6 +48,7 @@ impl TryFrom<v1::PolicySpec> for PolicySpec {
             keep_within: duration("keep_within", spec.keep_within)?,
             tier_after: duration("tier_after", spec.tier_after)?,
             tier_watermark: spec.tier_watermark.map(saturate),
+            compression_level: spec.compression_level.map(saturate),
         })
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
-use repo::{RepoError, Writer};
+use repo::{MemberCodec, RepoError, Writer};
 use tokio::sync::{OnceCell, mpsc};
 use types::{Fence, Job, PolicyTarget};
 
@@ -83,7 +83,9 @@ impl Worker {
         index: IndexCache,
     ) -> Result<Self, WorkerError> {
         let CoordinatorClient { context, options, worker: id, .. } = client.clone();
-        let packer = Packer::new(&repository, job.set, job.epoch, options.objects, context.seed.clone(), sequence);
+        let level = policy.spec.compression_level;
+        let objects = options.objects.with_compression_level(level);
+        let packer = Packer::new(&repository, job.set, job.epoch, objects, context.seed.clone(), sequence);
         let OpenRepository { record: site_record, site, keys, .. } = repository.clone();
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, policy)?;
@@ -100,7 +102,7 @@ impl Worker {
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.target.base_unreadable))),
             packer: Arc::new(Mutex::new(packer)),
-            shared_blocks: SharedBlocks::new(),
+            shared_blocks: SharedBlocks::new(if level.is_some() { MemberCodec::Plain } else { MemberCodec::Frames }),
             deduplicator,
             is_full,
             tiers: policy.spec.tiers(),

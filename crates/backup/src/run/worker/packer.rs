@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use repo::{
-    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions,
+    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, MemberCodec, ObjectNumber, ObjectOptions,
     ObjectWriter, RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
 };
 use runtime::Seed;
@@ -28,8 +28,8 @@ const REPORTED_MAX: usize = 1000;
 /// The data of a piece.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// The block's stored frames, verified against its digest.
-    Verified(Bytes),
+    /// The block's stored frames or its uncompressed data, verified against its digest.
+    Verified(MemberCodec, Bytes),
     /// The repository already has the data.
     Duplicate(BlockRow),
     /// This object of a failed job has the data.
@@ -130,8 +130,8 @@ impl Packer {
                         Some(reference(&piece, block))
                     }
                     (Piece::Inline { bytes, .. }, _) => Some(self.inline(&bytes, writer)?),
-                    (Piece::Block(extent), Some(Content::Verified(stored))) => {
-                        Some(self.block(size, &extent, &stored, writer)?)
+                    (Piece::Block(extent), Some(Content::Verified(codec, bytes))) => {
+                        Some(self.block(size, &extent, codec, &bytes, writer)?)
                     }
                     (Piece::Block(_), None) => None,
                 };
@@ -192,25 +192,29 @@ impl Packer {
     }
 
     /// Packs a block, unless an earlier object of this worker holds it.
-    fn block(&mut self, size: u64, extent: &Extent, stored: &Bytes, writer: Writer) -> Result<ExtentRecord, RepoError> {
-        let packed = StoredBlock::new(extent.digest, extent.block_length, stored);
-        let location = match self.block_cache.get(&packed.identity()).copied() {
-            Some((source, location)) => {
-                let object = self.open(writer)?.reference(source);
-                Location { object, ..location }
-            }
-            None => self.seal(size, &packed, writer)?,
+    fn block(
+        &mut self,
+        size: u64,
+        extent: &Extent,
+        codec: MemberCodec,
+        bytes: &Bytes,
+        writer: Writer,
+    ) -> Result<ExtentRecord, RepoError> {
+        let packed = StoredBlock::new(extent.digest, extent.block_length, bytes);
+        let location = if let Some((source, location)) = self.block_cache.get(&packed.identity()).copied() {
+            Location { object: self.open(writer)?.reference(source), ..location }
+        } else {
+            let open = self.open(writer)?;
+            let location = match codec {
+                MemberCodec::Plain => open.add_plain(extent.digest, bytes)?,
+                MemberCodec::Frames if size <= BUNDLED_LENGTH_MAX => open.add_small_block(&packed)?,
+                MemberCodec::Frames => open.add_block(&packed)?,
+            };
+            self.placed.push((packed.identity(), location));
+            location
         };
         let digest = self.keys.keyed(&extent.digest);
         Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
-    }
-
-    fn seal(&mut self, size: u64, packed: &StoredBlock<'_>, writer: Writer) -> Result<Location, RepoError> {
-        let open = self.open(writer)?;
-        let is_small = size <= BUNDLED_LENGTH_MAX;
-        let location = if is_small { open.add_small_block(packed)? } else { open.add_block(packed)? };
-        self.placed.push((packed.identity(), location));
-        Ok(location)
     }
 
     /// Caches the locations of a finished object's blocks, so that later objects can reference them.

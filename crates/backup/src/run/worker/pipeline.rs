@@ -160,9 +160,11 @@ fn find_resumed(
 
 /// Verifies the digest and length of a block, which nothing has done yet if an admin wrote it. Other files will be
 /// deduplicated against it, so a false claim would replace their content (docs/protocols.md#deduplication).
-pub(super) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
-    let reason = match block::decode_shared(&stored, &extent.digest) {
-        Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
+///
+/// Returns the uncompressed data.
+pub(super) fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {
+    let reason = match block::decode_shared(stored, &extent.digest) {
+        Ok(plain) if plain.len() == extent.block_length as usize => return Some(plain),
         Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
         Err(error) => error.to_string(),
     };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder};
+use repo::MemberCodec;
 use types::{Digest, Extent};
 
 use super::packer::Content;
@@ -14,8 +15,11 @@ use super::pipeline::verify;
 
 const CAPACITY_BYTES: u64 = 64 << 20;
 
-/// Stored blocks by their verified digest and length.
-pub struct SharedBlocks(Cache<(Digest, u32), Bytes, StoredLength>);
+/// Blocks by their verified digest and length.
+pub struct SharedBlocks {
+    cache: Cache<(Digest, u32), Bytes, StoredLength>,
+    codec: MemberCodec,
+}
 
 #[derive(Clone)]
 struct StoredLength;
@@ -27,12 +31,14 @@ impl Weighter<(Digest, u32), Bytes> for StoredLength {
 }
 
 impl SharedBlocks {
-    pub fn new() -> Self {
+    /// Creates a cache that returns blocks in the encoding `codec`.
+    pub fn new(codec: MemberCodec) -> Self {
         // One shard, so that the largest block fits however many cores there are.
         let options =
             OptionsBuilder::new().shards(1).estimated_items_capacity(256).weight_capacity(CAPACITY_BYTES).build();
         let options = options.expect("the options are constants");
-        Self(Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default()))
+        let cache = Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        Self { cache, codec }
     }
 
     /// Returns an extent's verified block, or `None` if it is unreadable or corrupt. Awaits `read` unless it is cached.
@@ -43,17 +49,21 @@ impl SharedBlocks {
     ) -> Result<Option<Content>, E> {
         let mut vacancy = None;
         if extent.length < extent.block_length {
-            match self.0.get_value_or_guard_async(&(extent.digest, extent.block_length)).await {
-                Ok(stored) => return Ok(Some(Content::Verified(stored))),
+            match self.cache.get_value_or_guard_async(&(extent.digest, extent.block_length)).await {
+                Ok(bytes) => return Ok(Some(Content::Verified(self.codec, bytes))),
                 Err(guard) => vacancy = Some(guard),
             }
         }
         let Some(stored) = read.await? else { return Ok(None) };
         let extent = extent.clone();
-        let content = runtime::blocking(move || verify(&extent, stored)).await;
-        if let (Some(vacancy), Some(Content::Verified(stored))) = (vacancy, &content) {
-            let _removed = vacancy.insert(stored.clone());
+        let codec = self.codec;
+        let verified = runtime::blocking(move || {
+            verify(&extent, &stored).map(|plain| if codec == MemberCodec::Plain { plain } else { stored })
+        });
+        let Some(bytes) = verified.await else { return Ok(None) };
+        if let Some(vacancy) = vacancy {
+            let _removed = vacancy.insert(bytes.clone());
         }
-        Ok(content)
+        Ok(Some(Content::Verified(codec, bytes)))
     }
 }

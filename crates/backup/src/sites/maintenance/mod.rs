@@ -13,7 +13,8 @@ use std::sync::atomic::AtomicU64;
 
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
-use types::{Job, SiteId};
+use repo::ObjectOptions;
+use types::{Job, PolicyTarget, SiteId};
 
 pub use self::error::MaintenanceError;
 use crate::{BackupContext, Options};
@@ -33,6 +34,13 @@ pub struct Maintainer {
 impl Maintainer {
     pub(crate) fn new(context: BackupContext, options: Options) -> Self {
         Self { context, options, sequence: Arc::default(), active: Arc::default() }
+    }
+
+    /// Returns the options for objects that replace those of `policies`. Objects do not record their compression level, so
+    /// these get the highest.
+    pub(crate) fn object_options(&self, policies: &[PolicyTarget]) -> ObjectOptions {
+        let level = policies.iter().filter_map(|policy| policy.spec.compression_level).max();
+        self.options.objects.with_compression_level(level)
     }
 }
 

@@ -120,6 +120,7 @@ mod tests {
             keep_within: Some(Duration::from_hours(72)),
             tier_after: Some(Duration::from_hours(48)),
             tier_watermark: Some(80),
+            compression_level: Some(3),
         }
     }
 

@@ -165,6 +165,13 @@ pub static FIELDS: &[Field] = &[
         control: Control::Text("no limit"),
     },
     Field {
+        key: "compression_level",
+        section: Section::Transfer,
+        label: "Compression level",
+        hint: "From 1 to 19. Compresses data again, which saves space at the site and costs CPU time.",
+        control: Control::Text("as stored"),
+    },
+    Field {
         key: "continuous",
         section: Section::Transfer,
         label: "Send changes every",
