@@ -63,6 +63,7 @@ pub struct BackupMetrics {
     queue: Family<Labels, Gauge>,
     pub(crate) units: Counter,
     pub(crate) entries: Counter,
+    pub(crate) compared_extents: Counter,
     pub(crate) read_bytes: Counter,
     pub(crate) deduplicated_bytes: Counter,
     pub(crate) uploaded_bytes: Counter,
@@ -81,6 +82,7 @@ impl BackupMetrics {
                 .gauges("backup_queue_units", "Waiting and assigned work units of the jobs coordinated by this node"),
             units: metrics.counter("backup_units", "Work units packed and uploaded by this node"),
             entries: metrics.counter("backup_entries", "Changed files, directories and links uploaded by this node"),
+            compared_extents: metrics.counter("backup_compared_extents", "Extents read by this node to find changes"),
             read_bytes: metrics.counter("backup_read_bytes", "Stored block bytes read for backups"),
             deduplicated_bytes: metrics
                 .counter("backup_deduplicated_bytes", "Uncompressed bytes that the repository already had"),

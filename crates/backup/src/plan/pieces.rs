@@ -8,8 +8,10 @@ use types::{Extent, FileExtent, Lin, Tail};
 
 use super::Item;
 
-/// Extents and tails read per page.
+/// Maximum extents and tails read per page.
 const PAGE: usize = 1024;
+/// The first page of an item that ends before its file does. It may cover a single extent, so pages double from here.
+const FIRST_PAGE: usize = 4;
 
 /// A range of a file and the location of its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub struct Pieces {
     item: Item,
     page: VecDeque<Piece>,
     next: Option<u64>,
+    page_length: usize,
+    rows_read: u64,
 }
 
 impl Pieces {
@@ -59,12 +63,18 @@ impl Pieces {
             | StoredContent::Nothing
             | StoredContent::Device(_) => {}
         }
-        Ok(Self { view: view.clone(), item, page, next })
+        let page_length = if item.until.is_some() { FIRST_PAGE } else { PAGE };
+        Ok(Self { view: view.clone(), item, page, next, page_length, rows_read: 0 })
     }
 
     /// Returns an empty sequence, for an inode that is absent or outside the set.
     pub fn none(view: &View, lin: Lin) -> Self {
-        Self { view: view.clone(), item: Item::whole(lin), page: VecDeque::new(), next: None }
+        Self { view: view.clone(), item: Item::whole(lin), page: VecDeque::new(), next: None, page_length: PAGE, rows_read: 0 }
+    }
+
+    /// Returns the number of extents that it has read from the state so far.
+    pub const fn rows_read(&self) -> u64 {
+        self.rows_read
     }
 
     /// Returns the next piece without consuming it.
@@ -83,7 +93,9 @@ impl Pieces {
 
     fn read_page(&mut self) -> Result<(), Failure> {
         let Some(from) = self.next.take() else { return Ok(()) };
-        let FileExtents { extents, next, .. } = self.view.list_extents(self.item.lin, from, PAGE)?;
+        let FileExtents { extents, next, .. } = self.view.list_extents(self.item.lin, from, self.page_length)?;
+        self.page_length = PAGE.min(2 * self.page_length);
+        self.rows_read += extents.len() as u64;
         self.next = next.filter(|&next| self.item.until.is_none_or(|until| next < until));
         self.page.extend(extents.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
         Ok(())

@@ -10,7 +10,7 @@ pub struct Item {
     pub lin: Lin,
     /// The item covers extents that start at or after this offset. The item at offset 0 also covers the metadata.
     pub from: u64,
-    /// The offset at which the next item starts, or `None` for the last one.
+    /// It covers none that start at or after this offset; `None` is the end of the file.
     pub until: Option<u64>,
 }
 

@@ -1,6 +1,7 @@
 //! Groups nominated inodes into work units. Deterministic: the same sequence of inodes yields the same units.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use types::{Lin, NodeId};
 
@@ -72,6 +73,27 @@ impl UnitBuilder {
                 self.add(Item { lin: nomination.lin, from, until }, length, &nomination.replicas)
             })
             .collect()
+    }
+
+    /// Like [`Self::push`], for a file of which only the metadata and the sorted, disjoint `changed` ranges can differ.
+    pub fn push_ranges(&mut self, nomination: &Nomination, changed: &[Range<u64>]) -> Vec<Unit> {
+        let Nomination { lin, bytes, ref replicas } = *nomination;
+        let range_length = self.options.range_length.max(bytes.div_ceil(RANGES_MAX));
+        let mut units = Vec::new();
+        if changed.first().is_none_or(|first| first.start > 0) {
+            units.extend(self.add(Item { lin, from: 0, until: Some(0) }, 0, replicas));
+        }
+        for range in changed {
+            let mut from = range.start;
+            while from < range.end {
+                // A file that has been truncated may be much shorter than its ranges.
+                let until = if from < bytes { range.end.min(from.saturating_add(range_length)) } else { range.end };
+                let length = until.min(bytes).saturating_sub(from);
+                units.extend(self.add(Item { lin, from, until: Some(until) }, length, replicas));
+                from = until;
+            }
+        }
+        units
     }
 
     /// Returns the final, partial unit.

@@ -8,6 +8,7 @@
 )]
 
 mod cancelling;
+mod changed_ranges;
 mod cluster;
 mod configuration;
 mod failover;

@@ -86,6 +86,7 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         size,
         xattrs: 0,
         xattrs_length: 0,
+        extents: 0,
         atime: new.atime.unwrap_or(tx.file_time()),
         mtime: new.mtime.unwrap_or(tx.file_time()),
         ctime: tx.file_time(),

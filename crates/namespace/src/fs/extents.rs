@@ -194,6 +194,7 @@ impl Transaction<'_> {
         if let ExtentRow::Tail(_) = row {
             self.set_tail_length(key.content, self.tail_length(key.content)? + row.length());
         }
+        *self.added_extents.entry(key.content.lin).or_default() += 1;
         self.put_version::<Extents>(&key, row)
     }
 
@@ -201,6 +202,9 @@ impl Transaction<'_> {
     pub fn drop_extent(&mut self, key: ExtentKey, row: &ExtentRow, death: Revision) -> Result<(), StoreError> {
         if let ExtentRow::Tail(_) = row {
             self.set_tail_length(key.content, self.tail_length(key.content)?.saturating_sub(row.length()));
+        }
+        if death == self.revision() {
+            *self.added_extents.entry(key.content.lin).or_default() -= 1;
         }
         if self.delete_version_as_of::<Extents>(&key, death)? == Retired::Gone {
             self.release_extent(key, row);

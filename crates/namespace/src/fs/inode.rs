@@ -63,6 +63,7 @@ impl Transaction<'_> {
     /// Saves an inode without updating `ctime`, for changes invisible to readers.
     pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
+        inode.row.extents += self.added_extents.remove(&inode.lin).unwrap_or(0);
         let attributes = inode.row.attributes(inode.lin, self.revision());
         let before = inode.charged;
         let now = inode.row.charge();
@@ -75,6 +76,7 @@ impl Transaction<'_> {
     /// Inserts a new inode and charges it to a quota scope.
     pub fn insert_inode(&mut self, lin: Lin, scope: Option<Lin>, mut row: InodeRow) -> Result<Attributes, StoreError> {
         row.changed = self.index_new(lin);
+        row.extents = self.added_extents.remove(&lin).unwrap_or(0);
         self.progress.usage.inodes += 1;
         self.adjust_total_bytes(0, row.charge().bytes);
         self.enter_scope(lin, row.charge(), scope)?;

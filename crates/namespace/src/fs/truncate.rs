@@ -52,6 +52,11 @@ impl Truncations {
         self.0.iter().find(truncations).map(|&(death, _)| death)
     }
 
+    /// Returns whether one of them happened after `base` and no later than `to`.
+    pub fn is_any_between(&self, base: Revision, to: Revision) -> bool {
+        self.0.iter().any(|&(death, _)| base < death && death <= to)
+    }
+
     /// Returns whether an extent is orphaned as of `point`.
     pub fn hides(&self, point: ReadPoint, offset: u64, birth: Revision) -> bool {
         self.death(offset, birth).is_some_and(|death| match point {

@@ -47,6 +47,7 @@ const fn root() -> InodeRow {
         size: 0,
         xattrs: 0,
         xattrs_length: 0,
+        extents: 0,
         atime: epoch,
         mtime: epoch,
         ctime: epoch,

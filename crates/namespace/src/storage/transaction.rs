@@ -76,6 +76,8 @@ pub struct Transaction<'a> {
     pub last_results: BTreeMap<SessionId, u64>,
     /// Block mappings that lost an extent in this operation and await garbage collection.
     pub released: BTreeMap<MappingKey, BlockExtentRow>,
+    /// By file, the extents that the operation has added less those that it has dropped, until it saves the inode.
+    pub added_extents: BTreeMap<Lin, i64>,
     /// The blocks that the operation publishes as tiered; see [`types::Import::tiered`].
     pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
     /// The session that issued the operation; `None` for internal operations.
@@ -119,6 +121,7 @@ impl<'a> Transaction<'a> {
             opened_sessions: 0,
             last_results,
             released: BTreeMap::new(),
+            added_extents: BTreeMap::new(),
             imported: BTreeMap::new(),
             caller: None,
             caller_uid: None,
@@ -156,6 +159,7 @@ impl<'a> Transaction<'a> {
         self.is_unprivileged = false;
         self.is_untrusted = false;
         self.client_time = None;
+        self.added_extents.clear();
         self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();
@@ -186,6 +190,7 @@ impl<'a> Transaction<'a> {
     /// Commits the current operation's writes to the batch.
     pub fn commit(&mut self) {
         debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
+        debug_assert!(self.added_extents.values().all(|added| *added <= 0), "an inode must be saved after its extents");
         self.overlay.commit(&mut self.hasher);
         self.changes_snapshots = false;
         let opened = std::mem::take(&mut self.opened_sessions);
@@ -202,6 +207,7 @@ impl<'a> Transaction<'a> {
         }
         self.opened_sessions = 0;
         self.released.clear();
+        self.added_extents.clear();
         self.accounts.clear();
     }
 

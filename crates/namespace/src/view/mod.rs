@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod blocks;
+mod changed_ranges;
 mod changes;
 mod erasure;
 mod labels;

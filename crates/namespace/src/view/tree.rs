@@ -343,7 +343,7 @@ impl From<Body> for StoredContent {
 }
 
 /// Iterates over the live extents that overlap `from.offset..end`.
-fn live_extents<'a>(
+pub(super) fn live_extents<'a>(
     rows: &'a impl Rows,
     point: ReadPoint,
     from: ExtentKey,

@@ -6,9 +6,10 @@
 //!
 //! No inode is nominated twice, without keeping a visited set: walks skip what the index covers, and take a hard-linked
 //! file at its first affected name. The same snapshots yield the same units, so a new coordinator can skip finished
-//! ones. Workers compute the actual differences.
+//! ones. Workers compute the actual differences. Of a large file they get only the ranges that have changed, if those are known.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use control::optional;
 use namespace::{Failure, View};
@@ -76,6 +77,8 @@ struct Candidate {
     link: Option<(Lin, Name)>,
     lin: Lin,
     bytes: u64,
+    /// Whether both sets contain it, and the base has all of its extents.
+    is_incremental: bool,
 }
 
 impl<'a> Planner<'a> {
@@ -149,7 +152,7 @@ impl<'a> Planner<'a> {
         let is_hard_linked = found.kind != FileKind::Directory && attributes.nlink > 1;
         if !is_hard_linked || self.now.first_link(found.lin)? == found.link {
             self.totals.count_move(false, true);
-            self.push(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
+            self.push(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 }, false)?;
         }
         Ok(Descent::Into)
     }
@@ -249,20 +252,21 @@ impl<'a> Planner<'a> {
         let before = base.links(lin)?;
         let now = self.now.links(lin)?;
         self.totals.count_move(!before.is_empty(), !now.is_empty());
+        let is_incremental = !before.is_empty() && !now.is_empty() && !self.retries.contains(&lin);
         let link = now.into_iter().chain(before).next();
         if link.is_none() && lin != Lin::ROOT {
             return Ok(());
         }
         let attributes = optional(self.now.view().attributes(lin))?;
         let file = attributes.filter(|attributes| attributes.kind == FileKind::File);
-        self.batch.push(Candidate { link, lin, bytes: file.map_or(0, |attributes| attributes.size) });
+        self.batch.push(Candidate { link, lin, bytes: file.map_or(0, |attributes| attributes.size), is_incremental });
         if self.batch.len() >= BATCH { self.flush_batch() } else { Ok(()) }
     }
 
     fn flush_batch(&mut self) -> Result<(), PlanError> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.sort_unstable();
-        batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes))
+        batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes, candidate.is_incremental))
     }
 
     /// Returns the bytes to plan for a file. A long one with little data is not split, or creating empty files of 8 EiB would
@@ -279,11 +283,22 @@ impl<'a> Planner<'a> {
         Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
     }
 
-    fn push(&mut self, lin: Lin, size: u64) -> Result<(), PlanError> {
+    /// Returns the ranges of a file that may differ from the base, if they are known (docs/protocols.md#changed-ranges).
+    fn changed_ranges(&self, lin: Lin) -> Result<Option<Vec<Range<u64>>>, Failure> {
+        self.base_snapshot.map_or(Ok(None), |base| self.changes.changed_ranges(lin, base, self.snapshot))
+    }
+
+    fn push(&mut self, lin: Lin, size: u64, is_incremental: bool) -> Result<(), PlanError> {
         let bytes = self.content_length(lin, size)?;
         let replicas = if bytes == 0 { Vec::new() } else { self.replicas.of(self.now.view(), lin)? };
         self.totals.lins += 1;
-        for unit in self.builder.push(&Nomination { lin, bytes, replicas }) {
+        let changed = if is_incremental && bytes > self.range_length { self.changed_ranges(lin)? } else { None };
+        let nomination = Nomination { lin, bytes, replicas };
+        let units = match changed {
+            Some(ranges) => self.builder.push_ranges(&nomination, &ranges),
+            None => self.builder.push(&nomination),
+        };
+        for unit in units {
             self.totals.count(&unit);
             (self.emit)(unit)?;
         }

@@ -55,6 +55,7 @@ pub struct Differ {
     base: Option<Membership>,
     /// Extents that the base lacks, by file and offset.
     retries: HashSet<(Lin, u64)>,
+    extents_read: u64,
 }
 
 /// An inode of the set, with its sorted names in the set.
@@ -67,7 +68,12 @@ impl Differ {
     /// Creates a differ. Without a base, everything is new. The extents in `retries` (file and offset), which the base
     /// could not read, always count as new.
     pub fn new(now: Membership, base: Option<Membership>, retries: &[(Lin, u64)]) -> Self {
-        Self { now, base, retries: retries.iter().copied().collect() }
+        Self { now, base, retries: retries.iter().copied().collect(), extents_read: 0 }
+    }
+
+    /// Returns the number of extents read, in both snapshots, since the last call.
+    pub fn take_extents_read(&mut self) -> u64 {
+        std::mem::take(&mut self.extents_read)
     }
 
     /// Switches to a newer view of the job's snapshots (see [`Membership::renew`]).
@@ -107,7 +113,9 @@ impl Differ {
             Some(base) => pieces(base.view(), before.as_ref(), item)?,
             None => Pieces::none(self.now.view(), lin),
         };
-        content(lin, size, &mut before, &mut now, &self.retries, emit)
+        content(lin, size, &mut before, &mut now, &self.retries, emit)?;
+        self.extents_read += before.rows_read() + now.rows_read();
+        Ok(())
     }
 
     fn metadata<E: From<Failure>>(

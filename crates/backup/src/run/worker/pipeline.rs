@@ -45,7 +45,9 @@ impl Worker {
             let found = runtime::blocking(move || {
                 let mut differ = differ.lock();
                 differ.renew(&context.state.view()?, &job)?;
-                find(&mut differ, &unit, &found_sender)
+                find(&mut differ, &unit, &found_sender)?;
+                context.metrics.compared_extents.inc_by(differ.take_extents_read());
+                Ok(())
             });
             found.await
         };

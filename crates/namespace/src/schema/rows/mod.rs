@@ -96,6 +96,10 @@ pub struct InodeRow {
     /// The total [`xattr_length`] of its extended attributes.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub xattrs_length: u64,
+    /// The extents that operations have added, less those that they dropped at once. Orphans are never subtracted. Only
+    /// its difference between two snapshots is used, by [`crate::View::changed_ranges`].
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub extents: i64,
 }
 
 /// The kind-specific content of an inode.
