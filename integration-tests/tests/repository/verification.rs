@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
-use testkit::cluster::eventually;
+use testkit::cluster::{Cluster, eventually};
 
 use super::{Fixture, assert_contains, edit};
 use crate::support::files_under;
@@ -85,6 +85,42 @@ fn data_that_a_site_already_has_is_neither_read_nor_uploaded() {
 }
 
 #[test]
+fn compression_level_shrinks_backups_which_stay_small_and_usable() {
+    let mut fixture = Fixture::new();
+    // Content that repeats only across files, or beyond the frames of a block.
+    fixture.shell(
+        "head -c 100K /dev/urandom > unit; cd tree; for n in {1..30}; do echo $n; cat ../unit; done > large
+        for n in {1..40}; do (echo $n; head -c 50K ../unit) > small-$n; done; echo inline > inline; cp large copy",
+    );
+    fixture.cli.ok("fs put -r tree /");
+    fixture.cli.run("policy update p --compression-level 20").assert_stderr("from 1 to 19");
+    fixture.cli.ok("policy update p --compression-level 3");
+    let compressed = fixture.growth("p");
+    assert!(compressed < 2 * MIB, "{compressed} bytes of 5 MiB");
+    fixture.restore("--kit kit");
+
+    // Healing repacks from the local replicas, which are not compressed in this way.
+    fixture.shell("rm repository/objects/*");
+    assert_contains(&fixture.cli.ok("repo verify cloud"), "all healed");
+    let healed: u64 = files_under(&fixture.repository.join("objects")).iter().map(|path| path.metadata().unwrap().len()).sum();
+    assert!(healed < 2 * MIB, "{healed} bytes of 5 MiB");
+    fixture.cli.ok("repo check --kit kit --deep");
+
+    fixture.cli.ok("policy create q --site cloud /tree");
+    assert!(fixture.growth("q") < MIB / 4, "blocks are deduplicated whatever their compression");
+    fixture.corrupt_replica("tree/small-7");
+    fixture.cli.exits(7, "fs cat /tree/small-7");
+    fixture.cli.all_ok(&["repo heal --kit kit", "fs tier /tree --kit kit", "fs get -r /tree tiered"]);
+    fixture.shell("diff -r tree tiered");
+
+    let recovered = Cluster::formed(1).unwrap();
+    let [kit, out] = ["kit", "recovered"].map(|name| fixture.cluster.path(name).display().to_string());
+    recovered.cli(1).all_ok(&[&format!("cluster recover --kit {kit}"), &format!("fs get -r /tree {out}")]);
+    fixture.shell("diff -r tree recovered");
+    assert_contains(&recovered.cli(1).ok("policy show p"), "compression_level");
+}
+
+#[test]
 fn verification_heals_every_backup_that_live_data_can_heal() {
     let mut fixture = Fixture::with_backups(3);
     let objects = fixture.objects("objects/");
@@ -134,6 +170,57 @@ fn verification_heals_every_backup_that_live_data_can_heal() {
     assert_contains(&report, "tables/objects/");
     assert_contains(&report, "verified 1 object");
     fixture.assert_state("/tree", 1, "suspect");
+}
+
+#[test]
+fn losing_both_copies_of_the_head_raises_an_alert_and_stops_nothing() {
+    let fixture = Fixture::with_backups(2);
+    let head = || fixture.objects("commits/").remove(0);
+    let manifest = || fixture.objects("manifests/").pop().unwrap();
+    let delete = |name: String| fixture.shell(&format!("rm repository/{{,mirror/}}{name}"));
+    let corrupt = |name: String| [format!("mirror/{name}"), name].iter().for_each(|copy| fixture.flip_byte(copy));
+    let expect_alert = || _ = fixture.cli.exits(1, "status").assert_stdout("the cluster used its own");
+    let expect_intact = || fixture.cli.all_ok(&["repo verify cloud", "status", "repo check --kit kit --deep"]);
+
+    // A backup uploads what is missing.
+    delete(manifest());
+    delete(head());
+    fixture.cli.ok("backup run p");
+    expect_alert();
+    expect_intact();
+
+    // A verification replaces what is corrupt.
+    corrupt(manifest());
+    corrupt(head());
+    fixture.cli.exits(7, "restore --kit kit out");
+    assert_contains(&fixture.cli.run("repo verify cloud").text(), "no intact copy of it");
+    expect_alert();
+    expect_intact();
+
+    // Backups never delete, so they supersede what is corrupt. So does a prune, which then deletes it.
+    for name in [&head as &dyn Fn() -> String, &manifest] {
+        corrupt(name());
+        fixture.shell("head -c 50000 /dev/urandom >> tree/file-2");
+        fixture.put_and_back_up();
+        expect_alert();
+        fixture.restore("--kit kit");
+    }
+    corrupt(head());
+    fixture.cli.ok("repo prune cloud --grace 0");
+    expect_intact();
+    for backup in 1..=5 {
+        fixture.cli.ok(&format!("restore --kit kit --backup {backup} out-{backup}"));
+        fixture.shell(&format!("cmp tree/file-1 out-{backup}/tree/file-1"));
+    }
+
+    // A recovered cluster has a copy of the commit by which it adopted the repository.
+    let recovered = Cluster::formed(1).unwrap();
+    let cli = recovered.cli(1);
+    cli.ok(&format!("cluster recover --kit {}", fixture.cluster.path("kit").display()));
+    delete(head());
+    fixture.cli.run("backup run p").assert_stderr("fenced");
+    cli.ok("backup run p");
+    fixture.restore("--kit kit");
 }
 
 #[test]
