@@ -10,7 +10,7 @@ use crate::storage::read::decode_row;
 
 /// The store's format version; see FORMAT.md. Other versions are rejected, since missing rows could make live blocks
 /// look unreferenced.
-pub const FORMAT: u32 = 18;
+pub const FORMAT: u32 = 19;
 /// Key of the format version, stored as a big-endian `u32` independent of the row encoding.
 pub const FORMAT_KEY: &[u8] = b"format";
 /// Key of the [`ProgressRow`].
