@@ -106,7 +106,7 @@ fn expected_replicas_are_paged() {
         pages.push(page);
         after = last;
     }
-    assert_eq!(pages, [vec![blocks[0].1, blocks[2].1], vec![blocks[3].1]]);
+    assert_eq!(pages, [vec![blocks[3].1, blocks[0].1], vec![blocks[2].1]], "in the order of their groups");
     assert_eq!(after, None);
 }
 
