@@ -11,8 +11,8 @@ const DEADLINE: Duration = Duration::from_mins(4);
 const FILES: u64 = 100;
 /// Just enough for erasure coding.
 const LENGTH: usize = 128 << 10;
-/// Orphan collection and the alerts run once a second.
-const SHORT_INTERVALS: &str = "[sessions]\nlease_seconds = 6\n[alerts]\ninterval_seconds = 1\n";
+/// Orphan collection and the alerts run at least once between two updates of the counters.
+const SHORT_INTERVALS: &str = "[sessions]\nlease_seconds = 24\n[alerts]\ninterval_seconds = 1\n";
 /// The tables that grow with the files.
 const TABLES: [&str; 11] = [
     "inode",
@@ -83,7 +83,7 @@ fn put_files(cluster: &Cluster, path: &str) {
         let content = format!("{path}/{number}").repeat(LENGTH);
         fs::write(local.join(number.to_string()), &content[..LENGTH]).unwrap();
     }
-    cluster.cli(1).ok(&format!("fs put DIR/source {path}"));
+    cluster.cli(1).ok(&format!("fs put -r DIR/source {path}"));
 }
 
 #[track_caller]
