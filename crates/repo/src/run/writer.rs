@@ -7,7 +7,7 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArrayType, FixedLenByteArrayType, Int32Type, Int64Type};
 use parquet::encryption::encrypt::FileEncryptionProperties;
 use parquet::errors::ParquetError;
-use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterVersion};
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder, WriterVersion};
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
@@ -23,6 +23,9 @@ use crate::rows::{Column, ColumnRow, GROUP_LENGTH_MAX, Row};
 const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
 /// About twice the largest valid inode. A larger row could produce a row group that readers reject.
 const ROW_LENGTH_MAX: usize = GROUP_LENGTH_MAX / 2;
+
+/// Columns with few repeated values. A dictionary would hold all of them, and add an index of 13 bits to each.
+const UNIQUE_COLUMNS: [&str; 7] = ["lin", "name", "digest", "member_offset", "atime_ns", "mtime_ns", "ctime_ns"];
 
 /// Size limits for runs.
 #[derive(Clone, Copy, Debug)]
@@ -178,8 +181,10 @@ pub(crate) fn open_parquet<R: ColumnRow>(
         .set_offset_index_disabled(true)
         .set_max_row_group_row_count(None)
         .set_created_by("holdfast".into())
-        .with_file_encryption_properties(encryption)
-        .build();
+        .with_file_encryption_properties(encryption);
+    let without_dictionary =
+        |builder: WriterPropertiesBuilder, column: &str| builder.set_column_dictionary_enabled(column.into(), false);
+    let properties = UNIQUE_COLUMNS.into_iter().fold(properties, without_dictionary).build();
     SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties))
 }
 
