@@ -102,7 +102,8 @@ fn compression_level_shrinks_backups_which_stay_small_and_usable() {
     // Healing repacks from the local replicas, which are not compressed in this way.
     fixture.shell("rm repository/objects/*");
     assert_contains(&fixture.cli.ok("repo verify cloud"), "all healed");
-    let healed: u64 = files_under(&fixture.repository.join("objects")).iter().map(|path| path.metadata().unwrap().len()).sum();
+    let healed: u64 =
+        files_under(&fixture.repository.join("objects")).iter().map(|path| path.metadata().unwrap().len()).sum();
     assert!(healed < 2 * MIB, "{healed} bytes of 5 MiB");
     fixture.cli.ok("repo check --kit kit --deep");
 
@@ -110,7 +111,10 @@ fn compression_level_shrinks_backups_which_stay_small_and_usable() {
     assert!(fixture.growth("q") < MIB / 4, "blocks are deduplicated whatever their compression");
     fixture.corrupt_replica("tree/small-7");
     fixture.cli.exits(7, "fs cat /tree/small-7");
-    fixture.cli.all_ok(&["repo heal --kit kit", "fs tier /tree --kit kit", "fs get -r /tree tiered"]);
+    fixture.cli.ok("repo heal --kit kit");
+    let cli = fixture.cli.with_variables(&[("HOLDFAST_PASSPHRASE", "correct horse battery".to_owned())]);
+    assert!(cli.json("fs tier /tree")["tiered_bytes"].as_u64().unwrap() > 5 * MIB);
+    fixture.cli.ok("fs get -r /tree tiered");
     fixture.shell("diff -r tree tiered");
 
     let recovered = Cluster::formed(1).unwrap();

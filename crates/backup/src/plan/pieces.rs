@@ -69,7 +69,14 @@ impl Pieces {
 
     /// Returns an empty sequence, for an inode that is absent or outside the set.
     pub fn none(view: &View, lin: Lin) -> Self {
-        Self { view: view.clone(), item: Item::whole(lin), page: VecDeque::new(), next: None, page_length: PAGE, rows_read: 0 }
+        Self {
+            view: view.clone(),
+            item: Item::whole(lin),
+            page: VecDeque::new(),
+            next: None,
+            page_length: PAGE,
+            rows_read: 0,
+        }
     }
 
     /// Returns the number of extents that it has read from the state so far.

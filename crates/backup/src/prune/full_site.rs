@@ -59,7 +59,8 @@ impl Maintainer {
             *deleted += Box::pin(self.make_room(lock, purpose, grace, &mut discarded)).await?;
             let room = space::measure(&self.context, record).await.map_or(deleted.bytes, |space| space.free);
             // The other half is for the tables.
-            let options = PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
+            let options =
+                PruneOptions { repack_bytes_max: if repacks { room / 2 } else { 0 }, ..PruneOptions::default() };
             let rewrite = async {
                 lock.complete_commit().await?;
                 self.rewrite(lock, options, purpose, progress).await

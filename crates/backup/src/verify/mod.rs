@@ -32,9 +32,9 @@ pub(crate) use self::job::job_error;
 pub use self::protection::{describe_path, resolve};
 use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
-use crate::sites::{OpenRepository, SiteHead};
 use crate::sites::verification::Checkpoint;
 pub use crate::sites::verification::{Drill, ReadData, Verification};
+use crate::sites::{OpenRepository, SiteHead};
 use crate::{Maintainer, MaintenanceError};
 
 /// Damaged files and metadata objects that the record names.
@@ -123,7 +123,9 @@ impl Maintainer {
         if head.is_intact(commit).await? {
             return Ok(None);
         }
-        let Some((_, true)) = head.recover::<MaintenanceError>(commit, Corrupt::Replace).await? else { return Ok(None) };
+        let Some((_, true)) = head.recover::<MaintenanceError>(commit, Corrupt::Replace).await? else {
+            return Ok(None);
+        };
         if !head.is_intact(commit).await? {
             self.commit_unchanged(record.id, CommitKind::Catalog).await?;
         }

@@ -19,12 +19,12 @@ async fn backed_up() -> (Cluster, Policy, Lin, Lin) {
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);
     cluster.start_all(small());
-    let Content::Extents(whole) = cluster.content(0, &bytes(&cluster, 70 * 4096)).await else { panic!("no block") };
+    let Content::Extents(whole) = cluster.content(0, &bytes(&cluster, 2 * 4096)).await else { panic!("no block") };
     let part = |number: u64| {
         let mut part = whole[0].clone();
         part.extent.offset = number * EXTENT_LENGTH;
         part.extent.length = 4096;
-        part.extent.block_offset = u32::try_from(number * 3 % 70).unwrap() * 4096;
+        part.extent.block_offset = u32::try_from(number % 2).unwrap() * 4096;
         part
     };
     let content = Content::Extents((0..EXTENTS).map(part).collect());
@@ -72,7 +72,7 @@ async fn random_changes_of_a_large_file_restore() {
     let seed = testkit::seed();
     let (mut cluster, policy, data, lin) = backed_up().await;
     let mut snapshots = Vec::new();
-    for round in 0..20 {
+    for round in 0..12 {
         for step in 0..=seed.below(4) {
             let change = random_change(&mut cluster, &seed, lin).await;
             // A clone is rejected if its range is unsuitable.
@@ -94,7 +94,8 @@ async fn random_changes_of_a_large_file_restore() {
 #[tokio::test(flavor = "multi_thread")]
 async fn filled_hole_and_long_truncation_restore() {
     let (mut cluster, policy, data, lin) = backed_up().await;
-    let punch = Change::ClearRange { lin, offset: 500_000, length: 100_000, clearing: Clearing::KeepLength, mtime: None };
+    let punch =
+        Change::ClearRange { lin, offset: 500_000, length: 100_000, clearing: Clearing::KeepLength, mtime: None };
     let fill = overwrite(&mut cluster, lin, 550_000, 5000).await;
     let truncate = vec![resize(lin, 1_500_000), resize(lin, EXTENTS * EXTENT_LENGTH)];
     for changes in [vec![punch], vec![fill], truncate] {

@@ -84,7 +84,7 @@ async fn head_that_was_lost_with_its_tables_fails_job_before_packing() {
     write(&site.join("mirror/commits").join(name), b"junk");
     let move_tables = |from: &str, to: &str| {
         for copy in [site.clone(), site.join("mirror")] {
-            std::fs::rename(copy.join(from), copy.join(to)).unwrap();
+            Files::real().rename(&copy.join(from), &copy.join(to)).unwrap();
         }
     };
     move_tables("tables", "moved");

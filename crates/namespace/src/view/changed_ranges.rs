@@ -32,7 +32,12 @@ impl View {
     ///
     /// # Errors
     /// Fails if a snapshot is missing or does not see the file, or if the store cannot be read.
-    pub fn changed_ranges(&self, lin: Lin, base: SnapshotId, to: SnapshotId) -> Result<Option<Vec<Range<u64>>>, Failure> {
+    pub fn changed_ranges(
+        &self,
+        lin: Lin,
+        base: SnapshotId,
+        to: SnapshotId,
+    ) -> Result<Option<Vec<Range<u64>>>, Failure> {
         let [base, to] = [self.live_snapshot(base)?.revision, self.live_snapshot(to)?.revision];
         let before = tree::file(&*self.rows, ReadPoint::At(base), lin)?;
         let now = tree::file(&*self.rows, ReadPoint::At(to), lin)?;
@@ -58,10 +63,16 @@ impl View {
     }
 
     /// Returns the range of each extent that `base` sees and `to` does not, unless there are too many.
-    fn dead_ranges(&self, content: ContentKey, base: Revision, to: Revision) -> Result<Option<Vec<Range<u64>>>, StoreError> {
+    fn dead_ranges(
+        &self,
+        content: ContentKey,
+        base: Revision,
+        to: Revision,
+    ) -> Result<Option<Vec<Range<u64>>>, StoreError> {
         let mut ranges = Vec::new();
         // This includes snapshots that are being deleted, whose entries have not all moved yet.
-        for snapshot in self.rows.rows::<Snapshots>(KeyRange::all().from(&SnapshotId(base.0)).until(&SnapshotId(to.0))) {
+        for snapshot in self.rows.rows::<Snapshots>(KeyRange::all().from(&SnapshotId(base.0)).until(&SnapshotId(to.0)))
+        {
             let prefix = [snapshot?.0.encode(), vec![Family::ExtentHistory.tag()], content.encode()].concat();
             for row in self.rows.rows::<Deadlist>(KeyRange::prefix(prefix)) {
                 let (dead, _) = row?;

@@ -8,7 +8,8 @@ use crate::metadata::manifest::StoredManifest;
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
 use crate::{
-    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, RepoError, Repository, WriterKeys,
+    BackupInfo, Commit, CommitKind, HeadCopy, Manifest, ManifestReference, ParentReference, RepoError, Repository,
+    WriterKeys,
 };
 
 /// A manifest extends a checkpoint of at least this many backups, by at most this many.

@@ -66,17 +66,17 @@ impl HeadCopy {
         Ok(has_runs.then(|| head.without_checkpoint()))
     }
 
-    /// Uploads the copies that the site lacks. A failure is only logged, since the next commit does not need them.
-    pub async fn upload(&self, site: &Site, corrupt: Corrupt) {
+    /// Uploads the copies that the site lacks. Returns the errors of those that it could not store.
+    pub async fn upload(&self, site: &Site, corrupt: Corrupt) -> Vec<SiteError> {
+        let mut errors = Vec::new();
         // Manifests sort after commits, and must exist before them.
         for name in self.0.keys().rev() {
             let Some(bytes) = self.get(name) else { continue };
             for copy in mirror::names(name) {
-                if let Err(error) = put(site, &copy, bytes.clone(), corrupt).await {
-                    tracing::warn!(name = copy, %error, "cannot rewrite a copy of the newest commit");
-                }
+                errors.extend(put(site, &copy, bytes.clone(), corrupt).await.err());
             }
         }
+        errors
     }
 }
 

@@ -16,8 +16,8 @@ use super::{CopiedSlot, OBJECT_VERSION, SlotKey};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{
-    BUNDLED_LENGTH_MAX, BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow,
-    Row, SLOT_LENGTH_MAX,
+    BUNDLED_LENGTH_MAX, BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec,
+    ObjectNumber, ObjectRow, Row, SLOT_LENGTH_MAX,
 };
 use crate::{RepoError, WriterKeys};
 

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 
 use control::StateError;
 use repo::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, NewCommit, RepoError,
-    RootRecord, RunOptions,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, NewCommit, RepoError, RootRecord,
+    RunOptions,
 };
 use site::Site;
 use tracing::info;

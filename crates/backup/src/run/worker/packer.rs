@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use repo::{
-    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, MemberCodec, ObjectNumber, ObjectOptions,
-    ObjectWriter, RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
+    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, MemberCodec, ObjectNumber,
+    ObjectOptions, ObjectWriter, RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
 };
 use runtime::Seed;
 use types::{Epoch, Extent, Lin, RepositoryId, SetId};

@@ -37,7 +37,8 @@ impl SharedBlocks {
         let options =
             OptionsBuilder::new().shards(1).estimated_items_capacity(256).weight_capacity(CAPACITY_BYTES).build();
         let options = options.expect("the options are constants");
-        let cache = Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let cache =
+            Cache::with_options(options, StoredLength, DefaultHashBuilder::default(), DefaultLifecycle::default());
         Self { cache, codec }
     }
 
