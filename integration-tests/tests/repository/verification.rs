@@ -90,7 +90,8 @@ fn compression_level_shrinks_backups_which_stay_small_and_usable() {
     // Content that repeats only across files, or beyond the frames of a block.
     fixture.shell(
         "head -c 100K /dev/urandom > unit; cd tree; for n in {1..30}; do echo $n; cat ../unit; done > large
-        for n in {1..40}; do (echo $n; head -c 50K ../unit) > small-$n; done; echo inline > inline; cp large copy",
+        for n in {1..40}; do (echo $n; head -c 50K ../unit) > small-$n; done; echo inline > inline; cp large copy
+        head -c 50000 /dev/urandom > distinct",
     );
     fixture.cli.ok("fs put -r tree /");
     fixture.cli.run("policy update p --compression-level 20").assert_stderr("from 1 to 19");
@@ -109,8 +110,8 @@ fn compression_level_shrinks_backups_which_stay_small_and_usable() {
 
     fixture.cli.ok("policy create q --site cloud /tree");
     assert!(fixture.growth("q") < MIB / 4, "blocks are deduplicated whatever their compression");
-    fixture.corrupt_replica("tree/small-7");
-    fixture.cli.exits(7, "fs cat /tree/small-7");
+    fixture.corrupt_replica("tree/distinct");
+    fixture.cli.exits(7, "fs cat /tree/distinct");
     fixture.cli.ok("repo heal --kit kit");
     let cli = fixture.cli.with_variables(&[("HOLDFAST_PASSPHRASE", "correct horse battery".to_owned())]);
     assert!(cli.json("fs tier /tree")["tiered_bytes"].as_u64().unwrap() > 5 * MIB);
