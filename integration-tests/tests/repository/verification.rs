@@ -200,6 +200,10 @@ fn losing_both_copies_of_the_head_raises_an_alert_and_stops_nothing() {
     fixture.cli.exits(7, "restore --kit kit out");
     assert_contains(&fixture.cli.run("repo verify cloud").text(), "no intact copy of it");
     expect_alert();
+    // A second loss of the same commit keeps the alert.
+    delete(head());
+    fixture.cli.run("repo verify cloud");
+    expect_alert();
     expect_intact();
 
     // Backups never delete, so they supersede what is corrupt. So does a prune, which then deletes it.

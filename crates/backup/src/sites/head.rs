@@ -64,6 +64,17 @@ impl<'a> SiteHead<'a> {
         }
     }
 
+    /// Returns whether `newest`, from the site's listing, differs from `head` only because of a loss that has been reported.
+    /// A site that serves the head but does not list it fails this: a recovery would find an older commit.
+    pub(crate) async fn explains(&self, head: &Head, newest: Option<&str>) -> Result<bool, StateError> {
+        if !head.may_follow(newest) {
+            return Ok(false);
+        }
+        let record = self.record.clone();
+        let known = self.state.read(move |view| Verification::of(&view, &record)).await?;
+        Ok(known.lost_head == Some(head.commit.name().to_string()))
+    }
+
     /// Returns whether the site has an intact copy of a commit and of its manifests.
     pub(crate) async fn is_intact(&self, commit: &CommitReference) -> Result<bool, RepoError> {
         match self.read_from_site(commit).await {

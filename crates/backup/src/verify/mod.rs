@@ -78,8 +78,8 @@ impl Maintainer {
         read: ReadData,
         progress: &Progress,
     ) -> Result<v1::VerifyReport, MaintenanceError> {
-        let reported_head = target.record.lost_head.clone();
         let lost_head = Box::pin(self.heal_head(&target.site)).await?;
+        let reported_head = target.record.lost_head.clone().filter(|_| lost_head.is_none());
         let target = if lost_head.is_some() { self.target(target.site.id).await? } else { target };
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
         found.metadata.extend(lost_head);

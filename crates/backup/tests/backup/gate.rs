@@ -18,6 +18,8 @@ pub struct Gate {
     to_hang: AtomicU64,
     /// Whether it reports a full site, and opens when an upload object is deleted.
     is_quota: bool,
+    /// Whether listings omit the prefix.
+    is_hiding: bool,
 }
 
 #[derive(Debug)]
@@ -28,7 +30,7 @@ struct Gated {
 
 impl Gate {
     pub fn closed(prefix: &'static str) -> Self {
-        Self { prefix, is_open: false.into(), rejected: 0.into(), to_hang: 0.into(), is_quota: false }
+        Self { prefix, is_open: false.into(), rejected: 0.into(), to_hang: 0.into(), is_quota: false, is_hiding: false }
     }
 
     /// Returns an open gate whose first `puts` uploads hang forever.
@@ -39,6 +41,11 @@ impl Gate {
     /// Returns a gate that reports a full site until an upload object is deleted.
     pub fn full(prefix: &'static str) -> Self {
         Self { is_quota: true, ..Self::closed(prefix) }
+    }
+
+    /// Returns an open gate that serves the objects under the prefix, but does not list them.
+    pub fn hiding(prefix: &'static str) -> Self {
+        Self { is_open: true.into(), is_hiding: true, ..Self::closed(prefix) }
     }
 
     pub fn rejected(&self) -> u64 {
@@ -97,6 +104,9 @@ impl Backend for Gated {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        if self.gate.is_hiding && prefix.trim_start_matches(repo::names::MIRROR_PREFIX).starts_with(self.gate.prefix) {
+            return Box::pin(async { Ok(Vec::new()) });
+        }
         self.inner.list(prefix, after, limit)
     }
 

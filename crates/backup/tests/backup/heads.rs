@@ -101,6 +101,19 @@ async fn head_that_was_lost_with_its_tables_fails_job_before_packing() {
     cluster.stop().await;
 }
 
+/// A recovery lists the commits, so it would not find backups that were made in this state.
+#[tokio::test(flavor = "multi_thread")]
+async fn head_that_the_site_does_not_list_fails_backups_and_prunes() {
+    let (cluster, policy) = backed_up_once().await;
+    let gate = Arc::new(Gate::hiding("commits/"));
+    cluster.decorate_site(|site| gate.wrap(site));
+    let reason = cluster.fail(&cluster.start_job(&policy, cluster.nodes[0])).await;
+    assert!(reason.contains("another cluster wrote"), "{reason}");
+    let pruned = cluster.maintainer(NodeId(1)).prune(policy.spec.sites[0], std::time::Duration::ZERO).await;
+    assert!(matches!(pruned, Err(backup::MaintenanceError::UnexpectedHead { .. })));
+    cluster.stop().await;
+}
+
 /// A cluster that was rolled back must not take the commit that it wrote since for a loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_head_is_not_rewritten_below_an_unknown_commit() {

@@ -44,8 +44,9 @@ impl Coordinator {
         if found == known || found == name(&before) || is_other_job || is_own(job, found.as_deref()) {
             return Ok(());
         }
-        match self.head(site).read(record.state.head.as_ref()).await {
-            Ok(Some(head)) if head.may_follow(found.as_deref()) => return Ok(()),
+        let site_head = self.head(site);
+        match site_head.read(record.state.head.as_ref()).await {
+            Ok(Some(head)) if site_head.explains(&head, found.as_deref()).await? => return Ok(()),
             Ok(_) | Err(CoordinatorError::Repository(RepoError::Missing { .. })) => {}
             Err(CoordinatorError::Repository(source)) if source.is_damage() => {
                 return Err(CoordinatorError::CorruptHead { site: record.name, source });

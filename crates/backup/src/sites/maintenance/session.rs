@@ -179,7 +179,10 @@ impl ClaimedSite {
         let known = state.head.as_ref().map(|head| head.name.as_str());
         let newest = repo::newest_commit(&self.site, repository, &self.keys).await?;
         let head = self.site_head().read::<MaintenanceError>(state.head.as_ref()).await;
-        let is_recovered = matches!(&head, Ok(Some(head)) if head.may_follow(newest.as_deref()));
+        let is_recovered = match &head {
+            Ok(Some(head)) if newest.as_deref() != known => self.site_head().explains(head, newest.as_deref()).await?,
+            _ => false,
+        };
         if newest.as_deref() != known && !is_recovered {
             let (now, _) = self.maintainer().read(read).await?;
             if now.head == state.head && !now.has_pending_commit() {
