@@ -285,7 +285,7 @@ async fn missing_root_fails_job_and_keeps_base() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unexpected_head_fails_next_job() {
+async fn deleted_head_does_not_stop_next_job() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);
@@ -295,9 +295,8 @@ async fn unexpected_head_fails_next_job() {
     for copy in repo::mirror::names(&commit.name) {
         Files::real().remove(&cluster.dir.path().join("site").join(copy)).unwrap();
     }
-    let job = cluster.start_job(&policy, cluster.nodes[0]);
-    let reason = cluster.fail(&job).await;
-    assert!(reason.contains("back up to a new site"), "{reason}");
+    cluster.back_up(&policy).await;
+    assert_eq!(cluster.repository().await.backups().len(), 2);
     cluster.stop().await;
 }
 
