@@ -1,12 +1,12 @@
 //! Runs this node's share of every job, and deletes grants that are no longer needed.
 
-use backup::sites::SiteHead;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::sites::SiteHead;
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{Supervisor, Task, TaskRunner};

@@ -220,9 +220,7 @@ fn scrub_finds_a_corrupt_shard_that_makes_the_others_essential(cluster: &mut Clu
 
 #[test]
 fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
-    let ports = free_ports(4).unwrap();
-    let tables = |node: usize| format!("{SHORT_TICKS}[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node - 1]);
-    let cluster = Cluster::start_prepared(4, |node| node.configure(&tables(node.number())).unwrap()).unwrap();
+    let cluster = Cluster::start_prepared(4, |node| node.configure(SHORT_TICKS).unwrap()).unwrap();
     cluster.cli(1).json("cluster init --bootstrap-expect 3");
     (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
     cluster.wait_until_ready().unwrap();
@@ -235,7 +233,6 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
     wait_until_coded(&cli, "/tree/file", "2+1");
     cli.fails("node drain n3", "needs 3 nodes");
     invoice_counts_the_size_of_files(&cli, "0.003145728");
-    nfs_and_prune_read_shards(&cluster, &cli, ports[1]);
 
     cli.ok("backup run p");
     assert_eq!(cli.json("fs tier /tree")["tiered_bytes"], content.len());
@@ -274,13 +271,22 @@ fn invoice_counts_the_size_of_files(cli: &Cli, gb: &str) {
 }
 
 /// Leaves one block of a file in an upload object, which a prune then repacks.
-fn nfs_and_prune_read_shards(cluster: &Cluster, cli: &Cli, port: u16) {
+#[test]
+fn nfs_and_prune_read_shards() {
     const KEPT: u64 = 150_000;
-    cli.all_ok(&["backup run p", "export create tree /tree --nfs --insecure --clients 127.0.0.0/8 --no-root-squash"]);
-    let content = put(cluster, "shrunk", 10 * MIB);
-    wait_until_coded(cli, "/tree/shrunk", "2+1");
+    let ports = free_ports(3).unwrap();
+    let tables = |node: usize| format!("[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node - 1]);
+    let cluster = Cluster::start_prepared(3, |node| node.configure(&tables(node.number())).unwrap()).unwrap();
+    cluster.cli(1).json("cluster init --bootstrap-expect 3");
+    (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
+    cluster.wait_until_ready().unwrap();
+    let content = put(&cluster, "shrunk", 10 * MIB);
+    let cli = add_policy(&cluster);
+    cli.ok("export create tree /tree --nfs --insecure --clients 127.0.0.0/8 --no-root-squash");
+    cli.ok("pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup");
+    wait_until_coded(&cli, "/tree/shrunk", "2+1");
     cli.ok("backup run p");
-    let nfs = NfsClient::connect(port, 0);
+    let nfs = NfsClient::connect(ports[1], 0);
     let tree = wait_for("the export", DEADLINE, || nfs.mount("/tree")).unwrap();
     let file = nfs.lookup(&tree, "shrunk").unwrap();
     assert!(nfs.read(&file).unwrap() == content);
@@ -290,7 +296,6 @@ fn nfs_and_prune_read_shards(cluster: &Cluster, cli: &Cli, port: u16) {
     let pruned = cli.run_json("repo prune cloud --grace 0s").last_row();
     assert!(pruned["objects_repacked"] != 0 && pruned["bytes_downloaded"] == 0, "{pruned}");
     assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/shrunk")).unwrap() == content[..KEPT as usize]);
-    cli.ok("fs rm /tree/shrunk");
 }
 
 #[test]

@@ -204,10 +204,13 @@ fn writes_avoid_excluded_nodes_or_fail_unless_the_rule_is_best_effort() {
     fs::write(cluster.path("refused"), &refused).unwrap();
     cli.fails("fs put DIR/refused /finance/refused", REFUSAL);
     cli.finds("fs recall /", REFUSAL);
-    cli.finds("restore --kit DIR/kit --path /finance/tiered --to-cluster /finance/restored", REFUSAL);
+    cli.ok("restore --kit DIR/kit --path /finance/tiered --to-cluster /finance/restored --detach");
+    let is_refused = || cli.run("job show restore-1").text().contains(REFUSAL).then_some(()).ok_or("no refusal");
+    wait_for("the restore to report the rule", DEADLINE, is_refused).unwrap();
+    cli.run("job cancel restore-1").assert_stdout("cancelled");
     let nfs = fixture.client(1, 0);
     let file = nfs.create(&finance, "nfs", 0o644).unwrap();
-    assert_eq!(nfs.write(&file, 0, &refused.repeat(10), stable_how::FILE_SYNC), Err(nfsstat3::NFS3ERR_IO));
+    assert_eq!(nfs.write(&file, 0, &refused.repeat(10), stable_how::FILE_SYNC), Err(nfsstat3::NFS3ERR_JUKEBOX));
     assert_eq!(disks_with(cluster, &refused), [].into());
     assert_eq!(disks_with(cluster, &degraded), [1, 2].into(), "neither the write nor its repair reached node 3");
 
