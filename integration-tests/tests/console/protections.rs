@@ -169,10 +169,12 @@ fn check_verdicts(cluster: &mut Cluster, admin: &Session) {
     admin.expect("/", &["verdict warn", "Changes are not backed up"]);
     cli.ok("policy update daily --schedule @daily");
     admin.expect("/", &[BACKED_UP]);
-    let commits = ["vault/commits", "vault/mirror/commits"].map(|name| cluster.path(name));
-    commits.iter().for_each(|path| fs::rename(path, path.with_extension("away")).unwrap());
+    // Without its tables, the cluster's copy of the newest commit is of no use.
+    let names = ["commits", "mirror/commits", "tables", "mirror/tables"];
+    let metadata = names.map(|name| cluster.path("vault").join(name));
+    metadata.iter().for_each(|path| fs::rename(path, path.with_extension("away")).unwrap());
     assert_eq!(cli.run("repo prune vault").code, Some(4));
-    commits.iter().for_each(|path| fs::rename(path.with_extension("away"), path).unwrap());
+    metadata.iter().for_each(|path| fs::rename(path.with_extension("away"), path).unwrap());
     admin.expect("/", &["verdict bad", "Job prune-1: "]);
     cli.ok("job dismiss prune-1");
 

@@ -84,9 +84,10 @@ fn cancelled_prune_changes_nothing_and_releases_the_site() {
 fn status_reports_a_failed_prune_until_one_succeeds_or_it_is_dismissed() {
     let fixture = Fixture::with_backups(1);
     let fail = |job: &str| {
-        fixture.shell("mv repository/commits commits; mv repository/mirror/commits mirrored");
+        // Without its tables, the cluster's copy of the newest commit is of no use.
+        fixture.shell("for path in repository/{,mirror/}{commits,tables}; do mv $path $path.away; done");
         fixture.cli.exits(4, "repo prune cloud").assert_stderr(&format!("job {job} failed"));
-        fixture.shell("mv commits repository/commits; mv mirrored repository/mirror/commits");
+        fixture.shell("for path in repository/{,mirror/}{commits,tables}; do mv $path.away $path; done");
         let status = fixture.cli.exits(1, "status");
         assert_contains(&status.stderr, &format!("job_failed {job}"));
         assert_contains(&text(&status.stdout), "is not the one that this cluster wrote last");
