@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use nfs3_types::nfs3::{Nfs3Option, sattr3};
 use serde_json::{Value, json};
 use testkit::cluster::{Cli, Cluster, PASSPHRASE, free_ports, wait_for};
 
@@ -270,32 +269,31 @@ fn invoice_counts_the_size_of_files(cli: &Cli, gb: &str) {
     cli.ok("billing update --disable");
 }
 
-/// Leaves one block of a file in an upload object, which a prune then repacks.
+/// Leaves one file in use in an upload object, which a prune then repacks.
 #[test]
 fn nfs_and_prune_read_shards() {
-    const KEPT: u64 = 150_000;
     let ports = free_ports(3).unwrap();
     let tables = |node: usize| format!("[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node - 1]);
     let cluster = Cluster::start_prepared(3, |node| node.configure(&tables(node.number())).unwrap()).unwrap();
     cluster.cli(1).json("cluster init --bootstrap-expect 3");
     (2..=3).for_each(|node| cluster.join(node, 1).unwrap());
     cluster.wait_until_ready().unwrap();
-    let content = put(&cluster, "shrunk", 10 * MIB);
+    let content = put(&cluster, "kept", ONE_BLOCK);
+    put(&cluster, "doomed", MIB);
     let cli = add_policy(&cluster);
     cli.ok("export create tree /tree --nfs --insecure --clients 127.0.0.0/8 --no-root-squash");
     cli.ok("pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup");
-    wait_until_coded(&cli, "/tree/shrunk", "2+1");
+    wait_until_coded(&cli, "/tree/kept", "2+1");
     cli.ok("backup run p");
     let nfs = NfsClient::connect(ports[1], 0);
     let tree = wait_for("the export", DEADLINE, || nfs.mount("/tree")).unwrap();
-    let file = nfs.lookup(&tree, "shrunk").unwrap();
+    let file = nfs.lookup(&tree, "kept").unwrap();
     assert!(nfs.read(&file).unwrap() == content);
 
-    nfs.set_attributes(&file, sattr3 { size: Nfs3Option::Some(KEPT), ..sattr3::default() }).unwrap();
-    cli.all_ok(&["policy update p --keep-last 1", "backup run p"]);
+    cli.all_ok(&["fs rm /tree/doomed", "policy update p --keep-last 1", "backup run p"]);
     let pruned = cli.run_json("repo prune cloud --grace 0s").last_row();
     assert!(pruned["objects_repacked"] != 0 && pruned["bytes_downloaded"] == 0, "{pruned}");
-    assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/shrunk")).unwrap() == content[..KEPT as usize]);
+    assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/kept")).unwrap() == content);
 }
 
 #[test]
