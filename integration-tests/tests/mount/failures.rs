@@ -143,22 +143,26 @@ fn client_that_lost_its_lock_cannot_write() {
     let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else { return };
     fixture.python(
         "
-        stalled = int(os.environ['PID_a'])
-        first, second = os.open('a/file', os.O_RDWR | os.O_CREAT), os.open('b/file', os.O_RDWR)
-        fcntl.lockf(first, fcntl.LOCK_EX)
-        os.fsync(first)
-        os.kill(stalled, signal.SIGSTOP)
-        try:
-            fcntl.lockf(second, fcntl.LOCK_EX)
-            os.write(second, b'current')
-            os.close(second)
-        finally:
-            os.kill(stalled, signal.SIGCONT)
-        fails(errno.EIO, lambda: (os.write(first, b'stale'), os.fsync(first)))
-        fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
-        with open('a/file', 'ab') as reopened:
-            reopened.write(b'!')
-        assert read('a/file') == b'current!'
+        def overwrite(file): os.write(file, b'stale')
+        def extend(file): os.posix_fallocate(file, 0, 4096)
+        # Whether the change itself finds the session expired depends on what the mount has cached, so it is repeated.
+        for number, change in enumerate([overwrite, overwrite, overwrite, extend]):
+            stale, current = f'a/{number}', f'b/{number}'
+            first, second = os.open(stale, os.O_RDWR | os.O_CREAT), os.open(current, os.O_RDWR)
+            fcntl.lockf(first, fcntl.LOCK_EX)
+            os.fsync(first)
+            signal_mount('a', signal.SIGSTOP)
+            try:
+                fcntl.lockf(second, fcntl.LOCK_EX)
+                os.write(second, b'current')
+                os.close(second)
+            finally:
+                signal_mount('a', signal.SIGCONT)
+            fails(errno.EIO, lambda: (change(first), os.fsync(first)))
+            fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
+            with open(stale, 'ab') as reopened:
+                reopened.write(b'!')
+            assert read(stale) == b'current!', (number, read(stale)[:20])
         ",
     );
 }

@@ -180,10 +180,40 @@ impl Vfs {
 
     /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does.
     pub(super) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
-        let is_lost = |by: &LockOwner| by.handle == handle.id && by.session != Some(self.sessions.id());
-        match &handle.file {
-            Some(file) if file.lock_owners.lock().values().any(is_lost) => Err(Errno::IO.into()),
-            _ => Ok(()),
+        self.locking_session(handle).map(drop)
+    }
+
+    /// Like [`Self::check_locks`], and returns the session if it holds locks on the file. A change must then commit in that
+    /// session. One call decides both, because any request may replace an expired session.
+    pub(super) fn locking_session(&self, handle: &FileHandle) -> Result<Option<SessionId>> {
+        let Some(file) = &handle.file else { return Ok(None) };
+        let session = self.sessions.id();
+        let owners = file.lock_owners.lock();
+        if owners.values().any(|by| by.handle == handle.id && by.session != Some(session)) {
+            return Err(Errno::IO.into());
         }
+        Ok(owners.values().any(|by| by.session == Some(session)).then_some(session))
+    }
+
+    /// Like [`Self::after_log`], but fails with `EIO` instead of changing a file whose locks have been lost.
+    pub(super) async fn under_locks<T, F>(
+        &self,
+        handle: &FileHandle,
+        operation: impl Fn(client::Session) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T, client::ClientError>>,
+    {
+        let locked_in = self.locking_session(handle)?;
+        let attempt = move |session: client::Session| {
+            let request = locked_in.is_none_or(|id| id == session.id()).then(|| Box::pin(operation(session)));
+            async move {
+                match request {
+                    Some(request) => request.await.map(Some),
+                    None => Ok(None),
+                }
+            }
+        };
+        Ok(self.after_log(attempt).await?.ok_or(Errno::IO)?)
     }
 }

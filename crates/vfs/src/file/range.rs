@@ -45,8 +45,8 @@ impl Vfs {
                 (end - 1, 1, Clearing::Extend)
             }
         };
-        let result =
-            self.after_log(|session| async move { session.clear_range(lin, offset, length, clearing).await }).await;
+        let clear = |session: client::Session| async move { session.clear_range(lin, offset, length, clearing).await };
+        let result = self.under_locks(handle, clear).await;
         self.invalidate(lin);
         result
     }
@@ -97,7 +97,7 @@ impl Vfs {
         let from = source.node.lin;
         let snapshot = source.node.snapshot();
         let clone = &CloneRange { from, snapshot, from_offset, to, to_offset, length, mtime: None };
-        let result = self.after_log(|session| async move { session.clone_range(clone.clone()).await }).await;
+        let result = self.under_locks(target, |session| async move { session.clone_range(clone.clone()).await }).await;
         self.invalidate(to);
         match result {
             // The source changed size, so the range is no longer aligned.

@@ -227,7 +227,7 @@ impl Vfs {
         }
         self.flush(handle).await?;
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
-        Box::pin(self.write_through(file, piece, !matches!(mode, WriteMode::At(_)))).await
+        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)))).await
     }
 
     fn must_wait(&self, state: &WriteState) -> bool {
@@ -262,8 +262,7 @@ impl Vfs {
         let file = handle.writable()?;
         // Checked under the lock, so that no write slips in after a failure or after the final flush.
         state.check(handle).and(self.sessions.ensure_open())?;
-        let session = self.sessions.id();
-        state.locked_in = state.locked_in.or_else(|| file.is_locked_in(session).then_some(session));
+        state.locked_in = state.locked_in.or(self.locking_session(handle)?);
         let before = state.buffer.bytes();
         state.buffer.write(offset, data);
         self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);

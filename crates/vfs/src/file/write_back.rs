@@ -235,16 +235,17 @@ impl Vfs {
     /// Commits a single write. Its failure loses nothing that has been acknowledged, so it does not affect the file's handles.
     pub(super) async fn write_through(
         self: &Arc<Self>,
-        file: &Arc<OpenFile>,
+        handle: &FileHandle,
         piece: Piece,
         appending: bool,
     ) -> Result<()> {
+        let file = handle.writable()?;
+        let locked_in = self.locking_session(handle)?;
         let (sender, result) = oneshot::channel();
         {
             let mut state = file.writes.lock();
             self.sessions.ensure_open()?;
             self.dirty_bytes.fetch_add(piece.bytes.len(), Ordering::SeqCst);
-            let session = self.sessions.id();
             state.mtime = self.now();
             state.changed = state.mtime;
             state.batches_started += 1;
@@ -261,7 +262,7 @@ impl Vfs {
                 appending,
                 is_chunked: false,
                 writer: Requester::current(),
-                locked_in: file.is_locked_in(session).then_some(session),
+                locked_in,
                 failures: state.failures,
             };
             self.start_batch(file, &mut state, batch, Some(sender));
