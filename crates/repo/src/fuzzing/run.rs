@@ -263,7 +263,7 @@ mod tests {
 
     /// Decodes the sample inodes with extra fields appended to the first page header.
     fn inodes_with_fields(fields: &[u8]) -> Result<Vec<InodeRow>, &'static str> {
-        inodes_with("lin", |pages| replaced(pages, END_OF_A_DICTIONARY, &[&[0x12, 0], fields, &[0]].concat()))
+        inodes_with("uid", |pages| replaced(pages, END_OF_A_DICTIONARY, &[&[0x12, 0], fields, &[0]].concat()))
     }
 
     /// `parquet` would allocate for the declared dictionary size before validating it.
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn rejects_list_hidden_in_page_header() {
         let hidden = [0x18, 4, 0xf9, 0xf1, 0xff, 0x7f, 0, 0];
-        assert_eq!(inodes_with("lin", |pages| replaced(pages, &[0x15, 0, 0x12, 0, 0], &hidden)), MALFORMED);
+        assert_eq!(inodes_with("uid", |pages| replaced(pages, &[0x15, 0, 0x12, 0, 0], &hidden)), MALFORMED);
     }
 
     /// The version field claims to be a binary, which contains a list and a second version field.
