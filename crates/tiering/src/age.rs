@@ -14,12 +14,12 @@ use cluster::ClusterError;
 use control::job::{self, JobKind as _};
 use control::optional;
 use namespace::{ChangeCursor, View};
-use types::{FileKind, Lin, PolicySpec, SetDefinition, SiteId, SnapshotId, Timestamp};
+use types::{FileKind, Lin, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Timestamp};
 
 use crate::jobs::Recall;
 use crate::pins::Pins;
 use crate::policy::{AccessesReset, Scope, last_uses, moved};
-use crate::scan::{LocatedExtent, Scan};
+use crate::scan::{Filter, LocatedExtent, Scan};
 use crate::{Tiering, Totals};
 
 /// Positions of the change index per page.
@@ -51,11 +51,12 @@ enum Part {
     Tree(Lin),
 }
 
-/// What can make a file eligible without changing it.
+/// What can make a file eligible without moving it in the change index.
 #[derive(Default)]
 struct Conditions {
     definition: SetDefinition,
     sites: Vec<SiteId>,
+    sets: Vec<SetId>,
     pins: Pins,
     /// The names of the recall jobs that have ended.
     recalls: BTreeSet<String>,
@@ -65,8 +66,9 @@ impl Conditions {
     fn of(view: &View, scope: &Scope) -> Result<Self, ClusterError> {
         let jobs = job::list(view, view.state_time())?.into_iter();
         Ok(Self {
-            definition: scope.filter.definition.clone(),
+            definition: scope.definition.clone(),
             sites: scope.sites.clone(),
+            sets: scope.sets.clone(),
             pins: Pins::load(view)?,
             recalls: jobs
                 .filter(|job| job.kind == Recall::NAME && job.end_time.is_some())
@@ -84,7 +86,9 @@ impl AgeCursor {
             // A recall counts as a read.
             self.restart = self.restart.min(now.plus(age));
         }
-        let is_same_scope = conditions.definition == before.definition && conditions.sites == before.sites;
+        let is_same_scope = conditions.definition == before.definition
+            && conditions.sites == before.sites
+            && conditions.sets == before.sets;
         if self.restart <= now || !is_same_scope || !conditions.pins.includes(&before.pins) {
             *self = Self { restart: now.plus(RESTART_INTERVAL), ..Self::default() };
         }
@@ -112,6 +116,16 @@ impl Tiering {
         cursor: &mut AgeCursor,
     ) -> Result<u64, ClusterError> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
+        moved(&self.follow_changes(scope, age, cursor).await?)
+    }
+
+    /// Runs one pass over a scope, and returns its totals.
+    pub(crate) async fn follow_changes(
+        &self,
+        scope: Scope,
+        age: Duration,
+        cursor: &mut AgeCursor,
+    ) -> Result<Totals, ClusterError> {
         let read =
             move |view: View| Conditions::of(&view, &scope).map(|conditions| (conditions, scope, view.state_time()));
         let (conditions, scope, now) = self.state.read_local(read).await?;
@@ -119,7 +133,7 @@ impl Tiering {
         let pass = Pass { tiering: self, scope, age, now, progress: Totals::default() };
         pass.revisit(&mut cursor.waiting).await?;
         pass.advance(cursor).await?;
-        moved(&pass.progress)
+        Ok(pass.progress)
     }
 }
 
@@ -146,18 +160,48 @@ impl Pass<'_> {
             let AgeCursor { after, reached, .. } = *cursor;
             let read = move |view: View| {
                 let page = view.change_index(after, ChangeCursor::end_of(snapshot), PAGE)?;
-                Ok::<_, ClusterError>((page.last().copied(), moved_directories(&view, &page, reached)?))
+                Ok::<_, ClusterError>((page.last().copied(), moved_directories(&view, &page, reached, snapshot)?))
             };
             let (Some(last), directories) = self.tiering.state.read_local(read).await? else { break };
-            let mut waiting = Vec::new();
-            for part in directories.into_iter().map(Part::Tree).chain([Part::Page { after, last }]) {
-                waiting.extend(self.examine(part).await?.map(|due| (part, due)));
-            }
-            cursor.waiting.extend(waiting);
-            cursor.waiting.truncate(WAITING_MAX);
+            let parts = directories.into_iter().map(Part::Tree).chain([Part::Page { after, last }]).collect();
+            self.examine_new(parts, &mut cursor.waiting).await?;
             cursor.after = Some(last);
         }
+        if let Some(since) = cursor.reached.filter(|reached| *reached < snapshot) {
+            let trees = self.trees_beyond_backup(since).await?;
+            self.examine_new(trees, &mut cursor.waiting).await?;
+        }
         cursor.reached = Some(snapshot);
+        Ok(())
+    }
+
+    /// Returns the directories that were moved between `since` and the backup, and have changed again after it. When the cursor
+    /// reaches them, it will take their moves for old ones.
+    async fn trees_beyond_backup(&self, since: SnapshotId) -> Result<Vec<Part>, ClusterError> {
+        let snapshot = self.scope.snapshot;
+        let mut trees = Vec::new();
+        let mut next = Some(ChangeCursor::end_of(snapshot));
+        while let Some(after) = next {
+            let read = move |view: View| {
+                let page = view.change_index(Some(after), ChangeCursor::end_of(SnapshotId(view.revision().0)), PAGE)?;
+                let last = page.last().copied().filter(|_| page.len() == PAGE);
+                Ok::<_, ClusterError>((last, moved_directories(&view, &page, Some(since), snapshot)?))
+            };
+            let (last, directories) = self.tiering.state.read_local(read).await?;
+            trees.extend(directories.into_iter().map(Part::Tree));
+            next = last;
+        }
+        Ok(trees)
+    }
+
+    /// Examines parts for the first time. After an error none of them waits, because the next pass finds them again.
+    async fn examine_new(&self, parts: Vec<Part>, waiting: &mut Vec<(Part, Timestamp)>) -> Result<(), ClusterError> {
+        let mut unfinished = Vec::new();
+        for part in parts {
+            unfinished.extend(self.examine(part).await?.map(|due| (part, due)));
+        }
+        waiting.extend(unfinished);
+        waiting.truncate(WAITING_MAX);
         Ok(())
     }
 
@@ -168,12 +212,15 @@ impl Pass<'_> {
             Part::Page { after, last } => state.read_local(move |view| files_of_page(&view, after, last)).await?,
             Part::Tree(directory) => vec![directory],
         };
-        let mut scan = Scan::new(roots, None).filtered(self.scope.filter.clone());
+        // A file whose `ctime` is ahead of its backup may never change again, so it must keep its part waiting.
+        let filter = Filter { definition: self.scope.definition.clone(), changed_by: None };
+        let mut scan = Scan::new(roots, None).filtered(filter);
         let earliest = self.now.plus(self.age / READS_PER_AGE);
         let age = self.age;
+        let changed_by = self.scope.changed_by;
         let mut due = None;
         while let Some(batch) = scan.next(&**state).await? {
-            let (cold, next_cold) = state.read_local(move |view| cold_extents(&view, batch, age)).await?;
+            let (cold, next_cold) = state.read_local(move |view| cold_extents(&view, batch, age, changed_by)).await?;
             let is_complete = self.tiering.tier_batch(&self.scope.sites, cold, &self.progress).await?;
             let next = if is_complete { next_cold.map(|time| time.max(earliest)) } else { Some(self.now) };
             due = due.into_iter().chain(next).min();
@@ -190,13 +237,21 @@ fn files_of_page(view: &View, after: Option<ChangeCursor>, last: ChangeCursor) -
     Ok(files)
 }
 
-/// Returns the directories of a page that are older than a snapshot and were moved after it, except those whose parents were too.
-fn moved_directories(view: &View, page: &[ChangeCursor], since: Option<SnapshotId>) -> Result<Vec<Lin>, ClusterError> {
+/// Returns the directories of a page that are older than `since` and were last moved between it and `until`, except those whose
+/// parents were too.
+fn moved_directories(
+    view: &View,
+    page: &[ChangeCursor],
+    since: Option<SnapshotId>,
+    until: SnapshotId,
+) -> Result<Vec<Lin>, ClusterError> {
     let Some(SnapshotId(since)) = since else { return Ok(Vec::new()) };
     let new_parent = |directory: Lin| {
         // A LIN is at most the revision that created it.
         let last_move = if directory.0 <= since { view.last_move(directory)? } else { None };
-        Ok::<_, ClusterError>(last_move.filter(|(_, revision)| revision.0 > since).map(|(parent, _)| parent))
+        Ok::<_, ClusterError>(
+            last_move.filter(|(_, revision)| revision.0 > since && revision.0 <= until.0).map(|(parent, _)| parent),
+        )
     };
     let mut moved = Vec::new();
     for lin in page.iter().map(|position| position.lin()) {
@@ -214,16 +269,25 @@ fn has_kind(view: &View, lin: Lin, kind: FileKind) -> Result<bool, ClusterError>
     Ok(optional(view.attributes(lin))?.is_some_and(|attributes| attributes.kind == kind))
 }
 
-/// Returns the extents of the files that are cold, and when the first of the others will be.
+/// Returns the extents of the files that are cold and did not change after `changed_by`, and from when the first of the others
+/// is cold.
 fn cold_extents(
     view: &View,
     mut batch: Vec<LocatedExtent>,
     age: Duration,
+    changed_by: Timestamp,
 ) -> Result<(Vec<LocatedExtent>, Option<Timestamp>), ClusterError> {
     let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
-    let cold_from = |used: &Timestamp| reset.map_or(*used, |reset| reset.max(*used)).plus(age);
-    let uses = last_uses(view, &batch)?;
-    let now = view.state_time();
-    batch.retain(|found| uses.get(&found.lin).is_some_and(|used| cold_from(used) <= now));
-    Ok((batch, uses.values().map(cold_from).filter(|time| *time > now).min()))
+    let mut cold = BTreeSet::new();
+    let mut next_cold: Option<Timestamp> = None;
+    for (lin, used) in last_uses(view, &batch)? {
+        let cold_from = reset.map_or(used, |reset| reset.max(used)).plus(age);
+        if cold_from <= view.state_time() && view.attributes(lin)?.ctime <= changed_by {
+            cold.insert(lin);
+        } else {
+            next_cold = next_cold.into_iter().chain([cold_from]).min();
+        }
+    }
+    batch.retain(|found| cold.contains(&found.lin));
+    Ok((batch, next_cold))
 }

@@ -6,7 +6,7 @@ use backup::sites::TieringKey;
 use cluster::ClusterError;
 use control::optional;
 use namespace::View;
-use types::{ErrorKind, Lin, Name, PolicySpec, SiteId, SnapshotId, Target, Timestamp};
+use types::{ErrorKind, Lin, Name, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Target, Timestamp};
 use wire::{Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan};
@@ -34,14 +34,19 @@ const HYSTERESIS_DIVISOR: u64 = 10;
 pub struct Scope {
     pub sites: Vec<SiteId>,
     roots: Vec<Lin>,
-    pub filter: Filter,
+    pub definition: SetDefinition,
     /// The newest snapshot that has the required number of copies. It may have been released.
     pub snapshot: SnapshotId,
+    /// When that snapshot was taken.
+    pub changed_by: Timestamp,
+    /// The backup set at each site. One changes when `snapshot` passes a base that was released. Without that base, a file may
+    /// have changed and kept its position in the change index.
+    pub sets: Vec<SetId>,
 }
 
 impl Scope {
     /// Returns `None` until the policy has its required number of copies.
-    fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>, ClusterError> {
+    pub fn of(view: &View, spec: &PolicySpec, targets: &[Target]) -> Result<Option<Self>, ClusterError> {
         let mut sites = Vec::new();
         for &site in &spec.sites {
             sites.extend(TieringKey::of(view, view.site(site)?.repository)?.map(|_| site));
@@ -56,11 +61,17 @@ impl Scope {
             return Ok(None);
         };
         let roots = roots(view, spec)?;
-        Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by }, snapshot }))
+        let set = |target: &Target| {
+            // The backup that passes a released base may have gone to another site.
+            target.released.filter(|base| base.snapshot < snapshot).map_or(target.set, |base| base.next_set)
+        };
+        let sets = targets.iter().map(set).collect();
+        Ok(Some(Self { sites, roots, definition: spec.definition.clone(), snapshot, changed_by, sets }))
     }
 
     fn scan(&self) -> Scan {
-        Scan::new(self.roots.clone(), None).filtered(self.filter.clone())
+        let filter = Filter { definition: self.definition.clone(), changed_by: Some(self.changed_by) };
+        Scan::new(self.roots.clone(), None).filtered(filter)
     }
 }
 

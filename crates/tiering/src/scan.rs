@@ -40,7 +40,7 @@ pub struct Filter {
     /// The backup set that they must be in.
     pub definition: SetDefinition,
     /// They must not have changed after this time.
-    pub changed_by: Timestamp,
+    pub changed_by: Option<Timestamp>,
 }
 
 /// The position of a scan.
@@ -165,7 +165,8 @@ impl Filter {
     fn apply(&self, view: &View, files: Vec<Lin>) -> Result<Vec<Lin>, ClusterError> {
         let mut unchanged = Vec::new();
         for lin in files {
-            unchanged.extend((view.attributes(lin)?.ctime <= self.changed_by).then_some(lin));
+            let ctime = view.attributes(lin)?.ctime;
+            unchanged.extend(self.changed_by.is_none_or(|time| ctime <= time).then_some(lin));
         }
         let failed = |error: backup::PlanError| wire::Failure::new(error.kind(), "tiering", error.to_string());
         Ok(backup::members(view, &self.definition, unchanged).map_err(failed)?)

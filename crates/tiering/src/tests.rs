@@ -1,8 +1,9 @@
-//! Recalls and pins on the replicated state alone, without Raft, a network or a site.
+//! Recalls, pins and the search for cold files on the replicated state alone, without Raft, a network or a site.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use backup::{BlockReadError, BlockSource, Keys, Sites};
 use bytes::Bytes;
@@ -14,10 +15,13 @@ use runtime::{Clock, Files, Seed};
 use types::{
     BlockId, BlockLocation, Change, CloudCopy, CommitReference, Content, Create, Epoch, ErrorKind, Extent, FileKind,
     Generation, JobOperation, Lin, MaintenanceStep, Name, NewExtent, NewInode, NewLocation, NewNode, NewReplicas,
-    Operation, Outcome, PgId, Registration, Relocation, ReplicaSet, RepositoryId, SessionId, SiteId, VolumeId,
+    Operation, Outcome, PgId, PolicySpec, Registration, ReleasedBase, Relocation, Rename, RenameMode, ReplicaSet,
+    RepositoryId, SessionId, SetId, SiteId, SnapshotId, Target, Timestamp, VolumeId,
 };
 use wire::{Failure, v1};
 
+use crate::age::AgeCursor;
+use crate::policy::Scope;
 use crate::{CloudTier, Mover, TierContext, Tiering, Totals, set_pin};
 
 const LENGTH: u32 = 1 << 20;
@@ -237,4 +241,102 @@ async fn a_pinned_directory_keeps_its_blocks_from_every_site() {
     assert_eq!(tier().await.unwrap(), u64::from(LENGTH));
     node.apply(set_pin(&node.cluster.view(), directory, false).unwrap().into());
     assert!(tier().await.unwrap_err().to_string().contains("lacks the keys"));
+}
+
+/// The passes by age of a policy for `/data`. Everything is pinned, so a pass counts the cold files that it finds and is done
+/// with them.
+struct Passes {
+    node: Arc<Node>,
+    tiering: Tiering,
+    data: Lin,
+    cursor: AgeCursor,
+}
+
+impl Passes {
+    fn start() -> Self {
+        let (node, tiering) = Node::start();
+        let data = node.directory("data");
+        node.apply(set_pin(&node.cluster.view(), Lin::ROOT, true).unwrap().into());
+        Self { node, tiering, data, cursor: AgeCursor::default() }
+    }
+
+    fn snapshot(&self) -> SnapshotId {
+        let name = format!("backup-{}", self.node.cluster.view().revision().0);
+        let created = self.node.apply(Operation::Change(Change::CreateSnapshot { name }));
+        let Outcome::Snapshot(snapshot) = created else { panic!("no snapshot") };
+        snapshot.id
+    }
+
+    /// Returns a target whose last backup is of the present state.
+    fn back_up(&self, set: u64) -> Target {
+        Target { base_snapshot: Some(self.snapshot()), ..Target::new(self.node.site, SetId(set)) }
+    }
+
+    fn scope(&self, targets: &[Target]) -> Scope {
+        let spec = PolicySpec::new("cold", self.node.site, &["/data"]);
+        Scope::of(&self.node.cluster.view(), &spec, targets).unwrap().unwrap()
+    }
+
+    /// Moves an entry of the root directory into `/data`.
+    fn move_in(&self, name: &str) {
+        let name = Name::new(name.to_owned()).unwrap();
+        self.node.apply(Operation::Change(Change::Rename(Rename {
+            from_parent: Lin::ROOT,
+            from_name: name.clone(),
+            to_parent: self.data,
+            to_name: name,
+            mode: RenameMode::Replace,
+        })));
+    }
+
+    /// Runs a pass, and returns the number of files that it found.
+    async fn run(&mut self, scope: Scope) -> u64 {
+        let totals = Box::pin(self.tiering.follow_changes(scope, Duration::ZERO, &mut self.cursor)).await.unwrap();
+        let bytes = totals.borrow().pinned_bytes;
+        bytes / u64::from(LENGTH)
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_changed_while_the_base_was_released_is_found() {
+    for is_same_site in [true, false] {
+        let mut passes = Passes::start();
+        passes.node.file(Lin::ROOT, "file");
+        let idle = Target::new(passes.node.site, SetId(3));
+        let first = passes.back_up(1);
+        let snapshot = first.base_snapshot.unwrap();
+        let base = ReleasedBase { snapshot, created: Timestamp::default(), next_set: SetId(2) };
+        let released = Target { base_snapshot: None, released: Some(base), ..first.clone() };
+        assert_eq!(passes.run(passes.scope(&[first, idle.clone()])).await, 0);
+
+        passes.node.apply(Operation::Change(Change::DeleteSnapshot { snapshot }));
+        passes.move_in("file");
+        let targets = if is_same_site { [passes.back_up(2), idle] } else { [released, passes.back_up(3)] };
+        assert_eq!(passes.run(passes.scope(&targets)).await, 1);
+        assert_eq!(passes.run(passes.scope(&targets)).await, 0, "the cursor starts over once");
+    }
+}
+
+#[tokio::test]
+async fn a_moved_directory_that_changed_after_its_backup_is_walked() {
+    let mut passes = Passes::start();
+    let directory = passes.node.directory("moved");
+    passes.node.file(directory, "file");
+    assert_eq!(passes.run(passes.scope(&[passes.back_up(1)])).await, 0);
+
+    passes.move_in("moved");
+    let target = passes.back_up(1);
+    passes.node.create(directory, "new", NewInode::new(FileKind::Directory, 0o700));
+    assert_eq!(passes.run(passes.scope(&[target])).await, 1);
+    assert_eq!(passes.run(passes.scope(&[passes.back_up(1)])).await, 0, "it is walked once");
+}
+
+#[tokio::test]
+async fn a_file_whose_ctime_is_ahead_of_its_backup_waits_for_the_next() {
+    let mut passes = Passes::start();
+    passes.node.file(passes.data, "file");
+    let mut behind = passes.scope(&[passes.back_up(1)]);
+    behind.changed_by = Timestamp::default();
+    assert_eq!(passes.run(behind).await, 0);
+    assert_eq!(passes.run(passes.scope(&[passes.back_up(1)])).await, 1);
 }
