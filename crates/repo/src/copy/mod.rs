@@ -6,7 +6,7 @@
 
 mod changes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use runtime::blocking;
@@ -131,7 +131,7 @@ impl Upload<'_> {
         self.add_blocks(&reader, batch).await
     }
 
-    /// Adds blocks, each followed by the extents that wait for it.
+    /// Adds blocks, each followed by the extents that wait for it. That compresses and encrypts, so it runs on a blocking thread.
     async fn add_blocks(
         &mut self,
         reader: &BlockReader,
@@ -142,26 +142,43 @@ impl Upload<'_> {
         if let Some((error, _)) = outcome.lost.into_iter().next() {
             return Err(error);
         }
-        for (block, rows) in blocks.into_iter().zip(extents) {
-            let Some(block) = block else { continue };
-            let object = self.object().await?;
-            let location = block.add_to(object)?;
-            rows.into_iter().for_each(|row| object.add_extent(located(row, location)));
+        let mut blocks: VecDeque<_> =
+            blocks.into_iter().zip(extents).filter_map(|(block, rows)| Some((block?, rows))).collect();
+        while !blocks.is_empty() {
+            let mut object = self.take_object().await?;
+            let fill = move || {
+                while let Some((block, rows)) = blocks.pop_front() {
+                    let location = block.add_to(&mut object)?;
+                    rows.into_iter().for_each(|row| object.add_extent(located(row, location)));
+                    if object.is_full() {
+                        break;
+                    }
+                }
+                Ok::<_, RepoError>((object, blocks))
+            };
+            let (object, rest) = blocking(fill).await?;
+            self.open = Some(object);
+            blocks = rest;
         }
         Ok(())
     }
 
     /// Returns an object that has room, after uploading a full one.
     async fn object(&mut self) -> Result<&mut ObjectWriter, RepoError> {
+        let object = self.take_object().await?;
+        Ok(self.open.insert(object))
+    }
+
+    /// Like [`Self::object`], but the caller puts it back.
+    async fn take_object(&mut self) -> Result<ObjectWriter, RepoError> {
         if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
             self.flush().await?;
         }
         let BackupCopier { context, objects, .. } = self.copier;
-        let object = match self.open.take() {
-            Some(object) => object,
-            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, objects)?,
-        };
-        Ok(self.open.insert(object))
+        match self.open.take() {
+            Some(object) => Ok(object),
+            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, objects),
+        }
     }
 
     async fn flush(&mut self) -> Result<(), RepoError> {
