@@ -14,7 +14,7 @@ use std::time::Duration;
 use control::job::Progress;
 use namespace::View;
 use repo::{
-    Amount, CommitKind, Head, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
+    Amount, CommitKind, Manifest, NewCommit, ObjectNumber, PruneOptions, PruneReport, SoftDelete, SweepOptions,
     SweepReport,
 };
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
@@ -25,7 +25,7 @@ use crate::retention::{self, Decision, Reason};
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
-use crate::sites::{GrantedKey, SiteHistory, SiteSpace};
+use crate::sites::{GrantedKey, SiteHead, SiteHistory, SiteSpace};
 
 /// An automatic prune rewrites the tables only to free at least this percentage of the live data.
 const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
@@ -148,7 +148,8 @@ impl Maintainer {
         let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies_at(id)?))).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
         let open = self.context.repositories(&self.options.without_retries()).open(&record).await?;
-        let head = Box::pin(Head::read(&open.site, &head.name, record.repository, &open.keys)).await?;
+        let site_head = SiteHead::new(&*self.context.state, &record, &open.site, &open.keys);
+        let Some(head) = Box::pin(site_head.read::<MaintenanceError>(Some(head))).await? else { return Ok(Vec::new()) };
         let stored = policies.iter().find(|policy| policy.spec.name == spec.name);
         let target = stored.map(|policy| policy.target.clone()).unwrap_or_default();
         let backups: Vec<_> = head.manifest.retained().filter(|backup| backup.policy == spec.name).cloned().collect();

@@ -50,7 +50,7 @@ impl<'a> SiteHead<'a> {
     }
 
     /// Reads a confirmed commit from the site, or else from its saved copy. `None` stands for a repository without commits.
-    pub(crate) async fn read<E: From<StateError> + From<RepoError>>(
+    pub async fn read<E: From<StateError> + From<RepoError>>(
         &self,
         commit: Option<&CommitReference>,
     ) -> Result<Option<Head>, E> {

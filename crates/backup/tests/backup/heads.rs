@@ -96,6 +96,9 @@ async fn head_that_was_lost_with_its_tables_fails_job_before_packing() {
     assert_eq!((cluster.blocks_fetched() - fetched, job.totals.objects), (0, 0), "nothing was packed");
 
     move_tables("moved", "tables");
+    let maintainer = cluster.maintainer(NodeId(1));
+    let preview = Box::pin(maintainer.preview_retention(policy.spec.clone(), policy.spec.sites[0])).await;
+    assert_eq!(preview.unwrap().len(), 1, "the preview reads the saved commit");
     cluster.back_up(&policy).await;
     assert_eq!(cluster.repository().await.backups().len(), 2);
     cluster.stop().await;

@@ -101,6 +101,14 @@ async fn only_verified_copies_replace_replicas() {
     let Some(BlockLocation::Cloud(copy)) = cluster.view().block_location(block).unwrap() else { panic!("not tiered") };
     let unlocated = CloudCopy { address: Bytes::new(), ..copy };
     assert_eq!(block::decode(&cloud.read(&unlocated).await.unwrap(), &unlocated.digest).unwrap(), [1; 5000][..]);
+
+    let head = cluster.view().site(site).unwrap().state.head.unwrap();
+    let repository = cluster.repository().await;
+    for name in repo::mirror::names(&head.name) {
+        repository.site().delete(&name).await.unwrap();
+    }
+    let (uncached, _other_dir) = cluster.cloud();
+    Box::pin(uncached.read(&unlocated)).await.expect("the lookup reads the saved commit");
     cluster.stop().await;
 }
 

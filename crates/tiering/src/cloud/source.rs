@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, PrivateKey, SlotKey, WriterKeys};
+use repo::{BlockAddress, BlockRow, Inventory, OpenedSlot, PrivateKey, Repository, SlotKey, WriterKeys};
 use runtime::{FileError, blocking};
 use site::{Retry, Site};
 use types::{Digest, RepositoryId, SiteId};
 
 use super::{CloudTier, TierError};
 use backup::IndexFile;
-use backup::sites::{GrantedKey, TieringKey};
+use backup::sites::{GrantedKey, SiteHead, TieringKey};
 
 /// A reader is waiting, so requests are retried for only about three seconds.
 const RETRIES: u32 = 4;
@@ -95,7 +95,9 @@ impl CloudTier {
         if index.as_ref().is_none_or(|index| index.commit != head.number) {
             let id = source.record.repository;
             let keys = &source.keys;
-            let inventory = Box::pin(Inventory::open(source.site(), id, keys, Some(&head.name))).await?;
+            let site_head = SiteHead::new(&*self.context.state, &source.record, source.site(), keys);
+            let read = Box::pin(site_head.read::<TierError>(Some(head))).await?;
+            let inventory = Inventory::at(Repository::with_keys(source.site(), id, keys), read);
             let files = Box::pin(self.index.update(id, &inventory)).await?.into();
             *index = Some(Arc::new(BlockIndex { commit: head.number, inventory, files }));
         }
