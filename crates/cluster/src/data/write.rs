@@ -382,6 +382,10 @@ mod tests {
         PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec(), scheme: None }
     }
 
+    fn quorum_of_two<'a>(tasks: &'a Tasks, clock: &'a Clock, in_flight: &'a InFlight) -> QuorumWrite<'a> {
+        QuorumWrite { tasks, clock, in_flight, needed: 2, overdue: BTreeSet::new(), excluded: BTreeSet::new() }
+    }
+
     #[tokio::test]
     async fn hung_replica_holds_bounded_memory() {
         const PUT_BYTES: u64 = 8 << 20;
@@ -390,14 +394,7 @@ mod tests {
         let in_flight = InFlight::default();
         let (open, gate) = watch::channel(false);
         let sent = Arc::new(AtomicU64::new(0));
-        let write = QuorumWrite {
-            tasks: &tasks,
-            clock: &clock,
-            in_flight: &in_flight,
-            needed: 2,
-            overdue: BTreeSet::new(),
-            excluded: BTreeSet::new(),
-        };
+        let write = quorum_of_two(&tasks, &clock, &in_flight);
         let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
@@ -437,14 +434,7 @@ mod tests {
         let tasks = Tasks::new("test");
         let clock = Clock::real();
         let in_flight = InFlight::default();
-        let write = QuorumWrite {
-            tasks: &tasks,
-            clock: &clock,
-            in_flight: &in_flight,
-            needed: 2,
-            overdue: BTreeSet::new(),
-            excluded: BTreeSet::new(),
-        };
+        let write = quorum_of_two(&tasks, &clock, &in_flight);
         let sent = Arc::new(AtomicU64::new(0));
         let put = |third_ms: u64, second_fails: bool| {
             let stored = Bytes::from_static(b"block");
