@@ -112,6 +112,8 @@ impl Server {
         vfs.rename_snapshots(settings::name_by_time);
         // Samba takes a snapshot's directory for a part of the share, even if a symbolic link has led it there.
         vfs.reserve_snapshot_name();
+        // `acl_xattr` forces `dos filemode`, which lets every writer take a directory over and then delete all of its files.
+        vfs.protect_sticky_directories();
         Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None })
     }
 

@@ -81,6 +81,7 @@ pub struct Vfs {
     discards: AtomicU64,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
     is_snapshot_name_reserved: AtomicBool,
+    are_sticky_directories_protected: AtomicBool,
 }
 
 impl Vfs {
@@ -115,6 +116,7 @@ impl Vfs {
             discards: AtomicU64::new(0),
             rename_snapshots: OnceLock::new(),
             is_snapshot_name_reserved: AtomicBool::new(false),
+            are_sticky_directories_protected: AtomicBool::new(false),
             client,
             clock,
             tasks,

@@ -9,6 +9,9 @@ use types::{Acl, AttributeChanges, Change, Credentials, Lin, XattrMode};
 use crate::attributes::{Details, SET_GID};
 use crate::{Node, Result, Vfs};
 
+/// The attributes that hold POSIX ACLs, and Samba's Windows ACL.
+const ACLS: [&[u8]; 3] = [Acl::ACCESS, Acl::DEFAULT, b"security.NTACL"];
+
 impl Vfs {
     /// Returns the names and values of all extended attributes.
     ///
@@ -61,6 +64,9 @@ impl Vfs {
         by: &Credentials,
     ) -> Result<()> {
         let lin = node.writable()?;
+        if ACLS.contains(&&*name) {
+            self.check_not_protected(node).await?;
+        }
         // A write drops `security.capability`, so earlier writes must commit first.
         self.write_back_node(node).await;
         if name == Acl::ACCESS {
@@ -75,6 +81,9 @@ impl Vfs {
     /// `ENODATA` if it does not exist, unless it is an ACL.
     pub async fn remove_xattr(&self, node: Node, name: Bytes) -> Result<()> {
         let lin = node.writable()?;
+        if ACLS.contains(&&*name) {
+            self.check_not_protected(node).await?;
+        }
         if name == Acl::ACCESS || name == Acl::DEFAULT {
             return self.store_xattr(lin, &name, None).await;
         }

@@ -177,6 +177,17 @@ fn files_have_streams_acls_and_previous_versions() {
     assert_eq!(bob.read("docs/report"), b"old");
     bob.fails("put old docs/report", DENIED);
 
+    // Nobody can take over a sticky directory to delete the files of others.
+    cli.ok("fs mkdir -m 1777 /office/sticky");
+    ann.ok("put old sticky/private");
+    ann.run("smbcacls", &["sticky/private", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
+    for takeover in [["--chown", "HOLDFAST\\bob"], ["--set", "ACL:HOLDFAST\\bob:ALLOWED/0/FULL"]] {
+        let refusal = bob.run("smbcacls", &[&["sticky"], &takeover[..]].concat()).unwrap_err();
+        assert!(refusal.contains(DENIED), "{refusal}");
+    }
+    bob.fails("del sticky/private", DENIED);
+    assert_eq!(ann.read("sticky/private"), b"old");
+
     // A resource fork follows its file, and files from a Mac's archive can be copied.
     ann.ok("put old photo; put new photo:AFP_Resource; rename photo picture; put old ._unpacked");
     assert_eq!(bob.read("picture:AFP_Resource"), fs::read(cluster.path("new")).unwrap());
