@@ -15,7 +15,7 @@ use types::{
 
 use crate::cache::Stamp;
 use crate::headroom::Usage;
-use crate::{Node, Result, Vfs, View};
+use crate::{FileHandle, Node, Result, Vfs, View};
 
 pub const SET_GID: u32 = 0o2000;
 pub const SET_ID: u32 = 0o6000;
@@ -199,6 +199,27 @@ impl Vfs {
     /// # Errors
     /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
     pub async fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
+        self.change_attributes(node, None, changes).await
+    }
+
+    /// Like [`Self::set_attributes`], through an open file (`ftruncate(2)`).
+    ///
+    /// # Errors
+    /// Also `EIO` if a lock acquired through the handle has been lost.
+    pub async fn set_attributes_through(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        changes: AttributeChanges,
+    ) -> Result<Stat> {
+        self.change_attributes(handle.node(), Some(handle), changes).await
+    }
+
+    async fn change_attributes(
+        self: &Arc<Self>,
+        node: Node,
+        handle: Option<&FileHandle>,
+        changes: AttributeChanges,
+    ) -> Result<Stat> {
         let lin = node.writable()?;
         if changes.mode.is_some() || changes.uid.is_some() || changes.gid.is_some() {
             self.check_not_protected(node).await?;
@@ -211,9 +232,9 @@ impl Vfs {
             self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
         }
         let is_emptied = changes.size == Some(0);
-        let attributes = match self.log_attributes(lin, changes.clone()).await {
+        let attributes = match self.log_attributes(lin, handle, changes.clone()).await {
             Some(attributes) => Some(attributes),
-            None => Box::pin(self.commit_attributes(lin, changes)).await?,
+            None => Box::pin(self.commit_attributes(lin, handle, &changes)).await?,
         };
         if is_emptied {
             self.local.lock().losses.forget(lin);
@@ -238,7 +259,12 @@ impl Vfs {
         if kind == FileKind::Directory && mode & STICKY != 0 { Err(Errno::PERM.into()) } else { Ok(()) }
     }
 
-    async fn log_attributes(self: &Arc<Self>, lin: Lin, mut changes: AttributeChanges) -> Option<Attributes> {
+    async fn log_attributes(
+        self: &Arc<Self>,
+        lin: Lin,
+        handle: Option<&FileHandle>,
+        mut changes: AttributeChanges,
+    ) -> Option<Attributes> {
         let current = self.own(lin).await?;
         if let Some(who) = self.credentials() {
             let acl = self.access_acl(Node::head(lin)).await.ok()?;
@@ -249,6 +275,8 @@ impl Vfs {
         {
             return None;
         }
+        // Checked last, because the lease may belong to a session that has just replaced the one with the locks.
+        handle.map_or(Ok(()), |handle| self.check_locks(handle)).ok()?;
         let is_emptied = changes.size.is_some();
         let attributes = self.log_change(&Change::SetAttributes { lin, changes })?.attributes?;
         if is_emptied {
@@ -258,13 +286,26 @@ impl Vfs {
     }
 
     /// Returns the new attributes, if the cluster's response has all of them.
-    async fn commit_attributes(&self, lin: Lin, changes: AttributeChanges) -> Result<Option<Attributes>> {
-        let result = match changes {
-            AttributeChanges { size: Some(size), mode: None, uid: None, gid: None, atime: None, mtime: None } => {
-                // Unlike a plain attribute change, this also frees a block of which little remains.
-                self.after_log(|session| async move { session.truncate(lin, size).await }).await.map(|()| None)
+    async fn commit_attributes(
+        &self,
+        lin: Lin,
+        handle: Option<&FileHandle>,
+        changes: &AttributeChanges,
+    ) -> Result<Option<Attributes>> {
+        let commit = |session: client::Session| async move {
+            match changes.clone() {
+                AttributeChanges { size: Some(size), mode: None, uid: None, gid: None, atime: None, mtime: None } => {
+                    // Unlike a plain attribute change, this also frees a block of which little remains.
+                    session.truncate(lin, size).await.map(|()| None)
+                }
+                changes => {
+                    session.execute_on_inode("set attributes", Change::SetAttributes { lin, changes }).await.map(Some)
+                }
             }
-            changes => self.commit_inode("set attributes", Change::SetAttributes { lin, changes }).await.map(Some),
+        };
+        let result = match handle {
+            Some(handle) => self.under_locks(handle, commit).await,
+            None => self.after_log(commit).await,
         };
         self.invalidate(lin);
         // The result of a change does not report holes.

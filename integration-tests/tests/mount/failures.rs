@@ -145,8 +145,13 @@ fn client_that_lost_its_lock_cannot_write() {
         "
         def overwrite(file): os.write(file, b'stale')
         def extend(file): os.posix_fallocate(file, 0, 4096)
+        def truncate(file): os.ftruncate(file, 0)
+        def clone(file): os.copy_file_range(source, file, 1 << 17, 0, 0)
+        # A smaller file would be copied by reading and writing.
+        write('a/source', os.urandom(1 << 17))
+        source = os.open('a/source', os.O_RDONLY)
         # Whether the change itself finds the session expired depends on what the mount has cached, so it is repeated.
-        for number, change in enumerate([overwrite, overwrite, overwrite, extend]):
+        for number, change in enumerate([overwrite, overwrite, overwrite, extend, truncate, clone]):
             stale, current = f'a/{number}', f'b/{number}'
             first, second = os.open(stale, os.O_RDWR | os.O_CREAT), os.open(current, os.O_RDWR)
             fcntl.lockf(first, fcntl.LOCK_EX)
@@ -160,6 +165,7 @@ fn client_that_lost_its_lock_cannot_write() {
                 signal_mount('a', signal.SIGCONT)
             fails(errno.EIO, lambda: (change(first), os.fsync(first)))
             fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
+            fails(errno.EIO, os.ftruncate, first, 3)
             with open(stale, 'ab') as reopened:
                 reopened.write(b'!')
             assert read(stale) == b'current!', (number, read(stale)[:20])

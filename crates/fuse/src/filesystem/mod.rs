@@ -331,6 +331,7 @@ impl State {
     async fn set_attributes(
         &self,
         ino: INodeNo,
+        handle: Option<fuser::FileHandle>,
         changes: AttributeChanges,
         caller: Process,
         clears_set_id: bool,
@@ -345,9 +346,11 @@ impl State {
         if is_announced || (clears_set_id && changes.size.is_some()) {
             self.vfs.clear_set_id(node, || caller.credentials()).await?;
         }
-        let result = match is_empty && self.inodes.is_open_for_writing(ino) {
-            true => self.vfs.stat(node).await,
-            false => self.vfs.set_attributes_buffered(node, changes.clone()).await,
+        let truncated = handle.filter(|_| changes.size.is_some()).map(|handle| self.files.get(handle)).transpose()?;
+        let result = match truncated {
+            Some(file) => self.vfs.set_attributes_through(&file.handle, changes.clone()).await,
+            None if is_empty && self.inodes.is_open_for_writing(ino) => self.vfs.stat(node).await,
+            None => self.vfs.set_attributes_buffered(node, changes.clone()).await,
         };
         let stat = match result {
             Err(error) if error.0 == Errno::STALE && changes.size.is_none() => {

@@ -94,7 +94,7 @@ impl fuser::Filesystem for Filesystem {
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
         let caller = Process::of(request);
         let call = self.opener_or_caller(request, fh);
-        serve!(call.changing(), reply, |fs| fs.set_attributes(ino, changes, caller, clears_set_id).await, |attr| {
+        serve!(call.changing(), reply, |fs| fs.set_attributes(ino, fh, changes, caller, clears_set_id).await, |attr| {
             reply.attr(&CACHE_TTL, &attr);
         });
     }

@@ -179,7 +179,7 @@ impl Vfs {
     }
 
     /// Fails with `EIO` if a lock acquired through the handle has been lost, as NFSv4 does.
-    pub(super) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
+    pub(crate) fn check_locks(&self, handle: &FileHandle) -> Result<()> {
         self.locking_session(handle).map(drop)
     }
 
@@ -196,7 +196,7 @@ impl Vfs {
     }
 
     /// Like [`Self::after_log`], but fails with `EIO` instead of changing a file whose locks have been lost.
-    pub(super) async fn under_locks<T, F>(
+    pub(crate) async fn under_locks<T, F>(
         &self,
         handle: &FileHandle,
         operation: impl Fn(client::Session) -> F,
