@@ -228,19 +228,34 @@ fn writes_avoid_excluded_nodes_or_fail_unless_the_rule_is_best_effort() {
     assert_eq!(cli.bytes("fs cat /finance/refused"), refused);
     wait_until_placed(cluster, "/finance/degraded", &degraded, &[1, 2, 3]);
 
-    let mut cluster = fixture.cluster;
-    best_effort_rule_yields_while_its_node_is_down(&mut cluster, &random(&seed, 20_000));
-    if mount::can_mount() {
-        cli.ok("placement set /finance --rank A");
-        cli.ok("node update n3 --rank B");
-        (1..=3).for_each(|node| wait_for_rule(&cluster.cli(node), "not met"));
-        let mut fixture = mount::Fixture::of(cluster);
-        fixture.mount("a", &[]);
-        fixture.shell(
-            "fails dd if=/dev/urandom of=a/finance/mounted bs=200k count=1 conv=fsync
-            dd if=/dev/urandom of=a/outside bs=200k count=1 conv=fsync",
-        );
+    let mut fixture = mount::Fixture::of(fixture.cluster);
+    refusal_costs_a_mount_no_other_changes(&mut fixture, "one_allowed", &[1, 2]);
+    best_effort_rule_yields_while_its_node_is_down(&mut fixture.cluster, &random(&seed, 20_000));
+    refusal_costs_a_mount_no_other_changes(&mut fixture, "none_allowed", &[3]);
+}
+
+/// Makes the rule strict and excludes some nodes, for the lifetime of a mount called `name`.
+fn refusal_costs_a_mount_no_other_changes(fixture: &mut mount::Fixture, name: &'static str, excluded: &[u64]) {
+    if !mount::can_mount() {
+        return;
     }
+    let cli = fixture.cluster.cli(1);
+    cli.ok("placement set /finance --rank A");
+    set_rank(&cli, excluded, "B");
+    (1..=3).for_each(|node| wait_for_rule(&fixture.cluster.cli(node), "not met"));
+    fixture.mount(name, &[]);
+    fixture.python(&format!(
+        "
+        data = os.urandom(200_000)
+        fails(errno.EIO, write, '{name}/finance/{name}', data)
+        write('{name}/{name}', data)
+        fsync('{name}/{name}')
+        assert shell('holdfast fs cat /{name}') == data
+        shell('umount {name}')
+        "
+    ));
+    set_rank(&cli, excluded, "A");
+    cli.ok("placement set /finance --rank A --best-effort");
 }
 
 /// Leaves node 3 as the only one that the rule allows.

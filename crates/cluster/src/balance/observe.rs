@@ -8,6 +8,7 @@ use wire::v1;
 
 use crate::membership::NodeStates;
 use crate::net::{Survey, working_volumes};
+use crate::rules::refuses_writes;
 use crate::{ClusterError, ReplicatedState};
 
 /// Records that rebalancing has run to completion; see [`Topology::balanced`].
@@ -38,8 +39,11 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
     let read = move |view: View| {
         let topology = with_space(read_topology(&view)?, &nodes);
         let id = view.pool_for(lin)?;
-        let pool = topology.pools.iter().find(|pool| pool.id == id);
-        Ok::<_, ClusterError>(pool.map(|pool| topology.effective_space(pool)).unwrap_or_default())
+        let Some(pool) = topology.pools.iter().find(|pool| pool.id == id) else { return Ok(Space::default()) };
+        let space = topology.effective_space(pool);
+        // Without room, a mount keeps writes out of its change log, all of which a refusal would discard.
+        let free_bytes = if refuses_writes(&topology, pool) { 0 } else { space.free_bytes };
+        Ok::<_, ClusterError>(Space { free_bytes, ..space })
     };
     state.read_local(read).await
 }

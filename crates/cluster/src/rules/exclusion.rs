@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use namespace::{StoreError, View};
+use placement::Topology;
 use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool};
 use wire::{Failure, code};
 
@@ -47,6 +48,15 @@ pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, 
          nodes, or set the rule with --best-effort"
     );
     Ok(Failure::new(kind, code::RULE_NOT_MET, text))
+}
+
+/// Returns whether a pool's constraint allows too few nodes for a write to one of its groups.
+pub(crate) fn refuses_writes(topology: &Topology, pool: &Pool) -> bool {
+    if pool.constraint.allows_all() {
+        return false;
+    }
+    let allowed = topology.eligible_nodes(&pool.constraint);
+    topology.groups_of(pool).any(|group| allowed < usize::from(group.write_quorum(pool)))
 }
 
 /// Names the rule in the error of a write that too few replicas acknowledged.

@@ -19,7 +19,7 @@ use types::{
 use wire::Failure;
 
 pub use self::enforcer::RuleEnforcer;
-pub(crate) use self::exclusion::{excluded_members, refusal, with_rule};
+pub(crate) use self::exclusion::{excluded_members, refusal, refuses_writes, with_rule};
 pub use self::report::{alerts, explain, list};
 pub use self::suspender::RuleSuspender;
 pub use self::targets::Targets;
