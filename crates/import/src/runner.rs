@@ -238,9 +238,9 @@ impl Runner {
         Ok(Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?)
     }
 
-    async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), ImportError> {
+    async fn copy(&mut self, job: &Job, index: usize, committed: &Repository<Listed>) -> Result<(), ImportError> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
-        let repository = &self.with_journal(source, repository).await?;
+        let repository = &self.with_journal(source, committed).await?;
         let deleted = |error: repo::RepoError| ImportError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
         let is_current =
@@ -256,8 +256,9 @@ impl Runner {
         let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
             let fallbacks = self.grant().await?.fallbacks(&self.context.clock);
-            let workers: Vec<_> =
-                (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup, &fallbacks)).collect();
+            let workers: Vec<_> = (0..WORKERS)
+                .map(|index| self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
+                .collect();
             try_join_all(workers).await?;
         }
         Ok(())
@@ -286,6 +287,7 @@ impl Runner {
         worker: Worker,
         job: &Job,
         plan: &Plan,
+        repository: &Repository<Listed>,
         backup: &Backup,
         fallbacks: &[Fallback],
     ) -> Result<(), ImportError> {
@@ -294,6 +296,10 @@ impl Runner {
             let report = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items)).await?;
             if report.damaged > 0 {
                 self.check_not_pruned(job, plan.pruned).await?;
+            }
+            // All directories exist now, and no file is copied until this unit is complete.
+            if unit + 1 == plan.summary.serial_units {
+                Box::pin(configure::add_rules_early(&self.context, job, repository)).await?;
             }
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
         }

@@ -21,7 +21,7 @@ use types::{
 
 use crate::context::import;
 use crate::grant::Grant;
-use crate::job::{Job, Source};
+use crate::job::{Job, Scope, Source};
 use crate::prepare::{has_last_backup, read_configuration};
 use crate::{ImportContext, ImportError};
 
@@ -61,6 +61,24 @@ async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Res
     let key = grant.private.expose().to_vec();
     context.host.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
     Ok(())
+}
+
+/// Restores the placement rules of the directories that exist, so that their files are written only to allowed nodes.
+pub async fn add_rules_early(
+    context: &ImportContext,
+    job: &Job,
+    repository: &Repository<Listed>,
+) -> Result<(), ImportError> {
+    if !matches!(job.scope, Scope::Cluster { instant: false, .. }) {
+        return Ok(());
+    }
+    let saved = read_configuration(repository, &job.sources).await?;
+    if saved.pools.iter().all(|pool| pool.directories.is_empty()) {
+        return Ok(());
+    }
+    // Warnings are left to `run`, because a later source may bring a directory that is missing now.
+    let job = &mut job.clone();
+    Configurer { context, job, repository }.add_rules(&saved).await
 }
 
 /// Restores the saved configuration.

@@ -11,6 +11,18 @@ use crate::ImportError;
 
 impl Configurer<'_> {
     pub(super) async fn add_placement(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+        self.add_rules(saved).await?;
+        let nodes = self.context.state.read(|view| view.nodes()).await?.len();
+        for SavedPool { pool, directories, .. } in &saved.pools {
+            if pool.id == PoolId::DEFAULT || !directories.is_empty() {
+                self.set_erasure(pool, nodes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the rules, and the labels and replica counts that decide whether they can be met.
+    pub(super) async fn add_rules(&mut self, saved: &Configuration) -> Result<(), ImportError> {
         let state = &self.context.state;
         let nodes = state.read(|view| view.nodes()).await?;
         for (name, labels) in &saved.labels {
@@ -37,9 +49,6 @@ impl Configurer<'_> {
             }
             for &directory in directories {
                 self.add_rule(directory, pool, best_effort.contains(&directory)).await?;
-            }
-            if pool.id == PoolId::DEFAULT || !directories.is_empty() {
-                self.set_erasure(pool, nodes.len()).await?;
             }
         }
         Ok(())
