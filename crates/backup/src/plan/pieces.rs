@@ -50,9 +50,14 @@ pub struct Pieces {
 impl Pieces {
     /// Starts at the item's first piece.
     pub fn new(view: &View, item: Item) -> Result<Self, Failure> {
+        Ok(Self::of_content(view, item, view.content(item.lin)?))
+    }
+
+    /// Like [`Self::new`], for a caller that has read the inode.
+    pub fn of_content(view: &View, item: Item, content: StoredContent) -> Self {
         let mut page = VecDeque::new();
         let mut next = None;
-        match view.content(item.lin)? {
+        match content {
             StoredContent::Inline(bytes) if item.covers(0) && !bytes.is_empty() => {
                 page.push_back(Piece::Inline { offset: 0, bytes });
             }
@@ -64,7 +69,7 @@ impl Pieces {
             | StoredContent::Device(_) => {}
         }
         let page_length = if item.until.is_some() { FIRST_PAGE } else { PAGE };
-        Ok(Self { view: view.clone(), item, page, next, page_length, rows_read: 0 })
+        Self { view: view.clone(), item, page, next, page_length, rows_read: 0 }
     }
 
     /// Returns an empty sequence, for an inode that is absent or outside the set.

@@ -278,7 +278,14 @@ impl View {
 
     /// Returns an inode's links as (parent, name). The root and unlinked inodes have none.
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
-        tree::inode(&*self.rows, self.point, lin)?;
+        let inode = tree::inode(&*self.rows, self.point, lin)?.row;
+        // Most inodes have one link, which is still current. Finding it saves the scan of the history.
+        if inode.nlink == 1 && self.point != ReadPoint::Head {
+            let first = versions::<Links>(&*self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())).next();
+            if let Some((key, _)) = first.transpose()?.filter(|(_, version)| version.revision <= self.revision()) {
+                return Ok(vec![(key.parent, key.name)]);
+            }
+        }
         Ok(tree::links(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
     }
 

@@ -62,6 +62,7 @@ pub struct Differ {
 struct Member {
     record: InodeRecord,
     links: Vec<(Lin, Name)>,
+    content: StoredContent,
 }
 
 impl Differ {
@@ -108,9 +109,9 @@ impl Differ {
             return Ok(());
         }
         let size = now.as_ref().map_or(0, |member| member.record.size);
-        let mut now = pieces(self.now.view(), now.as_ref(), item)?;
+        let mut now = pieces(self.now.view(), now, item);
         let mut before = match &self.base {
-            Some(base) => pieces(base.view(), before.as_ref(), item)?,
+            Some(base) => pieces(base.view(), before, item),
             None => Pieces::none(self.now.view(), lin),
         };
         content(lin, size, &mut before, &mut now, &self.retries, emit)?;
@@ -174,8 +175,8 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
         FileKind::Directory => InodeRecord::UNCOUNTED,
         _ => u32::try_from(links.len()).unwrap_or(u32::MAX),
     };
-    let target = match file.content {
-        StoredContent::Target(target) => target,
+    let target = match &file.content {
+        StoredContent::Target(target) => target.clone(),
         StoredContent::Device(device) => device.to_string().into(),
         _ => bytes::Bytes::new(),
     };
@@ -190,15 +191,15 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
         mtime: attributes.mtime,
         ctime: attributes.ctime,
         target,
-        xattrs: if item.has_metadata() { set.view().xattrs(lin)? } else { Vec::new() },
+        xattrs: if item.has_metadata() && attributes.xattrs > 0 { set.view().xattrs(lin)? } else { Vec::new() },
     };
-    Ok(Some(Member { record, links }))
+    Ok(Some(Member { record, links, content: file.content }))
 }
 
-fn pieces(view: &View, member: Option<&Member>, item: Item) -> Result<Pieces, Failure> {
+fn pieces(view: &View, member: Option<Member>, item: Item) -> Pieces {
     match member {
-        Some(member) if member.record.kind == FileKind::File => Pieces::new(view, item),
-        _ => Ok(Pieces::none(view, item.lin)),
+        Some(member) => Pieces::of_content(view, item, member.content),
+        None => Pieces::none(view, item.lin),
     }
 }
 
