@@ -21,4 +21,5 @@ mod model;
 mod rebuild;
 mod requests;
 mod round_trip;
+mod size;
 mod sweep;
