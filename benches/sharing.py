@@ -110,7 +110,7 @@ class Sharing(Workload):
     coincide with faults of the nodes, which can get any holder revoked, so `EIO` only ends the turn.
     """
 
-    record = [*Workload.record, "synced", "delays", "interrupted"]
+    record = [*Workload.record, "synced", "undisturbed_seconds", "durations", "interrupted"]
     healthy_turns = [None, *FAULTS, None]
 
     def __init__(self, cluster, name, seed):
@@ -118,7 +118,9 @@ class Sharing(Workload):
         self.cluster = cluster
         self.clients = [Client(cluster, host, name) for host in cluster.client_hosts]
         self.synced = {}
-        self.delays = []
+        # What a hand-over takes without a fault is not a delay by the holder. On a busy machine, that is seconds.
+        self.undisturbed_seconds = 0
+        self.durations = []
         self.interrupted = 0
 
     def prepare(self):
@@ -148,9 +150,11 @@ class Sharing(Workload):
         holder, other = rng.sample(self.clients, 2)
         try:
             self.race(rng, holder)
-            delay, is_revoked = self.hand_over(rng, holder, other, fault)
+            seconds, is_revoked = self.hand_over(rng, holder, other, fault)
+            if self.steps == 0:
+                self.undisturbed_seconds = seconds
             if is_healthy and fault:
-                self.delays.append(delay)
+                self.durations.append(seconds)
             if is_healthy and is_revoked and not fault:
                 self.report(f"{holder.name} was revoked without a fault")
         except OSError as error:
@@ -223,18 +227,18 @@ class Sharing(Workload):
             self.write_synced(other, f"{private}/b", payload(rng))
             self.write_synced(other, cached, payload(rng))
             self.write_synced(other, f"{private}/exclusive", b"other")
-            delay = time.monotonic() - started
+            seconds = time.monotonic() - started
 
         is_revoked = self.resume(holder, private, cached)
         if fault:
-            log(f"{holder.name} was {fault}: {other.name} took {delay:.1f} s and missed {len(stale)} unsynced files")
+            log(f"{holder.name} was {fault}: {other.name} took {seconds:.1f} s and missed {len(stale)} unsynced files")
         if stale.get(f"{private}/renamed") is not None:
             self.report(f"{private}/renamed has its new name, but not its data")
         if fault != "killed" and not is_revoked:
             self.synced = {**closed, **self.synced}
             if stale:
                 self.report(f"{other.name} read {list(stale)} stale, although {holder.name} reported no loss")
-        return delay, is_revoked
+        return seconds, is_revoked
 
     def resume(self, holder, private, cached):
         """Checks that the holder no longer relies on its leases. Returns whether it reports lost changes."""
@@ -256,11 +260,12 @@ class Sharing(Workload):
 
     def finish(self):
         super().finish()
-        longest = max(self.delays, default=0)
+        slowest = max(self.durations, default=0)
+        longest = slowest - self.undisturbed_seconds
         log(f"{self.name}: {self.interrupted} turns ended with an error; the longest delay by a dead holder was {longest:.1f} s")
         if longest > DELAY_SECONDS_MAX:
             self.problems.append(f"{self.name}: a dead holder delayed the other mount for {longest:.1f} s")
-        if longest < LEASE_SECONDS:
+        if slowest < LEASE_SECONDS:
             self.problems.append(f"{self.name}: no holder had a lease when it failed")
         if self.steps - self.interrupted <= len(self.healthy_turns):
             self.problems.append(f"{self.name}: no turn succeeded during the faults")
