@@ -181,10 +181,10 @@ fn files_have_streams_acls_and_previous_versions() {
     cli.ok("fs mkdir -m 1777 /office/sticky");
     ann.ok("put old sticky/private");
     ann.run("smbcacls", &["sticky/private", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
-    for takeover in [["--chown", "HOLDFAST\\bob"], ["--set", "ACL:HOLDFAST\\bob:ALLOWED/0/FULL"]] {
-        let refusal = bob.run("smbcacls", &[&["sticky"], &takeover[..]].concat()).unwrap_err();
-        assert!(refusal.contains(DENIED), "{refusal}");
-    }
+    let refusal = bob.run("smbcacls", &["sticky", "--chown", "HOLDFAST\\bob"]).unwrap_err();
+    assert!(refusal.contains("NT_STATUS_INVALID_OWNER"), "{refusal}");
+    let refusal = bob.run("smbcacls", &["sticky", "--set", "ACL:HOLDFAST\\bob:ALLOWED/0/FULL"]).unwrap_err();
+    assert!(refusal.contains(DENIED), "{refusal}");
     bob.fails("del sticky/private", DENIED);
     assert_eq!(ann.read("sticky/private"), b"old");
 
