@@ -55,7 +55,7 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
 pub fn store_content(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, body: Body) -> Result<InodeRow, Failure> {
     let size = size(new, &body)?;
     if let Content::Extents(extents) = &new.content {
-        let end = tx.publish(ContentKey { lin, since: tx.revision() }, extents)?;
+        let end = tx.publish_first(ContentKey { lin, since: tx.revision() }, extents)?;
         if end > size {
             return Err(OperationError::OutOfRange { what: Quantity::ContentEnd, value: end, limit: size }.into());
         }

@@ -64,10 +64,25 @@ pub struct Cleared {
 impl Transaction<'_> {
     /// Publishes new blocks and writes their extents over the existing data. Returns the end offset of the last extent.
     pub fn publish(&mut self, content: ContentKey, extents: &[NewExtent]) -> Result<u64, Failure> {
+        let truncations = self.truncations(content)?;
+        self.publish_over(content, Some(&truncations), extents)
+    }
+
+    /// Like [`Self::publish`] for a file that the operation creates, which saves the searches for data to replace.
+    pub fn publish_first(&mut self, content: ContentKey, extents: &[NewExtent]) -> Result<u64, Failure> {
+        self.publish_over(content, None, extents)
+    }
+
+    /// `existing` is `None` if the file is known to be empty.
+    fn publish_over(
+        &mut self,
+        content: ContentKey,
+        existing: Option<&Truncations>,
+        extents: &[NewExtent],
+    ) -> Result<u64, Failure> {
         check_shape(extents)?;
         self.claim_blocks(extents)?;
         self.budget.charge(extents.len());
-        let truncations = self.truncations(content)?;
         let mut replaced = 0;
         let mut first_mappings = BTreeMap::new();
         for new in extents {
@@ -86,8 +101,10 @@ impl Transaction<'_> {
                     }
                 }
             }
-            let range = FileRange { start: extent.offset, end: publish::end_of(extent) };
-            replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
+            if let Some(truncations) = existing {
+                let range = FileRange { start: extent.offset, end: publish::end_of(extent) };
+                replaced += self.clear_range(content, truncations, range, EXTENTS_MAX - replaced)?;
+            }
             self.put_extent(key, ExtentRow::Block(row))?;
         }
         Ok(extents.last().map_or(0, |last| publish::end_of(&last.extent)))

@@ -76,9 +76,14 @@ impl Transaction<'_> {
         Ok(None)
     }
 
-    fn has_several_pools(&self) -> Result<bool, StoreError> {
-        let mut others = self.rows::<Pools>(KeyRange::all().after(&PoolId::DEFAULT));
-        Ok(others.find(|row| !matches!(row, Ok((_, pool)) if pool.shards.is_some())).transpose()?.is_some())
+    fn has_several_pools(&mut self) -> Result<bool, StoreError> {
+        if let Some(known) = self.several_pools {
+            return Ok(known);
+        }
+        let other = self
+            .rows::<Pools>(KeyRange::all().after(&PoolId::DEFAULT))
+            .find(|row| !matches!(row, Ok((_, pool)) if pool.shards.is_some()));
+        Ok(*self.several_pools.insert(other.transpose()?.is_some()))
     }
 
     /// Returns the pool that an inode's rule assigns, and the one for its new blocks. They differ while it is suspended.

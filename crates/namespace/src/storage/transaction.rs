@@ -102,6 +102,8 @@ pub struct Transaction<'a> {
     bytes: usize,
     /// Parent directories looked up during this entry; `None` for the root.
     pub parents: BTreeMap<Lin, Option<Lin>>,
+    /// Whether there is a pool besides the default one and its shards, if known. Every new block asks.
+    pub several_pools: Option<bool>,
     hasher: Hasher,
 }
 
@@ -134,6 +136,7 @@ impl<'a> Transaction<'a> {
             rows: 0,
             bytes: 0,
             parents: BTreeMap::new(),
+            several_pools: None,
             hasher: Hasher::new(),
         }
     }
@@ -205,6 +208,7 @@ impl<'a> Transaction<'a> {
         if std::mem::take(&mut self.changes_snapshots) {
             self.snapshots = None;
         }
+        self.several_pools = None;
         self.opened_sessions = 0;
         self.released.clear();
         self.added_extents.clear();
@@ -322,6 +326,9 @@ impl<'a> Transaction<'a> {
         if family == Family::Snapshot {
             self.snapshots = None;
             self.changes_snapshots = true;
+        }
+        if family == Family::Pool {
+            self.several_pools = None;
         }
         self.bytes = self.bytes.saturating_add(key.len() + value.as_ref().map_or(0, Vec::len));
         self.overlay.write(family, key, value);
