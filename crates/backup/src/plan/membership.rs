@@ -10,7 +10,7 @@ use bytes::Bytes;
 use control::optional;
 use namespace::{Failure, View};
 use policy::exclude::Excludes;
-use types::{FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
+use types::{Attributes, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
 
 use super::{Item, Piece, Pieces, PlanError};
 
@@ -130,9 +130,14 @@ impl Membership {
 
     /// Returns the inode's names that are in the set, sorted.
     pub(crate) fn links(&mut self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
+        optional(self.view.attributes(lin))?.map_or(Ok(Vec::new()), |inode| self.links_of(&inode))
+    }
+
+    /// Like [`Self::links`], for attributes that were read from [`Self::view`].
+    pub(crate) fn links_of(&mut self, inode: &Attributes) -> Result<Vec<(Lin, Name)>, Failure> {
         let mut inside = Vec::new();
-        for (parent, name) in optional(self.view.links(lin))?.unwrap_or_default() {
-            if self.contains_entry(parent, &name, lin)? {
+        for (parent, name) in self.view.links_of(inode)? {
+            if self.contains_entry(parent, &name, inode.lin)? {
                 inside.push((parent, name));
             }
         }
@@ -224,7 +229,7 @@ impl Membership {
         if !is_candidate || !self.filters_entries() {
             return Ok(is_candidate);
         }
-        let types::Attributes { kind, size, .. } = self.view.attributes(lin)?;
+        let Attributes { kind, size, .. } = self.view.attributes(lin)?;
         let too_large = kind == FileKind::File && self.definition.exclude_larger_than.is_some_and(|limit| size > limit);
         Ok(!too_large && !self.excludes.matches(&parent.join(name), parent.root_length, kind == FileKind::Directory))
     }

@@ -278,9 +278,13 @@ impl View {
 
     /// Returns an inode's links as (parent, name). The root and unlinked inodes have none.
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
-        let inode = tree::inode(&*self.rows, self.point, lin)?.row;
+        self.links_of(&self.attributes(lin)?)
+    }
+
+    /// Like [`Self::links`], for attributes that were read from this view.
+    pub fn links_of(&self, &Attributes { lin, nlink, .. }: &Attributes) -> Result<Vec<(Lin, Name)>, Failure> {
         // Most inodes have one link, which is still current. Finding it saves the scan of the history.
-        if inode.nlink == 1 && self.point != ReadPoint::Head {
+        if nlink == 1 && self.point != ReadPoint::Head {
             let first = versions::<Links>(&*self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())).next();
             if let Some((key, _)) = first.transpose()?.filter(|(_, version)| version.revision <= self.revision()) {
                 return Ok(vec![(key.parent, key.name)]);

@@ -163,12 +163,12 @@ fn links(member: Option<&Member>) -> &[(Lin, Name)] {
 /// A file may have thousands of items, so those without its metadata get one name and no extended attributes.
 fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
     let lin = item.lin;
-    let links = if item.has_metadata() { set.links(lin)? } else { Vec::from_iter(set.first_link(lin)?) };
+    let Some(file) = optional(set.view().file(lin))? else { return Ok(None) };
+    let attributes = file.attributes;
+    let links = if item.has_metadata() { set.links_of(&attributes)? } else { Vec::from_iter(set.first_link(lin)?) };
     if links.is_empty() && lin != Lin::ROOT {
         return Ok(None);
     }
-    let file = set.view().file(lin)?;
-    let attributes = file.attributes;
     let nlink = match attributes.kind {
         FileKind::Directory if set.contains_all_entries(lin)? => attributes.nlink,
         // Counting the included entries would cost a scan of the directory for every change in it.
