@@ -9,7 +9,7 @@ use policy::schedule::utc;
 use types::{FileKind, Health, Lin, Revision, Timestamp};
 use wire::{AlertCode, v1};
 
-use crate::exposure::ExposureCache;
+use crate::exposure::{Detail, ExposureCache};
 use crate::ransomware::Findings;
 use crate::scheduler::ScheduleStatus;
 use crate::sites::{SiteHistory, SiteSpace, Verification};
@@ -48,7 +48,7 @@ impl AlertCache {
 pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1::Alert>, StateError> {
     let schedules = ScheduleStatus::all(view, now)?;
     let mut alerts: Vec<_> = schedules.iter().flat_map(of_schedule).collect();
-    match cache.exposures.exposures(view, now) {
+    match cache.exposures.exposures(view, now, Detail::Problems) {
         Ok(exposures) => alerts.extend(exposures.iter().filter_map(|exposure| of_exposure(exposure, &schedules))),
         // The other alerts must not depend on this one.
         Err(error) => {

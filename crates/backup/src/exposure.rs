@@ -31,31 +31,49 @@ const EXPORT_PAUSE_FACTOR: u32 = 50;
 
 /// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
 pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
-    ExposureCache::default().exposures(view, now)
+    ExposureCache::default().exposures(view, now, Detail::Counts)
+}
+
+/// How much of an exposure is needed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// Whether anything has changed, and how far a journal lags. That usually takes one inode instead of thousands.
+    Problems,
+    /// The changed files and bytes as well, and the age of the oldest change.
+    Counts,
 }
 
 /// Remembers what has changed in each set, for those who ask periodically.
 #[derive(Default)]
 pub(crate) struct ExposureCache(Mutex<BTreeMap<TargetId, (Inputs, Changes)>>);
 
-/// What [`Changes`] depend on: the last change of any file, the target and its recovery point.
-type Inputs = (Revision, PolicyTarget, Option<Point>);
+/// What [`Changes`] depend on: the last change of any file, the target, its recovery point and the detail.
+type Inputs = (Revision, PolicyTarget, Option<Point>, Detail);
 
 impl ExposureCache {
     /// Like [`exposures`], but reads no file if none has changed since the last call.
-    pub fn exposures(&self, view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
+    pub fn exposures(&self, view: &View, now: Timestamp, detail: Detail) -> Result<Vec<v1::Exposure>, PlanError> {
         let mut policies = active_policies(view)?;
         policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
         self.0.lock().retain(|target, _| policies.iter().any(|policy| policy.target_id() == *target));
-        policies.iter().map(|policy| describe(view, policy, now, |point| self.changes(view, policy, point))).collect()
+        policies
+            .iter()
+            .map(|policy| describe(view, policy, now, |point| self.changes(view, policy, point, detail)))
+            .collect()
     }
 
-    fn changes(&self, view: &View, policy: &PolicyTarget, point: Option<&Point>) -> Result<Changes, PlanError> {
-        let inputs = (view.last_change(), policy.clone(), point.cloned());
+    fn changes(
+        &self,
+        view: &View,
+        policy: &PolicyTarget,
+        point: Option<&Point>,
+        detail: Detail,
+    ) -> Result<Changes, PlanError> {
+        let inputs = (view.last_change(), policy.clone(), point.cloned(), detail);
         if let Some((_, changes)) = self.0.lock().get(&policy.target_id()).filter(|(before, _)| *before == inputs) {
             return Ok(*changes);
         }
-        let changes = Changes::since(view, policy, point, Lin::ROOT)?;
+        let changes = Changes::since(view, policy, point, Lin::ROOT, detail)?;
         self.0.lock().insert(policy.target_id(), (inputs, changes));
         Ok(changes)
     }
@@ -68,7 +86,7 @@ pub(crate) fn exposure(
     top: Lin,
     now: Timestamp,
 ) -> Result<v1::Exposure, PlanError> {
-    describe(view, policy, now, |point| Changes::since(view, policy, point, top))
+    describe(view, policy, now, |point| Changes::since(view, policy, point, top, Detail::Counts))
 }
 
 /// `changes_since` is called with the newest recovery point.
@@ -139,7 +157,13 @@ struct Changes {
 }
 
 impl Changes {
-    fn since(view: &View, policy: &PolicyTarget, point: Option<&Point>, top: Lin) -> Result<Self, PlanError> {
+    fn since(
+        view: &View,
+        policy: &PolicyTarget,
+        point: Option<&Point>,
+        top: Lin,
+        detail: Detail,
+    ) -> Result<Self, PlanError> {
         let base = point.map(|point| view.at(point.snapshot)).transpose()?;
         let before = base.clone().zip(point).map(|(base, point)| Membership::new(base, &point.definition));
         let mut differ = Differ::new(Membership::new(view.clone(), &policy.spec.definition)?, before.transpose()?, &[]);
@@ -159,7 +183,12 @@ impl Changes {
         let is_redefined = policy.target.base_definition.as_ref() != Some(&policy.spec.definition);
         let released = policy.target.released.filter(|_| point.is_none() && !is_redefined);
         let mut changes = Self { is_truncated, ..Self::default() };
+        // The lag of a journal depends on the oldest change.
+        let is_first_enough = detail == Detail::Problems && policy.spec.continuous.is_none();
         for lin in lins {
+            if is_first_enough && changes.oldest.is_some() {
+                break;
+            }
             if let Some(released) = released
                 && view.attributes(lin)?.revision.0 <= released.snapshot.0
             {
@@ -218,7 +247,7 @@ impl Task for Exporter {
         let now = control::wall_time(clock);
         let view = self.context.state.view()?;
         let cache = Arc::clone(&self.cache);
-        if let Ok(current) = runtime::blocking(move || cache.exposures(&view, now)).await {
+        if let Ok(current) = runtime::blocking(move || cache.exposures(&view, now, Detail::Counts)).await {
             let labels = |of: &v1::Exposure| vec![("policy", of.policy.clone()), ("site", of.site.clone())];
             self.context.metrics.exposure.set(&current.iter().map(|of| (labels(of), of)).collect());
         }

@@ -92,3 +92,21 @@ impl Counters {
         }
     }
 }
+
+/// Every node evaluates the alerts every few seconds, also while files arrive.
+#[tokio::test(flavor = "multi_thread")]
+async fn alerts_do_not_read_every_changed_file() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    cluster.policy("nightly", &[(data, "/data")]);
+    for number in 0..200 {
+        cluster.file(data, &format!("file-{number}"), b"new").await;
+    }
+    let view = cluster.view();
+    view.take_rows_read(namespace::Family::Link);
+    let alerts = backup::alerts(&view, view.state_time(), &backup::AlertCache::default()).unwrap();
+    assert!(alerts.iter().any(|alert| alert.code == "backup_waiting"), "{alerts:?}");
+    let links = view.take_rows_read(namespace::Family::Link);
+    assert!(links < 20, "{links} links were read");
+    assert_eq!(backup::exposures(&view, view.state_time()).unwrap()[0].files, 200);
+}
