@@ -1,5 +1,7 @@
 //! Finds the blocks of backed-up extents in the cluster.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use namespace::View;
 use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
@@ -8,16 +10,20 @@ use types::{Lin, PolicyTarget, SnapshotId};
 use crate::BackupContext;
 use crate::plan::{Item, Piece, Pieces};
 
-/// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, and in the live files.
+/// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, in the live files, and then in
+/// further snapshots.
 pub struct ClusterBlocks {
     context: BackupContext,
     keys: WriterKeys,
     bases: Vec<SnapshotId>,
+    further: Arc<[SnapshotId]>,
 }
 
 impl ClusterBlocks {
-    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[PolicyTarget]) -> Self {
-        Self { context, keys, bases: policies.iter().filter_map(|policy| policy.target.base_snapshot).collect() }
+    /// Each of the `further` snapshots costs a search for every block that has not been found before it.
+    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[PolicyTarget], further: Vec<SnapshotId>) -> Self {
+        let bases = policies.iter().filter_map(|policy| policy.target.base_snapshot).collect();
+        Self { context, keys, bases, further: further.into() }
     }
 }
 
@@ -26,9 +32,11 @@ impl LocalBlocks for ClusterBlocks {
         let state = self.context.state.clone();
         let keys = self.keys.clone();
         let bases = self.bases.clone();
+        let further = Arc::clone(&self.further);
         let find = move || {
             let live = state.view().ok()?;
-            let views = bases.iter().filter_map(|base| live.at(*base).ok()).chain([live.clone()]);
+            let open = |snapshot: &SnapshotId| live.at(*snapshot).ok();
+            let views = bases.iter().filter_map(open).chain([live.clone()]).chain(further.iter().filter_map(open));
             views.filter_map(|view| piece_at(&view, lin, offset)).find(|piece| match piece {
                 Piece::Inline { bytes, .. } => keys.keyed(&block::digest(bytes)) == digest,
                 Piece::Block(extent) => keys.keyed(&extent.digest) == digest,

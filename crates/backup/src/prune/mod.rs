@@ -211,6 +211,10 @@ impl Maintainer {
         Ok(())
     }
 
+    async fn snapshot_ids(&self) -> Result<Vec<types::SnapshotId>, MaintenanceError> {
+        self.read(|view: &View| Ok(view.snapshots()?.iter().map(|snapshot| snapshot.id).collect())).await
+    }
+
     /// Marks, repacks and commits. Sweeps nothing.
     async fn rewrite(
         &self,
@@ -240,7 +244,9 @@ impl Maintainer {
             Purpose::Deletion(backup) => manifest.deletion(backup).is_none(),
         };
         let (pruned, objects) = if rewrites {
-            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
+            // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
+            let further = if purpose == Purpose::Healing { self.snapshot_ids().await? } else { Vec::new() };
+            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies, further);
             progress.begin_transfer("repacking", planned.bytes_uploaded);
             let mut second = tiered::second_recipient(lock.session).await?;
             let on_upload = |bytes| progress.set_bytes(bytes);
