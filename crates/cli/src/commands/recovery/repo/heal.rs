@@ -9,7 +9,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, printable};
+use client::{Client, ClientError, printable};
 use repo::Inventory;
 use serde_json::json;
 use types::Extent;
@@ -45,6 +45,25 @@ struct Totals {
     healed: u64,
     bytes: u64,
     lost: u64,
+}
+
+/// What became of a block. A file has the greatest outcome of its blocks.
+#[derive(Clone, PartialEq, PartialOrd)]
+enum Outcome {
+    Healed,
+    NoCopy,
+    /// The cluster did not store it, for this reason.
+    Refused(String),
+}
+
+impl Outcome {
+    fn problem(&self) -> Option<&str> {
+        match self {
+            Self::Healed => None,
+            Self::NoCopy => Some("the repository has no intact copy of some blocks"),
+            Self::Refused(reason) => Some(reason),
+        }
+    }
 }
 
 impl Arguments {
@@ -97,27 +116,57 @@ async fn heal(
     let mut blocks = BTreeMap::new();
     let mut files = BTreeMap::new();
     for (path, extent) in extents {
-        let id = extent.block;
-        if let Entry::Vacant(outcome) = blocks.entry(id) {
-            let rows = copies.get(&inventory.keys().keyed(&extent.digest)).map_or(&[][..], Vec::as_slice);
-            let data = inventory.read_block(rows).await?;
-            outcome.insert(data.is_some());
-            match data {
-                Some(data) => {
-                    (totals.healed, totals.bytes) = (totals.healed + 1, totals.bytes + data.len() as u64);
-                    client.restore_block(extent, data).await?;
-                }
-                None => totals.lost += 1,
+        let file = files.entry(path).or_insert(Outcome::Healed);
+        let outcome = match blocks.entry(extent.block) {
+            Entry::Occupied(known) => known.into_mut(),
+            // Each further block of the file would wait for the same pool.
+            Entry::Vacant(unknown) if matches!(file, Outcome::Refused(_)) => {
+                totals.lost += 1;
+                unknown.insert(file.clone())
             }
+            Entry::Vacant(unknown) => {
+                let rows = copies.get(&inventory.keys().keyed(&extent.digest)).map_or(&[][..], Vec::as_slice);
+                let data = inventory.read_block(rows).await?;
+                unknown.insert(restore(client, extent, data, totals).await?)
+            }
+        };
+        if *outcome > *file {
+            file.clone_from(outcome);
         }
-        *files.entry(path).or_insert(true) &= blocks.get(&id) == Some(&true);
     }
-    for (path, healed) in files {
-        let outcome = if healed { "healed" } else { "not healed: the repository has no intact copy of some blocks" };
+    for (path, outcome) in files {
+        let problem = outcome.problem();
+        let state = problem.map_or_else(|| "healed".to_owned(), |problem| format!("not healed: {problem}"));
         output.result(
-            format!("{}: {outcome}", printable(&path)),
-            &json!({ "path": text::name(&path), "healed": healed }),
+            format!("{}: {state}", printable(&path)),
+            &json!({ "path": text::name(&path), "healed": problem.is_none(), "problem": problem }),
         )?;
     }
     Ok(())
+}
+
+/// Writes a block back. Fails only if the cluster does not answer, so that one unwritable pool holds back no other.
+async fn restore(
+    client: &Client,
+    extent: Extent,
+    data: Option<Bytes>,
+    totals: &mut Totals,
+) -> Result<Outcome, CliError> {
+    let Some(data) = data else {
+        totals.lost += 1;
+        return Ok(Outcome::NoCopy);
+    };
+    let bytes = data.len() as u64;
+    match client.restore_block(extent, data).await {
+        Ok(()) => {
+            totals.healed += 1;
+            totals.bytes += bytes;
+            Ok(Outcome::Healed)
+        }
+        Err(ClientError::Rejected { failure, .. }) => {
+            totals.lost += 1;
+            Ok(Outcome::Refused(failure.to_string()))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
