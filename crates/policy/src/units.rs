@@ -16,6 +16,9 @@ pub fn parse_duration(input: &str) -> Result<Duration, String> {
 /// Formats a duration in the largest unit that divides it, as accepted by [`parse_duration`].
 pub fn exact_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
+    if milliseconds == 0 {
+        return "0s".to_owned();
+    }
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let (length, unit) =
         units.into_iter().find(|(length, _)| milliseconds.is_multiple_of(*length)).unwrap_or((1, "ms"));

@@ -84,6 +84,8 @@ pub struct Verification {
     pub first_seen: Option<Timestamp>,
     /// The last completed verification.
     pub verified: Option<Checkpoint>,
+    /// The last one that read some data.
+    pub sampled: Option<Checkpoint>,
     /// The start of the last completed pass.
     pub data_read: Option<Checkpoint>,
     /// The total size of the data objects at the last verification.
@@ -136,6 +138,7 @@ impl Default for Verification {
             read_data: ReadData::Bytes(2 << 30),
             first_seen: None,
             verified: None,
+            sampled: None,
             data_read: None,
             object_bytes: 0,
             pass: None,

@@ -164,8 +164,8 @@ fn erasure_summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Option
     let after = text::exact_duration(Duration::from_secs(erasure.after.map_or(0, wire::whole_seconds)));
     let small = text::bytes(types::ErasurePolicy::BLOCK_LENGTH_MIN.into());
     let note = if erasure.needs_backup {
-        "\nwith one parity shard, only files in a verified backup are converted (see `holdfast repo verify`); \
-         --erasure-without-backup converts the others too"
+        "\nwith one parity shard, only files in a verified backup are converted (see `holdfast repo verify \
+         --read-data`); --erasure-without-backup converts the others too"
     } else if erasure.scheme.ends_with("+1") {
         "\nfiles without a verified backup are converted too: losing two nodes or disks can destroy them"
     } else {
