@@ -4,6 +4,7 @@
 //! configured redundancy or with a full disk. Moves between working volumes lower neither. The most severe alert decides.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use auth::Identity;
@@ -12,12 +13,14 @@ use namespace::{Repair, View};
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
+use types::PoolId;
 use wire::AlertCode;
 use wire::v1::{self, ClusterHealth, Severity};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
 use crate::repair::Activity;
+use crate::rules::strict_pools;
 use crate::status::{Scope, cluster_status, count};
 use crate::{ClusterError, ReplicatedState};
 
@@ -40,7 +43,7 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
     redundancy.unreadable_groups = redundancy.unreadable_groups.max(unreadable_groups(view, topology)?);
     let has_quorum = !status.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
     status.ready = has_quorum && redundancy.writable_groups > 0;
-    status.alerts.extend(data_failures(topology, redundancy));
+    status.alerts.extend(data_failures(topology, redundancy, &strict_pools(view)?));
     if has_lost_blocks(view, topology)? {
         status.alerts.push(AlertCode::BlocksLost.alert("", "Some blocks are missing from all their replicas."));
     }
@@ -82,7 +85,7 @@ fn has_lost_blocks(view: &View, topology: &Topology) -> Result<bool, ClusterErro
 }
 
 /// Returns the reasons why blocks cannot be read or written.
-fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<v1::Alert> {
+fn data_failures(topology: &Topology, redundancy: Redundancy, strict_pools: &BTreeSet<PoolId>) -> Vec<v1::Alert> {
     let mut alerts = Vec::new();
     if redundancy.unreadable_groups > 0 {
         let groups = count(redundancy.unreadable_groups.into(), "placement group");
@@ -91,11 +94,16 @@ fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<v1::Alert> 
     }
     for pool in topology.pools.iter().filter(|pool| pool.shards.is_none() && topology.groups_of(pool).next().is_some())
     {
-        if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
-            let name = pool.name();
-            let summary = format!("Pool {name} accepts no writes: too few of its replicas are online.");
-            alerts.push(AlertCode::PoolUnwritable.alert(&name, summary));
-        }
+        let is_writable = |group| topology.is_writable(pool, group);
+        let reason = if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
+            "too few of its replicas are online"
+        } else if strict_pools.contains(&pool.id) && !topology.groups_of(pool).any(is_writable) {
+            "its placement rule excludes too many of its replicas"
+        } else {
+            continue;
+        };
+        let name = pool.name();
+        alerts.push(AlertCode::PoolUnwritable.alert(&name, format!("Pool {name} accepts no writes: {reason}.")));
     }
     alerts
 }

@@ -89,7 +89,8 @@ pub struct Shortfall {
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pool, nodes } = self;
-        write!(f, "pool {} needs {} nodes", pool.name(), pool.replicas)?;
+        let noun = if pool.replicas == 1 { "node" } else { "nodes" };
+        write!(f, "pool {} needs {} {noun}", pool.name(), pool.replicas)?;
         if !pool.constraint.allows_all() {
             write!(f, " ({})", pool.constraint)?;
         }

@@ -53,7 +53,7 @@ alert_codes! {
         "Bring back the nodes or disks that are down.";
     PoolUnwritable = "pool_unwritable", Critical,
         "Writes to the pool fail.",
-        "Bring back the nodes or disks that are down.";
+        "Bring back the nodes or disks that are down, and check `holdfast placement list`.";
     BlocksLost = "blocks_lost", Critical,
         "Parts of some files exist only in backups.",
         "See `holdfast repo heal --help`.";

@@ -259,6 +259,47 @@ fn block_lost_on_all_replicas_comes_back_from_the_repository() {
 }
 
 #[test]
+fn verification_heals_an_old_backup_from_a_snapshot() {
+    let fixture = Fixture::with_backups(1);
+    fixture.cli.all_ok(&["snapshot create kept", "fs rm /tree/file-1", "backup run p"]);
+    fixture.shell("rm repository/objects/*");
+    assert_contains(&fixture.cli.ok("repo verify cloud"), "all healed");
+    fixture.cli.ok("restore --kit kit --backup 1 first");
+    fixture.shell("cmp tree/file-1 first/tree/file-1");
+}
+
+#[test]
+fn rule_that_refuses_writes_is_reported_and_keeps_no_other_file_from_healing() {
+    let mut fixture = Fixture::new();
+    fixture.shell("mkdir tree/a; for name in a/ruled free moved; do head -c 50000 /dev/urandom > tree/$name; done");
+    fixture.cli.all_ok(&["node update n1 --rank A", "fs mkdir -p /tree/a", "placement set /tree/a --rank A"]);
+    fixture.put_and_back_up();
+    fixture.corrupt_replica("tree/a/ruled");
+    fixture.corrupt_replica("tree/free");
+    fixture.cli.ok("node update n1 --rank B");
+    assert_eq!(fixture.cli.run_json("cluster status").last_row()["health"], "unavailable");
+    fixture.cli.run("status").assert_stdout("its placement rule excludes too many of its replicas");
+    let pool = fixture.cli.json("placement list")["pool"].as_str().unwrap().to_owned();
+    assert_eq!(fixture.cli.json(&format!("pool show {pool}"))["available_bytes"], 0);
+
+    let report = fixture.cli.exits(10, "repo heal --kit kit").text();
+    assert_contains(&report, "/tree/a/ruled: not healed: the placement rule (rank A)");
+    assert_contains(&report, "/tree/free: healed");
+    fixture.cli.all_ok(&["fs cat /tree/free", "node update n1 --rank A", "repo heal --kit kit"]);
+
+    // The error of an attempt does not outlive its cause once the rule is set again.
+    fixture.cli.all_ok(&["node update n1 --rank B", "fs mv /tree/moved /tree/a"]);
+    eventually("a failed move", || fixture.cluster.node(1).log().contains("cannot move blocks"));
+    fixture.cli.all_ok(&["placement list", "node update n1 --rank A", "placement set /tree/a --rank A --wait"]);
+
+    // Snapshots keep the rule of a removed directory in force.
+    fixture.cli.all_ok(&["fs rm -r /tree/a", "node update n1 --rank B"]);
+    fixture.cli.run("status").assert_stdout("The placement rule of /tree/a (removed) is not met");
+    fixture.cli.all_ok(&["fs mkdir /tree/a", "placement delete /tree/a/"]);
+    assert_eq!(fixture.cli.rows("placement list"), Vec::<Value>::new());
+}
+
+#[test]
 fn status_of_a_path_follows_changes_backups_and_verification() {
     let fixture = Fixture::new();
     fixture.shell("mkdir tree/d tree/e; echo 1 > tree/d/file; echo 2 > tree/e/file; echo 3 > tree/e/x.tmp");

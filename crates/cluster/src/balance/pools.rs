@@ -144,6 +144,9 @@ pub async fn list_pools(state: &ReplicatedState, survey: &Survey) -> Result<v1::
 fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus {
     let space = if pool.shards.is_some() { topology.usable_space(pool) } else { topology.effective_space(pool) };
     let shortfall = topology.shortfall(pool).map(|shortfall| shortfall.to_string());
+    // Shards need all their nodes, and replicas only a quorum.
+    let is_unwritable =
+        if pool.shards.is_some() { shortfall.is_some() } else { crate::rules::refuses_writes(topology, pool) };
     let shrunk = |chosen| format!("pool {} returns to {chosen} replicas as nodes join", pool.name());
     let mut status = v1::PoolStatus {
         id: pool.id.0,
@@ -152,7 +155,7 @@ fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus 
         replicas_fixed: pool.replicas_fixed,
         constraint: pool.constraint.to_string(),
         capacity_bytes: space.capacity_bytes,
-        available_bytes: space.free_bytes,
+        available_bytes: if is_unwritable { 0 } else { space.free_bytes },
         under_replicated_bytes: topology.redundancy(std::slice::from_ref(pool)).under_replicated_bytes,
         problem: shortfall.or_else(|| pool.replicas_chosen.map(shrunk)).unwrap_or_default(),
         erasure: pool.erasure.map(|policy| v1::ErasureSettings {

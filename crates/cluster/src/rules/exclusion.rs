@@ -43,8 +43,9 @@ pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, 
     let mut rules = rules.iter().map(|stored| stored.value).filter(|rule| rule.pool == pool.id);
     let will_yield = rules.any(|rule| rule.best_effort && !rule.is_suspended);
     let kind = if will_yield { ErrorKind::Unavailable } else { ErrorKind::Conflict };
+    let allowed = crate::status::count(allowed as u64, "node");
     let text = format!(
-        "{rule} allows {allowed} nodes, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
+        "{rule} allows {allowed}, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
          nodes, or set the rule with --best-effort"
     );
     Ok(Failure::new(kind, code::RULE_NOT_MET, text))

@@ -20,6 +20,7 @@ use wire::Failure;
 
 pub use self::enforcer::RuleEnforcer;
 pub(crate) use self::exclusion::{excluded_members, refusal, refuses_writes, with_rule};
+pub(crate) use self::report::strict_pools;
 pub use self::report::{alerts, explain, list};
 pub use self::suspender::RuleSuspender;
 pub use self::targets::Targets;

@@ -7,7 +7,7 @@ use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
 use types::{
     BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
-    PlacementRule, Pool, Replica, SnapshotId, VolumeId,
+    PlacementRule, Pool, PoolId, Replica, SnapshotId, VolumeId,
 };
 use wire::{AlertCode, v1};
 
@@ -29,7 +29,7 @@ pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, Clu
 /// Returns an alert for each rule whose data is not where it should be, and cannot be moved there.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let alert = |rule: v1::PlacementRule| {
-        let path = String::from_utf8_lossy(&rule.path);
+        let path = display_name(&rule.path, &rule.former_path);
         AlertCode::PlacementUnmet.alert(&path, format!("The placement rule of {path} is not met: {}.", rule.problem))
     };
     Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(alert).collect())
@@ -56,7 +56,42 @@ pub async fn explain(
 }
 
 pub(super) fn printable_path(view: &View, directory: Lin) -> Result<String, ClusterError> {
-    Ok(String::from_utf8_lossy(&path(view, directory)?).into_owned())
+    Ok(display_name(&path(view, directory)?, &former_path(view, directory)?))
+}
+
+fn display_name(path: &[u8], former_path: &[u8]) -> String {
+    if path.is_empty() {
+        format!("{} (removed)", String::from_utf8_lossy(former_path))
+    } else {
+        String::from_utf8_lossy(path).into_owned()
+    }
+}
+
+/// Returns the path that a removed directory has in the newest snapshot that contains it, or nothing.
+fn former_path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
+    if !path(view, directory)?.is_empty() {
+        return Ok(Bytes::new());
+    }
+    // The search skips snapshots that are being deleted.
+    for snapshot in view.snapshots()?.iter().rev().filter_map(|snapshot| view.at(snapshot.id).ok()) {
+        let found = path(&snapshot, directory)?;
+        if !found.is_empty() {
+            return Ok(found);
+        }
+    }
+    Ok(Bytes::new())
+}
+
+/// Returns the pools for which no other takes over: those of the existing directories whose rules are not best effort.
+pub(crate) fn strict_pools(view: &View) -> Result<BTreeSet<PoolId>, ClusterError> {
+    let mut pools = BTreeSet::new();
+    for rule in view.records::<PlacementRule>()? {
+        let is_needed = !rule.value.best_effort && !pools.contains(&rule.value.pool);
+        if is_needed && !path(view, rule.name.parse().unwrap_or_default())?.is_empty() {
+            pools.insert(rule.value.pool);
+        }
+    }
+    Ok(pools)
 }
 
 /// Returns a directory's path, or nothing if it has been removed.
@@ -118,8 +153,11 @@ impl<'a> Report<'a> {
         let mut checks = BTreeMap::<Lin, Option<String>>::new();
         for check in view.records_after::<PlacementCheck>("", CHECKS_MAX)? {
             if let Some(rule) = view.rule_for(check.name.parse().unwrap_or_default())? {
+                // Setting a rule requests a check of its whole tree, which supersedes earlier errors.
+                let set = view.record::<PlacementRule>(&rule.directory.to_string())?;
+                let is_current = set.is_none_or(|set| set.modified < check.modified);
                 let error = checks.entry(rule.directory).or_default();
-                *error = error.take().or(check.value.error);
+                *error = error.take().or(check.value.error.filter(|_| is_current));
             }
         }
         Ok(Self { view, topology: read_topology(view)?, labels: view.node_labels()?, checks })
@@ -149,6 +187,7 @@ impl<'a> Report<'a> {
         Ok(v1::PlacementRule {
             directory: rule.directory.0,
             path: path(self.view, rule.directory)?,
+            former_path: former_path(self.view, rule.directory)?,
             constraint: Some(constraint.into()),
             pool: pool.map(|pool| pool.name()).unwrap_or_default(),
             moving: check.is_some() || is_violated,

@@ -290,7 +290,8 @@ fn summary(status: &v1::ClusterStatus) -> String {
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
     );
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
-    format!("cluster {}: {state}; {reachable} of {members} nodes up, {leader}", status.cluster)
+    let members = text::count(members as u64, "node", "nodes");
+    format!("cluster {}: {state}; {reachable} of {members} up, {leader}", status.cluster)
 }
 
 fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {

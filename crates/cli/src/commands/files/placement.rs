@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,7 +59,7 @@ pub enum Command {
     /// Delete a directory's rule, so that it inherits its parent's
     #[command(after_help = examples(&["holdfast placement delete /finance"]))]
     Delete {
-        /// Directory in the cluster
+        /// Directory in the cluster, or the former path of one that only snapshots contain
         path: OsString,
     },
 }
@@ -105,11 +106,25 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let found = client.explain(resolve(&client, &path).await?, None).await?;
             return invocation.output.result(explanation_lines(&found).join("\n"), &explanation_value(&found));
         }
-        Command::Delete { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),
+        Command::Delete { path } => return delete(&client, &path).await,
     };
     let cells = |rule: &v1::PlacementRule| vec![path(rule), description(rule), rule.pool.clone(), state(rule)];
     let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
     invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
+}
+
+/// Deletes the rule of the directory at `path`, or else that of a removed directory that was there.
+async fn delete(client: &Client, path: &OsStr) -> Result<(), CliError> {
+    let rules = client.rules().await?;
+    let wanted = Path::new("/").join(path);
+    let is_wanted = |listed: &[u8]| Path::new(OsStr::from_bytes(listed)) == wanted;
+    let existing = rules.iter().find(|rule| is_wanted(&rule.path));
+    let listed = existing.or_else(|| rules.iter().find(|rule| is_wanted(&rule.former_path)));
+    let directory = match listed {
+        Some(rule) => Lin(rule.directory),
+        None => resolve(client, path).await?,
+    };
+    Ok(client.unset_rule(directory).await?)
 }
 
 /// Warns of each rule that is not met. Ignores errors, because the change that precedes it has succeeded.
@@ -157,7 +172,7 @@ async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<
 }
 
 pub fn path(rule: &v1::PlacementRule) -> String {
-    if rule.path.is_empty() { format!("(removed directory {})", rule.directory) } else { printable(&rule.path) }
+    if rule.path.is_empty() { format!("{} (removed)", printable(&rule.former_path)) } else { printable(&rule.path) }
 }
 
 pub fn constraint(rule: &v1::PlacementRule) -> Constraint {
@@ -188,6 +203,7 @@ fn rule_value(rule: &v1::PlacementRule) -> Value {
     let Constraint { rank, locations, organizations, max_distance_us } = constraint(rule);
     json!({
         "path": text::name(&rule.path),
+        "former_path": rule.path.is_empty().then(|| text::name(&rule.former_path)),
         "directory": rule.directory,
         "rank": rank,
         "locations": locations,
@@ -207,6 +223,7 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
         Some(rule) => format!("rule    {} (set on {})", description(rule), path(rule)),
         None => "rule    none".to_owned(),
     }];
+    let kind = if found.coded_bytes.is_empty() { "replica" } else { "node   " };
     for holder in &found.nodes {
         let labels = labels::of(holder.labels.as_ref());
         let marks = [
@@ -215,7 +232,7 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
             (holder.missing_bytes > 0).then(|| format!(" ({} to copy)", text::bytes(holder.missing_bytes))),
         ];
         let marks: String = marks.into_iter().flatten().collect();
-        lines.push(format!("replica {}: {}; {labels}{marks}", holder.name, text::bytes(holder.bytes)));
+        lines.push(format!("{kind} {}: {}; {labels}{marks}", holder.name, text::bytes(holder.bytes)));
     }
     let coded: std::collections::BTreeMap<_, _> = found.coded_bytes.iter().collect();
     lines.extend(coded.iter().map(|(scheme, bytes)| format!("coded   {} as {scheme} shards", text::bytes(**bytes))));

@@ -16,6 +16,7 @@ use crate::commands::protection::settings::{self, Fields};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
+use crate::ui::text;
 
 /// Headings for [`cells`], excluding the name column.
 pub const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"];
@@ -77,7 +78,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
 fn print_cluster(cluster: &v1::ClusterStatus, alerts: &[v1::Alert], output: &mut Output) -> Result<(), CliError> {
     let health = cluster.health_name();
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
-    let summary = format!("Cluster {}: {health}, {online} of {} nodes up", cluster.cluster, cluster.nodes.len());
+    let members = text::count(cluster.nodes.len() as u64, "node", "nodes");
+    let summary = format!("Cluster {}: {health}, {online} of {members} up", cluster.cluster);
     output.result(summary, &Value::Null)?;
     cluster::health::lines(alerts, cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }
