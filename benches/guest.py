@@ -24,16 +24,23 @@ echo "guest exited with $?"
 poweroff -f
 """
 SUCCESS = "guest exited with 0"
+KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off"
+
+
+def install_qemu():
+    missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
+    if missing:
+        run(["apt-get", "update"])
+        run(["apt-get", "install", "--yes", "--no-install-recommends", *missing])
 
 
 def prepare():
     """Installs QEMU, and returns a directory with Debian's kernel and `mount.nfs`. Needs the network the first time."""
-    missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
+    install_qemu()
     directory = cache() / "guest-2"
-    if missing or not directory.exists():
-        run(["apt-get", "update"])
-        run(["apt-get", "install", "--yes", "--no-install-recommends", "libtirpc3", *missing])
     if not directory.exists():
+        run(["apt-get", "update"])
+        run(["apt-get", "install", "--yes", "--no-install-recommends", "libtirpc3"])
         with tempfile.TemporaryDirectory(dir=cache()) as scratch:
             unpack(Path(scratch)).rename(directory)
     return directory
@@ -76,15 +83,19 @@ def build_initramfs(guest, work, script, programs, files):
     return work / "initrd"
 
 
+def qemu_command(options, timeout, tap=None):
+    network = f"tap,ifname={tap},script=no,downscript=no" if tap else "user"
+    # Software emulation works everywhere, whereas nested KVM may hang at boot.
+    machine = f"-accel tcg -nodefaults -display none -no-reboot -nic {network},model=virtio-net-pci"
+    return ["timeout", str(timeout), "qemu-system-x86_64", *machine.split(), *options]
+
+
 @contextmanager
 def running(guest, work, script, programs, files, timeout, tap=None):
     """Runs a shell script in the guest, and yields QEMU, whose pipes are the console. `tap` replaces the user-mode network."""
     initrd = build_initramfs(guest, work, script, programs, files)
-    network = f"tap,ifname={tap},script=no,downscript=no" if tap else "user"
-    # Software emulation works everywhere, whereas nested KVM may hang at boot.
-    machine = f"-accel tcg -m 768 -nodefaults -display none -serial stdio -no-reboot -nic {network},model=virtio-net-pci"
-    kernel = ["-kernel", guest / "kernel", "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off"]
-    command = ["timeout", str(timeout), "qemu-system-x86_64", *machine.split(), *kernel]
+    kernel = ["-kernel", guest / "kernel", "-initrd", initrd, "-append", KERNEL_OPTIONS]
+    command = qemu_command(["-m", "768", "-serial", "stdio", *kernel], timeout, tap)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, errors="replace") as qemu:
         try:
             yield qemu

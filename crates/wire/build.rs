@@ -9,6 +9,7 @@ use protox::prost::Message as _;
 const PUBLIC: &[&str] = &[
     "types",
     "error",
+    "activity",
     "addresses",
     "alerts",
     "audit",

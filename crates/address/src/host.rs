@@ -39,6 +39,16 @@ impl Connections {
     }
 }
 
+/// Returns each floating address with each client that is connected to its `port`, as last recorded.
+pub fn clients(view: &View, port: u16) -> Result<BTreeSet<(String, IpAddr)>, StoreError> {
+    let mut clients = BTreeSet::new();
+    for stored in view.records::<Connections>()? {
+        let connections = stored.value.0.iter().filter(|(server_port, _)| *server_port == port);
+        clients.extend(connections.map(|(_, client)| (stored.name.clone(), client.ip())));
+    }
+    Ok(clients)
+}
+
 /// An address that has been assigned to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {

@@ -36,7 +36,7 @@ enum Recovery {
     Copied,
     /// They refer to nodes, pools or secrets, and are created anew from other fields of the configuration.
     Rebuilt,
-    /// They describe the lost cluster's nodes or work in progress.
+    /// They describe the lost cluster's nodes or work in progress, or must not reach a site.
     Dropped,
 }
 
@@ -70,7 +70,9 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
     ("closed session", Recovery::Dropped),
+    ("console password", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),
+    ("format level", Recovery::Dropped),
     ("import lock", Recovery::Dropped),
     ("invitation", Recovery::Dropped),
     ("job", Recovery::Dropped),

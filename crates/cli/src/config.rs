@@ -4,8 +4,10 @@
 //! named after it, next to the configuration file. Unknown keys are rejected, so that typos do not go unnoticed.
 
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use auth::{DEFAULT_SOCKET, LocalNode, LocalNodes};
 use clap::Args;
 use runtime::Files;
 use serde::{Deserialize, Serialize};
@@ -14,8 +16,6 @@ use zeroize::Zeroizing;
 
 use crate::error::CliError;
 
-/// Admin socket of a packaged `holdfastd`.
-const DEFAULT_SOCKET: &str = "/run/holdfast/holdfastd.sock";
 const AUTHORITY_FILE: &str = "authority.pem";
 const CERTIFICATE_FILE: &str = "admin.pem";
 const KEY_FILE: &str = "admin.key";
@@ -94,7 +94,7 @@ pub struct AdminIdentity {
 }
 
 impl ClusterOptions {
-    /// Returns the endpoints to connect to: `--socket`, else the selected context, else the default socket.
+    /// Returns the endpoints to connect to: `--socket`, else the selected context, else a node on this machine.
     pub fn endpoints(&self) -> Result<Vec<Endpoint>, CliError> {
         if let Some(socket) = &self.socket {
             return Ok(vec![Endpoint::Unix(socket.clone())]);
@@ -103,19 +103,21 @@ impl ClusterOptions {
         let configuration = Configuration::read(&file)?;
         match self.context.as_ref().or(configuration.current.as_ref()) {
             Some(name) => configuration.endpoints(&file, name),
-            None if Path::new(DEFAULT_SOCKET).exists() => Ok(vec![Endpoint::Unix(DEFAULT_SOCKET.into())]),
-            None => Err(CliError::NoCluster { file }),
+            None => {
+                let is_same_cluster =
+                    |one: &LocalNode, other: &LocalNode| other.cluster.is_none() || one.cluster == other.cluster;
+                let socket = local_socket(is_same_cluster)?.ok_or(CliError::NoCluster { file })?;
+                Ok(vec![Endpoint::Unix(socket)])
+            }
         }
     }
 
-    /// Selects the node on this machine instead of the current context: `--socket`, else the default socket.
+    /// Selects the node on this machine instead of the current context: `--socket`, else the only one.
     pub fn select_local_node(&mut self) -> Result<(), CliError> {
         if self.socket.is_none() {
-            if self.context.is_some() || !Path::new(DEFAULT_SOCKET).exists() {
-                let message = "this command runs on a node, without --context: start holdfastd, or pass its --socket";
-                return Err(CliError::usage(message));
-            }
-            self.socket = Some(DEFAULT_SOCKET.into());
+            let found = if self.context.is_some() { None } else { local_socket(|_, _| false)? };
+            let message = "this command runs on a node, without --context: start holdfastd, or pass its --socket";
+            self.socket = Some(found.ok_or_else(|| CliError::usage(message))?);
         }
         Ok(())
     }
@@ -402,6 +404,30 @@ impl Configuration {
         let endpoint = |address: &String| Endpoint::Tcp { address: address.clone(), tls: tls.clone() };
         Ok(context.endpoints.iter().map(endpoint).collect())
     }
+}
+
+/// Returns the admin socket of a node on this machine: the packaged service's, else that of a node that this user runs.
+///
+/// # Errors
+/// The user runs several nodes, and the first one cannot stand for another according to `stands_for`.
+fn local_socket(stands_for: impl Fn(&LocalNode, &LocalNode) -> bool) -> Result<Option<PathBuf>, CliError> {
+    let default = Path::new(DEFAULT_SOCKET);
+    if UnixStream::connect(default).is_ok() {
+        return Ok(Some(default.to_owned()));
+    }
+    let mut running = LocalNodes::of_user(Files::real()).list();
+    running.retain(|node| UnixStream::connect(&node.socket).is_ok());
+    running.sort_by_key(|node| (node.cluster.is_none(), node.instance));
+    // A socket that refuses connections explains more than having none.
+    let Some((first, others)) = running.split_first() else { return Ok(default.exists().then(|| default.to_owned())) };
+    if others.iter().all(|other| stands_for(first, other)) {
+        return Ok(Some(first.socket.clone()));
+    }
+    let sockets: Vec<_> = running.iter().map(|node| node.socket.display().to_string()).collect();
+    Err(CliError::usage(format!(
+        "several nodes run on this machine: select one with --socket {}",
+        sockets.join(" or ")
+    )))
 }
 
 fn context_in_use(name: &str) -> CliError {

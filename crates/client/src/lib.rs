@@ -24,6 +24,7 @@ mod file;
 mod namespace;
 mod session;
 
+pub use admin::mount_commands::{MountCommands, SmbShare};
 pub use admin::quotas::NamedQuota;
 pub use admin::verification::LostBlocks;
 pub use connection::background::Pending;

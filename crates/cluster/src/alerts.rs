@@ -31,6 +31,7 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
     }
     alerts.extend(clocks(status));
     alerts.extend(releases(&status.nodes));
+    alerts.extend(crate::format_level::alert(status));
     alerts
 }
 

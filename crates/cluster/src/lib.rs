@@ -14,6 +14,7 @@
 //! | [`rules`] | the placement rules of directories, and moving data to obey them |
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
+//! | [`format_level`] | which formats the nodes may write, and which releases may be members |
 //! | [`health`] | healthy, degraded or unavailable, and the progress of recovery |
 //! | [`status`] | the report behind `holdfast cluster status` |
 //!
@@ -26,6 +27,7 @@ pub mod balance;
 pub mod data;
 pub mod erasure;
 mod error;
+pub mod format_level;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod gc;

@@ -50,6 +50,8 @@ pub struct NodeReporter {
     pub nfs_address: Option<String>,
     /// The public URL at which this node serves share links, if it does.
     pub share_url: Option<String>,
+    /// The newest format level that this program supports.
+    pub format_level: u32,
 }
 
 impl LocalStatus for NodeReporter {
@@ -87,7 +89,7 @@ impl LocalStatus for NodeReporter {
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
                 share_url: self.share_url.clone().unwrap_or_default(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                format_level: types::encoding::FORMAT_LEVEL,
+                format_level: self.format_level,
                 ..Default::default()
             })
         }
@@ -150,6 +152,7 @@ pub async fn cluster_status(
         placement_groups: u32::try_from(records.groups.len()).unwrap_or(u32::MAX),
         state_time: Some(records.state_time.into()),
         time_jump: records.time_jump.map(time_jump),
+        format_level: records.format_level,
         ..Default::default()
     };
     if scope == Scope::ThisNode {
@@ -183,6 +186,7 @@ struct Records {
     divergent: BTreeMap<NodeId, Divergence>,
     state_time: Timestamp,
     time_jump: Option<TimeJump>,
+    format_level: u32,
 }
 
 impl Records {
@@ -196,6 +200,7 @@ impl Records {
             divergent: view.last_consistency_check()?.check.suspects,
             state_time: view.state_time(),
             time_jump: view.time_jump(),
+            format_level: crate::format_level::current(&view)?,
         })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use auth::RolePolicy;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use axum::routing::{get, post};
+use axum::routing::post;
 use runtime::{Clock, Tasks};
 
 use crate::sessions::Sessions;
@@ -16,6 +16,8 @@ use crate::{PageError, guard, layout, login, pages};
 pub struct App {
     pub(crate) api: wire::Handler,
     pub(crate) auditor: Arc<dyn types::Auditor>,
+    pub(crate) passwords: Arc<dyn login::PasswordSignIn>,
+    pub(crate) has_billing: Arc<dyn Fn() -> bool + Send + Sync>,
     pub(crate) policy: Arc<RolePolicy>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) clock: Clock,
@@ -34,7 +36,7 @@ impl App {
     pub(crate) fn into_router(self) -> Router {
         let not_found = || std::future::ready(PageError::not_found("There is no page at this address."));
         let private = pages::routes().route("/logout", post(login::log_out)).fallback(not_found);
-        let public = web::stylesheet().merge(layout::assets()).route(login::PATH, get(login::log_in));
+        let public = web::stylesheet().merge(layout::assets()).merge(login::routes());
         private
             .layer(from_fn_with_state(self.clone(), guard::require_session))
             .merge(public)

@@ -44,6 +44,7 @@ const TIME_STEPS: [i64; 20] =
 pub enum Unit {
     Bytes,
     BytesPerSecond,
+    PerSecond,
     Seconds,
 }
 
@@ -178,6 +179,7 @@ impl ValueAxis {
         let scales: Vec<(f64, String)> = match unit {
             Unit::Bytes => binary().map(|(scale, symbol)| (scale, symbol.to_owned())).collect(),
             Unit::BytesPerSecond => binary().map(|(scale, symbol)| (scale, format!("{symbol}/s"))).collect(),
+            Unit::PerSecond => vec![(1.0, "/s".into()), (1000.0, "k/s".into())],
             Unit::Seconds => vec![(0.001, "ms".into()), (1.0, "s".into()), (60.0, "min".into()), (3600.0, "h".into())],
         };
         let largest = if largest.is_normal() { largest } else { 1.0 };
@@ -198,7 +200,8 @@ impl ValueAxis {
     }
 
     fn label(&self, position: i64) -> String {
-        let decimals = usize::from(self.step < 1.0 && position > 0);
+        // The step is 1, 2 or 5 times a power of ten.
+        let decimals = if position > 0 { (0.9 - self.step.log10()).max(0.0) as usize } else { 0 };
         format!("{:.decimals$} {}", (position / RESOLUTION) as f64 * self.step, self.symbol)
     }
 }
@@ -216,6 +219,7 @@ mod tests {
         assert_eq!(values(Unit::Bytes, 5.5 * 1024.0 * 1024.0), "0 MiB, 2 MiB, 4 MiB, 6 MiB");
         assert_eq!(values(Unit::Seconds, 80.0), "0 min, 0.5 min, 1.0 min, 1.5 min");
         assert_eq!(values(Unit::BytesPerSecond, 0.0), "0 B/s, 0.5 B/s, 1.0 B/s");
+        assert_eq!(values(Unit::PerSecond, 0.14), "0 /s, 0.05 /s, 0.10 /s, 0.15 /s");
         let times = |first, last| {
             let axis = TimeAxis::covering(first, last);
             axis.ticks().into_iter().map(|tick| axis.label(tick)).collect::<Vec<_>>().join(", ")

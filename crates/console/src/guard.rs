@@ -27,19 +27,31 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(200);
 /// does that.
 pub async fn require_known_host(State(app): State<App>, request: Request, next: Next) -> Response {
     let host = host_of(header(request.headers(), HOST));
-    let is_loopback = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-    if app.is_https || is_loopback || host.eq_ignore_ascii_case("localhost") || host.eq_ignore_ascii_case(&app.host) {
+    if is_confidential(&app, request.headers()) || host.eq_ignore_ascii_case(&app.host) {
         return next.run(request).await;
     }
     let message = "The console is not served under this host name: use localhost, or set console.advertise.";
     (StatusCode::MISDIRECTED_REQUEST, message).into_response()
 }
 
+/// Returns whether a request came over HTTPS, or was addressed to loopback. Plain HTTP under another name has passed a proxy.
+pub fn is_confidential(app: &App, headers: &HeaderMap) -> bool {
+    let host = host_of(header(headers, HOST));
+    let is_loopback = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    app.is_https || is_loopback || host.eq_ignore_ascii_case("localhost")
+}
+
+/// Returns whether a request names an origin other than the console's own.
+pub fn is_cross_origin(headers: &HeaderMap) -> bool {
+    let origin = header(headers, ORIGIN).split_once("://").map(|(_, address)| address);
+    headers.contains_key(ORIGIN) && origin != Some(header(headers, HOST))
+}
+
 /// Passes a request on with its [`Page`] if it belongs to a session whose user is still valid.
 pub async fn require_session(State(app): State<App>, request: Request, next: Next) -> Response {
     let Some(session) = login::session_token(&app, request.headers()).and_then(|token| app.sessions.find(&token))
     else {
-        return login::sign_in_page("You are not signed in.");
+        return login::sign_in_page(&app, request.headers(), "You are not signed in.");
     };
     let address = request.extensions().get().map(|web::Peer(peer)| peer.ip());
     let principal = session.delegation.caller().principal();
@@ -47,7 +59,7 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
     let deny = |reason: &str| auditor.observe(Observation::denial(principal, address, "console", reason));
     if let Err(status) = session.delegation.check(&app.clock) {
         deny(status.message());
-        return login::sign_in_page(&format!("Your session has ended: {}.", status.message()));
+        return login::sign_in_page(&app, request.headers(), &format!("Your session has ended: {}.", status.message()));
     }
     let is_read = request.method().is_safe();
     let page = Page::new(app, session, &request);
@@ -89,8 +101,7 @@ async fn handle(page: &Page, mut request: Request, next: Next) -> PageResult {
 async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageError> {
     let forbidden = |message: &str| PageError::new(StatusCode::FORBIDDEN, message);
     let (parts, body) = request.into_parts();
-    let origin = header(&parts.headers, ORIGIN).split_once("://").map(|(_, address)| address);
-    if parts.headers.contains_key(ORIGIN) && origin != Some(header(&parts.headers, HOST)) {
+    if is_cross_origin(&parts.headers) {
         return Err(forbidden("The request came from another site."));
     }
     let too_large = |_| PageError::new(StatusCode::PAYLOAD_TOO_LARGE, "The form is incomplete or larger than 1 MiB.");

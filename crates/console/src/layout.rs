@@ -44,9 +44,9 @@ pub fn error(page: &Page, error: &PageError, is_repeatable: bool) -> Response {
     (error.status, page.render(error.title, body)).into_response()
 }
 
-/// Renders a message for a browser that is not signed in.
-pub fn standalone(title: &str, message: &str) -> Response {
-    document(title, html! { main.standalone { (brand()) div.card { (ui::empty(title, ui::message(message))) } } })
+/// Renders a card for a browser that is not signed in.
+pub fn standalone(title: &str, body: &Markup) -> Response {
+    document(title, html! { main.standalone { (brand()) div.card { (body) } } })
 }
 
 fn document(title: &str, body: Markup) -> Response {
@@ -68,7 +68,7 @@ fn navigation(page: &Page) -> Markup {
         nav aria-label="Console" {
             @for (heading, entries) in NAVIGATION {
                 p { (heading) }
-                @for entry in entries.iter().filter(|entry| page.may(entry.method)) { (link(entry)) }
+                @for entry in entries.iter().filter(|entry| entry.is_offered(page)) { (link(entry)) }
             }
         }
     }
@@ -82,7 +82,7 @@ fn account(page: &Page) -> Markup {
     };
     html! {
         div.account {
-            p { strong { (name) } br; span.muted { (page.role().name()) " on " (&*page.app.node) } }
+            p { a href="/account" { strong { (name) } } br; span.muted { (page.role().name()) " on " (&*page.app.node) } }
             (page.form("/logout", html! { button.small { "Sign out" } }))
         }
     }

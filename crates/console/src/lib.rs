@@ -2,7 +2,7 @@
 //!
 //! The console has no privileges of its own. `holdfast console` asks the [`Console`] service for a one-time link, which
 //! a browser exchanges for a session. Pages then call the API in the same process as the user who asked for the link, so
-//! authorization and the audit log are those of the CLI.
+//! authorization and the audit log are those of the CLI. A user who has a password can also sign in with that.
 //!
 //! - `service` starts the listener and issues links; `sessions` holds them.
 //! - `guard` checks every request: host, session, origin and CSRF token.
@@ -12,6 +12,7 @@ mod app;
 mod chart;
 mod config;
 mod error;
+mod form;
 mod guard;
 mod layout;
 mod login;
@@ -24,6 +25,7 @@ pub mod ui;
 pub use app::App;
 pub use config::Config;
 pub use error::{PageError, PageResult};
+pub use login::PasswordSignIn;
 pub use page::Page;
 pub use service::{Console, Environment, StartError};
 pub use wire::Transport as Channel;

@@ -1,21 +1,49 @@
-//! Signing in and out.
+//! Signing in, with a link or a password, and signing out.
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use axum::extract::{Extension, RawQuery, State};
+use auth::Delegation;
+use axum::extract::{DefaultBodyLimit, Extension, RawQuery, State};
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use axum::{Form, Router};
 use headers::{Cookie, HeaderMapExt as _};
-use types::{Action, AuditEvent, Observation, Principal};
+use maud::html;
+use serde::Deserialize;
+use types::{Action, AuditEvent, ErrorKind, Observation, Principal};
+use wire::{Failure, code};
 
 use crate::sessions::SESSION_LIFETIME;
-use crate::{App, layout};
+use crate::{App, guard, layout, ui};
 
 pub const PATH: &str = "/login";
+/// Fits a name and the longest password, percent-encoded.
+const FORM_LENGTH_MAX: usize = 4 << 10;
+const TITLE: &str = "Sign in";
+
+/// Checks the passwords of users (docs/protocols.md#console-passwords).
+#[tonic::async_trait]
+pub trait PasswordSignIn: Send + Sync {
+    /// Returns whether any user has a password.
+    fn is_enabled(&self) -> bool;
+
+    /// Returns the rights of the user who has this name and password.
+    ///
+    /// # Errors
+    /// `Denied` if either is wrong, with the field `user` for the audit log if the account exists; the code
+    /// [`code::OVER_LIMIT`] after too many failures.
+    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<Delegation, Failure>;
+}
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(with_link).post(with_password)).layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
+}
 
 /// Exchanges the token of a link for a session cookie.
-pub async fn log_in(
+async fn with_link(
     State(app): State<App>,
     Extension(web::Peer(peer)): Extension<web::Peer>,
     method: Method,
@@ -26,18 +54,74 @@ pub async fn log_in(
     if method == Method::HEAD {
         return StatusCode::OK.into_response();
     }
-    let link = web::name::query(&query.unwrap_or_default(), "token").unwrap_or_default();
-    let audit = |principal, denial| {
-        let event = AuditEvent { action: Action::LogIn, resource: "console".to_owned() };
-        app.auditor.observe(Observation { principal, address: Some(peer.ip()), event, denial });
+    let Some(link) = web::name::query(&query.unwrap_or_default(), "token") else {
+        return Redirect::to("/").into_response();
     };
-    let Some((token, principal)) = app.sessions.redeem(&String::from_utf8_lossy(&link)) else {
-        audit(Principal::Anonymous, Some("the link is unknown, has expired or has been used".to_owned()));
-        return sign_in_page("This link has expired or has already been used.");
+    let Some(delegation) = app.sessions.redeem(&String::from_utf8_lossy(&link)) else {
+        let denial = "the link is unknown, has expired or has been used";
+        audit(&app, peer, Principal::Anonymous, "console", Some(denial));
+        return sign_in_page(&app, &headers, "This link has expired or has already been used.");
     };
-    audit(principal, None);
-    end_session(&app, &headers);
-    ([(SET_COOKIE, cookie(&app, &token, SESSION_LIFETIME))], Redirect::to("/")).into_response()
+    start_session(&app, peer, &headers, delegation, "console")
+}
+
+#[derive(Deserialize)]
+struct Credentials {
+    user: String,
+    password: String,
+}
+
+/// Exchanges a user's name and password for a session cookie.
+async fn with_password(
+    State(app): State<App>,
+    Extension(web::Peer(peer)): Extension<web::Peer>,
+    headers: HeaderMap,
+    Form(Credentials { user, password }): Form<Credentials>,
+) -> Response {
+    let result = match obstacle(&app, &headers) {
+        Some(reason) => Err(Failure::new(ErrorKind::Denied, "denied", reason)),
+        None => app.passwords.sign_in(user, password, peer.ip()).await,
+    };
+    match result {
+        Ok(delegation) => start_session(&app, peer, &headers, delegation, "password"),
+        Err(failure) => refuse(&app, peer, &headers, &failure),
+    }
+}
+
+/// Says why a request may not sign in with a password, if so.
+fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
+    if !app.passwords.is_enabled() {
+        return Some("no user has a password");
+    }
+    if !guard::is_confidential(app, headers) {
+        return Some("passwords are accepted only over HTTPS, or at a loopback address");
+    }
+    guard::is_cross_origin(headers).then_some("the request came from another site")
+}
+
+fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap, failure: &Failure) -> Response {
+    // A name that no account has may be a password in the wrong field, so it is not recorded.
+    let resource =
+        failure.fields.get("user").map_or_else(|| "password".to_owned(), |user| format!("password of {user}"));
+    audit(app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
+    let status = match failure.kind {
+        ErrorKind::Denied if failure.code == code::OVER_LIMIT => StatusCode::TOO_MANY_REQUESTS,
+        ErrorKind::Denied => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
+}
+
+fn start_session(app: &App, peer: SocketAddr, headers: &HeaderMap, delegation: Delegation, resource: &str) -> Response {
+    audit(app, peer, delegation.caller().principal(), resource, None);
+    end_session(app, headers);
+    let token = app.sessions.open(delegation);
+    ([(SET_COOKIE, cookie(app, &token, SESSION_LIFETIME))], Redirect::to("/")).into_response()
+}
+
+fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
+    let event = AuditEvent { action: Action::LogIn, resource: resource.to_owned() };
+    app.auditor.observe(Observation { principal, address: Some(peer.ip()), event, denial: denial.map(str::to_owned) });
 }
 
 pub async fn log_out(State(app): State<App>, headers: HeaderMap) -> Response {
@@ -45,10 +129,25 @@ pub async fn log_out(State(app): State<App>, headers: HeaderMap) -> Response {
     ([(SET_COOKIE, cookie(&app, "", Duration::ZERO))], Redirect::to("/")).into_response()
 }
 
-/// Returns the page for a browser without a valid session.
-pub fn sign_in_page(reason: &str) -> Response {
-    let message = format!("{reason} Run `holdfast console` and open the link that it prints.");
-    (StatusCode::UNAUTHORIZED, layout::standalone("Sign in", &message)).into_response()
+/// Returns the page for a browser without a valid session. It asks for a password only if it would accept one.
+pub fn sign_in_page(app: &App, headers: &HeaderMap, reason: &str) -> Response {
+    let body = if app.passwords.is_enabled() && guard::is_confidential(app, headers) {
+        let user = html! { input name="user" autocomplete="username" autocapitalize="none" required autofocus; };
+        let password = html! { input type="password" name="password" autocomplete="current-password" required; };
+        html! {
+            h2 { (TITLE) }
+            p { (ui::message(reason)) }
+            form method="post" action=(PATH) {
+                (ui::field("User", "", user))
+                (ui::field("Password", "", password))
+                p { button.primary { (TITLE) } }
+            }
+            p.muted { (ui::message("Without a password, run `holdfast console` and open the link that it prints.")) }
+        }
+    } else {
+        ui::empty(TITLE, ui::message(&format!("{reason} Run `holdfast console` and open the link that it prints.")))
+    };
+    (StatusCode::UNAUTHORIZED, layout::standalone(TITLE, &body)).into_response()
 }
 
 /// Returns the session token in a request's cookies.
@@ -56,7 +155,8 @@ pub fn session_token(app: &App, headers: &HeaderMap) -> Option<String> {
     headers.typed_get::<Cookie>()?.get(&app.cookie).map(str::to_owned)
 }
 
-fn end_session(app: &App, headers: &HeaderMap) {
+/// Ends the session that a request belongs to, if any.
+pub fn end_session(app: &App, headers: &HeaderMap) {
     if let Some(token) = session_token(app, headers) {
         app.sessions.end(&token);
     }

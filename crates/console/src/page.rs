@@ -67,6 +67,11 @@ impl Page {
         self.app.policy.allows(&format!("/holdfast.v1.{method}"), self.caller())
     }
 
+    /// Returns whether billing is enabled, without which invoices and sponsor slots are not offered.
+    pub fn has_billing(&self) -> bool {
+        (self.app.has_billing)()
+    }
+
     /// Returns the user.
     pub fn caller(&self) -> &Caller {
         self.session.delegation.caller()

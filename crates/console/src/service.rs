@@ -31,6 +31,10 @@ pub struct Environment {
     pub connections: runtime::limits::Connections,
     /// Records logins and denials.
     pub auditor: Arc<dyn types::Auditor>,
+    /// Checks the passwords of users.
+    pub passwords: Arc<dyn login::PasswordSignIn>,
+    /// Returns whether billing is enabled. It is called for every page, so it must not wait for a quorum.
+    pub has_billing: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The time source.
     pub clock: Clock,
     /// The source of tokens.
@@ -86,8 +90,20 @@ impl Console {
 }
 
 async fn serve(config: &Config, environment: Environment) -> Result<Running, StartError> {
-    let Environment { node, advertise, certificate_path, api, connections, auditor, clock, seed, files, tasks } =
-        environment;
+    let Environment {
+        node,
+        advertise,
+        certificate_path,
+        api,
+        connections,
+        auditor,
+        passwords,
+        has_billing,
+        clock,
+        seed,
+        files,
+        tasks,
+    } = environment;
     let listener = listen(config).await?;
     let bound = listener.local_addr()?;
     let address = match &config.advertise {
@@ -123,6 +139,8 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let app = App {
         api,
         auditor,
+        passwords,
+        has_billing,
         policy,
         sessions: Arc::clone(&sessions),
         clock,

@@ -46,15 +46,18 @@ impl Sessions {
         token
     }
 
-    /// Consumes a link, and returns the token and the user of the new session.
-    pub fn redeem(&self, link: &str) -> Option<(String, types::Principal)> {
-        let delegation = self.links.lock().remove(link, self.now())?;
+    /// Consumes a link.
+    pub fn redeem(&self, link: &str) -> Option<Delegation> {
+        self.links.lock().remove(link, self.now())
+    }
+
+    /// Returns the token of a new session.
+    pub fn open(&self, delegation: Delegation) -> String {
         let token = self.random_token();
         let owner = delegation.caller().to_string();
-        let principal = delegation.caller().principal();
         let session = Login { delegation, csrf_token: self.random_token(), notice: Mutex::new(None) };
         self.sessions.lock().insert(&token, owner, Arc::new(session), self.now());
-        Some((token, principal))
+        token
     }
 
     pub fn find(&self, token: &str) -> Option<Arc<Login>> {

@@ -103,6 +103,17 @@ pub fn field(label: impl Render, hint: &str, control: impl Render) -> Markup {
     html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (message(hint)) } } } }
 }
 
+/// A shell command, which one click selects.
+pub fn command(text: &str) -> Markup {
+    html! { pre.command { (web::name::display(text.as_bytes())) } }
+}
+
+/// A button that saves `text` as a file. The text is part of the page, so the node need not keep it.
+pub fn download(file_name: &str, text: &str, label: &str) -> Markup {
+    let url = format!("data:application/octet-stream,{}", web::name::encode(text.as_bytes()));
+    html! { a.button.primary href=(url) download=(file_name) { (label) } }
+}
+
 /// A bar that is filled to `done` of `total`.
 pub fn progress(done: u64, total: u64) -> Markup {
     html! { progress value=(done.min(total)) max=(total.max(1)) {} }

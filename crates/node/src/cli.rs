@@ -8,6 +8,8 @@ use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use crate::NodeError;
+use crate::config::Overrides;
+use crate::lifecycle::FirstStart;
 
 /// The version, commit, protocol and on-disk format versions.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -15,7 +17,8 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = env!("HOLDFAST_COMMIT");
     let protocol = SERVICE_NAME.rsplit_once('.').map_or(SERVICE_NAME, |(package, _)| package);
     let formats: Vec<_> = formats().map(|(name, version)| format!("{name} {version}")).collect();
-    format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformats: {}", formats.join(", "))
+    let level = crate::FORMAT_LEVEL;
+    format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformat level: {level}\nformats: {}", formats.join(", "))
 });
 
 fn formats() -> impl Iterator<Item = (&'static str, u32)> {
@@ -32,7 +35,7 @@ const EXIT_CONFIG: u8 = 78;
 const EXIT_CODES: &str = "\
 Exit codes:
    0  clean shutdown after SIGTERM or SIGINT, or valid configuration
-  64  invalid command line, or --force-new-cluster was refused
+  64  invalid command line, or --bootstrap, --join or --force-new-cluster was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -41,9 +44,9 @@ Exit codes:
 pub fn exit_code(error: &NodeError) -> u8 {
     match error {
         // The service manager must not retry this until the other nodes happen to be unreachable.
-        NodeError::CannotForce { .. } => EXIT_USAGE,
+        NodeError::CannotForce { .. } | NodeError::CannotBootstrap { .. } | NodeError::CannotJoin { .. } => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
-        NodeError::Lock(runtime::LockError::Held { .. }) => EXIT_IN_USE,
+        NodeError::Lock(runtime::LockError::Held { .. }) | NodeError::NoFreePorts => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,
         _ => EXIT_FAILED,
     }
@@ -52,11 +55,15 @@ pub fn exit_code(error: &NodeError) -> u8 {
 /// Run a node of a Holdfast cluster
 #[derive(Debug, Parser)]
 #[command(name = "holdfastd", version, long_version = LONG_VERSION.as_str(), after_help = EXIT_CODES)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Arguments {
-    /// Path of the configuration file
-    #[arg(long, value_name = "FILE", required = true)]
+    /// Read this configuration file; the other options override it
+    #[arg(long, value_name = "FILE", required_unless_present = "data_dir")]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub overrides: Overrides,
+    #[command(flatten)]
+    pub first_start: FirstStart,
     /// Continue as the only member, after a majority of the voters was lost for good
     ///
     /// Fences all other nodes, and loses the changes that have not reached this one. Refused while another node runs. It

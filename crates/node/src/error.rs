@@ -55,6 +55,18 @@ pub enum NodeError {
     AlreadyMember { identity: String },
     #[error("--force-new-cluster was refused and nothing has changed; start without it: {reason}")]
     CannotForce { reason: String },
+    #[error(
+        "--bootstrap was refused, because it could found a second cluster: {evidence}. If a disk is not mounted, mount \
+         it. If this node has lost its data, run `holdfast cluster token` on another node, and start this one with \
+         --join TOKEN instead. To found a new cluster deliberately, {remedy}"
+    )]
+    CannotBootstrap { evidence: String, remedy: String },
+    #[error("cannot join the cluster: {reason}")]
+    CannotJoin { reason: String },
+    #[error(
+        "all default ports of this host are in use: start the node with a configuration file instead of --data-dir"
+    )]
+    NoFreePorts,
     #[error("a cluster must bootstrap with 1, 3 or 5 nodes, not {bootstrap_expect}")]
     BootstrapExpect { bootstrap_expect: u32 },
     #[error("the admin name must be 1 to 64 bytes long, not {length}")]
@@ -99,7 +111,10 @@ impl From<NodeError> for Failure {
             NodeError::Pki(error) => (error.kind(), "node"),
             NodeError::Config(error) => (error.kind(), "node"),
             NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, "node"),
-            NodeError::Lock(LockError::Held { .. }) => (ErrorKind::Conflict, "node"),
+            NodeError::Lock(LockError::Held { .. })
+            | NodeError::CannotBootstrap { .. }
+            | NodeError::CannotJoin { .. }
+            | NodeError::NoFreePorts => (ErrorKind::Conflict, "node"),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, "node"),
             NodeError::Telemetry(_)
             | NodeError::Lock(_)

@@ -2,7 +2,7 @@
 //!
 //! | module | responsibility |
 //! | --- | --- |
-//! | `config` | the configuration file |
+//! | `config` | the configuration file, and the options that override it |
 //! | `daemon` | the state that handlers share |
 //! | `lifecycle` | startup, bootstrap, join, background tasks, shutdown |
 //! | `rpc` | the listeners and gRPC services |
@@ -27,6 +27,7 @@ mod error;
 mod imports;
 mod lifecycle;
 mod metrics;
+mod passwords;
 mod rotation;
 mod rpc;
 mod snapshot_restore;
@@ -42,6 +43,9 @@ use self::cli::{Arguments, Command, EXIT_USAGE};
 pub use self::config::{Config, ConfigError};
 use self::error::NodeError;
 
+/// The newest format level that this program supports.
+const FORMAT_LEVEL: u32 = types::encoding::FORMAT_LEVEL + if cfg!(feature = "next-format-level") { 1 } else { 0 };
+
 /// Runs `holdfastd` with the given arguments and returns its exit code.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments = match Arguments::try_parse_from(arguments) {
@@ -49,12 +53,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return usage(&error),
     };
     wire::install_crypto_provider();
-    let result = match (arguments.command, arguments.config) {
-        (Some(Command::CheckConfig { file }), _) => check_config(&file),
-        (Some(Command::SmbServer), _) => smb::run_server(),
-        (None, Some(file)) => lifecycle::run(&file, arguments.force_new_cluster),
-        // Unreachable: clap requires one of the two.
-        (None, None) => return ExitCode::from(EXIT_USAGE),
+    let result = match &arguments.command {
+        Some(Command::CheckConfig { file }) => check_config(file),
+        Some(Command::SmbServer) => smb::run_server(),
+        None => lifecycle::run(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

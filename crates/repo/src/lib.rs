@@ -75,8 +75,8 @@ pub use prune::{
 };
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
-    Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt,
-    Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
+    Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, NewSite, Opened, Preflight, RebuildOptions,
+    Rebuilt, Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
 };
 pub use resume::Resumable;
 pub use rows::{

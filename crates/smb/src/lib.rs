@@ -31,7 +31,8 @@ pub use supervisor::Servers;
 
 /// How often the local state is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const PORT: u16 = 445;
+/// The TCP port at which SMB is served.
+pub const PORT: u16 = 445;
 
 /// A sentence for the admin about what went wrong, without a final period.
 type Problem = String;

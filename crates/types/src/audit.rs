@@ -261,6 +261,12 @@ actions! {
     JoinDomain = "smb.join",
     /// The cluster left its Active Directory domain.
     LeaveDomain = "smb.leave",
+    /// The cluster's format level was raised.
+    RaiseFormatLevel = "cluster.upgrade",
+    /// A user's console password was set or changed.
+    SetConsolePassword = "user.passwd",
+    /// A user's console password was removed.
+    RemoveConsolePassword = "user.remove_passwd",
 }
 
 /// An action and the resource that it targets.

@@ -201,6 +201,9 @@ alert_codes! {
     MixedReleases = "mixed_releases", Info,
         "Features of the newer release are unavailable.",
         "Finish the upgrade.";
+    UpgradeUnfinished = "upgrade_unfinished", Info,
+        "Features that need the higher format level are unavailable.",
+        "Once you will not go back to the previous release, raise the level: see `holdfast cluster upgrade`.";
 }
 
 impl Severity {

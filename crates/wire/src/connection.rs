@@ -55,6 +55,7 @@ clients! {
     restores: v1::restores_client::RestoresClient,
     policies: v1::policies_client::PoliciesClient,
     schedules: v1::schedules_client::SchedulesClient,
+    activity: v1::activity_client::ActivityClient,
     addresses: v1::addresses_client::AddressesClient,
     smb: v1::smb_client::SmbClient,
     alerts: v1::alerts_client::AlertsClient,

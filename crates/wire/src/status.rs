@@ -38,6 +38,12 @@ impl v1::SiteVerification {
 }
 
 impl v1::ClusterStatus {
+    /// Returns the highest format level that all nodes support, or `None` if a node is unreachable.
+    pub fn supported_format_level(&self) -> Option<u32> {
+        let lowest = self.nodes.iter().map(|node| node.format_level).min();
+        lowest.filter(|_| self.nodes.iter().all(|node| node.reachable))
+    }
+
     /// Returns `healthy`, `degraded` or `unavailable`.
     pub fn health_name(&self) -> &'static str {
         match self.health() {

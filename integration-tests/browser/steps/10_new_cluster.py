@@ -4,6 +4,7 @@
 def run(b):
     b.expect("Nothing is backed up", "#verdict.warn")
     b.expect("No backup policies")
+    b.expect("Add a site", "#checklist")
     assert b.eval("document.cookie") == "", "scripts cannot read the session"
     for path in b.eval("[...document.querySelectorAll('.sidebar nav a')].map((link) => link.pathname)"):
         b.goto(path)

@@ -1,13 +1,17 @@
-"""The usage page: off, enabled in the browser, with an invoice, as CSV, and with errors."""
+"""The usage page: absent while billing is off, with an invoice, as CSV, and with errors."""
 
 import re
 
 
 def run(b):
-    b.goto("/usage")
-    b.expect("Billing is off")
+    for path in ["/shares/slots", "/usage"]:
+        b.goto(path, status=404)
+        b.expect("Billing is off")
+    assert "Usage" not in b.text(".sidebar nav")
     b.shot("usage-off")
-    b.press("Enable billing")
+    b.cli("billing", "update", "--enable")
+    b.goto("/")
+    b.press("Usage")
     b.expect("billing was enabled")
 
     source = b.tmp / "sparse"

@@ -6,6 +6,7 @@ HOSTILE = '<img src=x onerror=alert(1)> "&?#.html'
 
 
 def run(b):
+    b.cli("billing", "update", "--enable")
     b.goto("/shares")
     b.expect("No share links")
     b.shot("shares-empty")

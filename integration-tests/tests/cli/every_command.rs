@@ -62,6 +62,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "user update laptop --valid-for 30d", &["ends", "name"]),
     (1, "user show laptop", &["exports", "name", "run_as"]),
     (1, "user revoke laptop", &["name", "revoked"]),
+    (1, "user create vera --role viewer", &["name", "role"]),
+    (1, "user passwd vera --password-file DIR/passphrase", &["name", "role"]),
     (1, "user list", &["name", "revoked", "role"]),
     (1, "export delete home", &[]),
     (1, "fs ln /a/tree/file /a/second", &[]),
@@ -164,6 +166,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "audit --since 1h", &["action", "error", "node", "principal", "resource", "revision", "time"]),
     (1, "fsck", &["complete", "errors", "inodes", "node", "revision"]),
     (1, "cluster accept-time 2126-01-02T03:04:05Z", &["state_time"]),
+    (1, "cluster upgrade", &["format_level", "supported_level"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
     (1, "node show n2", &["health", "luks", "mode", "name"]),
@@ -270,12 +273,16 @@ fn every_command_succeeds_and_prints_json() {
     // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
     ran.insert("mount".to_owned());
     ran.insert("repo mount".to_owned());
+    // It prints the objects of several commands; see `guides.rs`.
+    ran.insert("protect".to_owned());
     // It needs an empty cluster; see `recovery.rs`.
     ran.insert("cluster recover".to_owned());
     // They need network interfaces; see `addresses/`.
     ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
     // They need a domain controller; see `scripts/conformance --smb`.
     ran.extend(["smb join", "smb leave"].map(str::to_owned));
+    // It needs a download; see `console/`.
+    ran.insert("context import".to_owned());
     // It needs several sites; see `copies.rs`.
     ran.insert("site rebuild".to_owned());
     // `mount` does not return, and has its own tests.

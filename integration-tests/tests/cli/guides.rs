@@ -1,11 +1,13 @@
 //! Runs the commands of the guides verbatim, in one shell.
+//!
+//! The shell has network and mount namespaces of its own, because the nodes use their default ports.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use testkit::cluster::{Programs, free_ports};
+use testkit::cluster::{Programs, eventually};
 
 const GETTING_STARTED: &str = include_str!("../../../docs/getting-started.md");
 const RESTORE: &str = include_str!("../../../docs/restore.md");
@@ -16,7 +18,7 @@ fn lines(guide: &str) -> Vec<&str> {
     let (_, text) = guide.split_once("<!-- An integration test runs this block").unwrap();
     let block = text.split("```").nth(1).unwrap();
     let lines: Vec<_> = block.lines().skip(1).filter(|line| !line.trim().is_empty()).collect();
-    assert!(lines.len() >= 5 && lines.iter().any(|line| line.starts_with("holdfast ")), "{lines:?}");
+    assert!(lines.len() >= 4 && lines.iter().any(|line| line.starts_with("holdfast ")), "{lines:?}");
     lines
 }
 
@@ -32,7 +34,8 @@ impl Shell {
         let programs = Programs::find().unwrap();
         let programs = programs.holdfast.parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-        let mut bash = Command::new("bash");
+        let mut bash = Command::new("unshare");
+        bash.args(["--net", "--mount", "bash"]).env_remove("XDG_STATE_HOME");
         bash.current_dir(checkout).env("HOME", home).env("PATH", path).env_remove("XDG_CONFIG_HOME");
         bash.env("HOLDFAST_PASSPHRASE", "correct horse battery").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = bash.spawn().unwrap();
@@ -41,19 +44,32 @@ impl Shell {
         let mut shell = Self { process, stdin, stdout };
         // Kills the nodes even if the test fails.
         shell.run("trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT");
+        shell.run("ip link set lo up");
         shell
     }
 
     /// Runs a line, asserts that it succeeds, and returns its output.
-    fn run(&mut self, line: &str) -> Vec<String> {
+    fn run(&mut self, line: &str) -> String {
+        let (code, printed) = self.attempt(line);
+        assert_eq!(code, 0, "{line}: {printed}");
+        printed
+    }
+
+    /// Runs a line, and asserts its exit code and a part of its error.
+    fn fails(&mut self, line: &str, code: u8, message: &str) {
+        let (found, printed) = self.attempt(&format!("timeout 100 {line} 2>&1"));
+        assert!(found == code && printed.contains(message), "{line}: exit code {found}: {printed}");
+    }
+
+    /// Runs a line, and returns its exit code and output.
+    fn attempt(&mut self, line: &str) -> (u8, String) {
         let stdin = self.stdin.as_mut().unwrap();
         writeln!(stdin, "{line}\necho \"=== $?\"").unwrap();
         let mut printed = Vec::new();
         for next in self.stdout.by_ref() {
             let next = next.unwrap();
             match next.strip_prefix("=== ") {
-                Some("0") => return printed,
-                Some(code) => panic!("{line}: exit code {code}"),
+                Some(code) => return (code.parse().unwrap(), printed.join("\n")),
                 None => printed.push(next),
             }
         }
@@ -68,43 +84,105 @@ impl Drop for Shell {
     }
 }
 
-/// Copies the example configurations, substituting free ports.
-fn copy_examples(checkout: &Path) {
-    let ports = free_ports(6).unwrap();
-    let dir = checkout.join("cluster-config");
-    fs::create_dir_all(&dir).unwrap();
-    for (node, ports) in (1..).zip(ports.chunks_exact(2)) {
-        let name = format!("local-{node}.toml");
-        let path = Path::new("../cluster-config").join(&name);
-        let example = fs::read_to_string(path).unwrap();
-        let [peers, metrics] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
-        let moved = example.replace(&format!("127.0.0.1:741{node}"), &peers);
-        let moved = moved.replace(&format!("127.0.0.1:742{node}"), &metrics);
-        assert_eq!((moved.matches(&peers).count(), moved.matches(&metrics).count()), (2, 1), "{name}");
-        fs::write(dir.join(name), moved).unwrap();
+/// Returns whether the shell's namespaces can be created, and reports a skipped test if not.
+fn can_isolate() -> bool {
+    let probe = Command::new("unshare").args(["--net", "--mount", "ip", "link", "set", "lo", "up"]).status();
+    let is_possible = probe.is_ok_and(|status| status.success());
+    if !is_possible {
+        testkit::skip("network and mount namespaces are not available");
     }
+    is_possible
+}
+
+fn follow(shell: &mut Shell, guide: &str) {
+    for line in lines(guide) {
+        shell.run(line);
+    }
+}
+
+fn wait_for_three_replicas(shell: &mut Shell) {
+    let check = "holdfast --json pool list | grep '\"replicas\":3' && holdfast cluster status --check";
+    eventually("three replicas", || shell.attempt(check).0 == 0);
+    eventually("the last node's first start", || shell.attempt("grep 'Joined cluster' node-3.log").0 == 0);
+}
+
+fn check_protect_again(shell: &mut Shell) {
+    let kit = shell.run("cksum nas.kit");
+    shell.run("holdfast policy update daily --keep-last 99");
+    shell.run("env -u HOLDFAST_PASSPHRASE holdfast protect / file://$PWD/bucket --kit nas.kit");
+    assert!(shell.run("holdfast --json policy show daily").contains("\"keep_last\":99"));
+    for (list, count) in [("site", 1), ("policy", 1), ("snapshot schedule", 1), ("backup", 2)] {
+        assert_eq!(shell.run(&format!("holdfast --json {list} list")).lines().count(), count, "{list}");
+    }
+
+    shell.run("mkdir second");
+    shell.fails("holdfast protect / file://$PWD/second --kit nas.kit", 4, "never overwritten");
+    // The state after an interruption between the site and its kit.
+    shell.run("holdfast site add second file://$PWD/second");
+    shell.fails("holdfast protect / file://$PWD/second --kit nas.kit", 4, "another repository");
+    shell.run("holdfast protect / file://$PWD/second --kit second.kit");
+    assert!(shell.run("holdfast repo kit --verify second.kit").contains("has 1 backup"));
+    assert_eq!(shell.run("cksum nas.kit"), kit);
+}
+
+/// Leaves the founder as the last background job.
+fn check_restarts(shell: &mut Shell) {
+    let members = r#"holdfast --json cluster status | grep -oE '"(cluster|address)":"[^"]*"'"#;
+    let before = shell.run(members);
+    for (pid, node, flags) in [("$!", "node-3", "--join spent"), ("$(jobs -p %1)", "node-1", "--bootstrap")] {
+        shell.run(&format!("pid={pid}; kill $pid; wait $pid"));
+        shell.run(&format!("holdfastd --data-dir {node} {flags} > {node}.log 2>&1 &"));
+        shell.run(&format!("holdfast --socket {node}/holdfastd.sock cluster status --wait"));
+    }
+    assert_eq!(shell.run(members), before);
+}
+
+fn check_wiped_founder(shell: &mut Shell) {
+    shell.run("kill -9 $!; wait $!; rm -r node-1");
+    let founder = "holdfastd --data-dir node-1 --bootstrap";
+    shell.fails(founder, 64, "held a node of cluster");
+    // As if the whole machine had been reinstalled.
+    let reinstalled = format!("env XDG_STATE_HOME=$PWD/reinstalled {founder}");
+    shell.fails(&reinstalled, 64, "expects a member of its cluster");
+    shell.fails(&format!("{reinstalled} --peer 127.0.0.1:1 --peer 127.0.0.1:7500"), 64, "answers at 127.0.0.1:7500");
+    shell.fails("holdfastd --data-dir node-1 --join mistyped", 64, "invalid join token");
+}
+
+fn check_ordinary_user(shell: &mut Shell) {
+    shell.run("export XDG_STATE_HOME=$PWD/other-user");
+    shell.run("unshare --map-user=1234 holdfastd --data-dir other --bootstrap > other.log 2>&1 &");
+    eventually("the first start", || shell.attempt("grep 'Founded cluster' other.log").0 == 0);
+    assert!(shell.run("holdfast fs stat /").contains("1234:"));
 }
 
 #[test]
 fn guides_run_as_written() {
+    if !crate::mount::can_mount() || !can_isolate() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("home");
     let checkout = dir.path().join("checkout");
-    copy_examples(&checkout);
+    fs::create_dir(&checkout).unwrap();
     fs::create_dir_all(home.join("photos")).unwrap();
     fs::write(home.join("photos/one"), vec![1; 100_000]).unwrap();
     let mut shell = Shell::start(&home, &checkout);
 
-    let mut tokens = Vec::<String>::new();
-    for line in [GETTING_STARTED, RESTORE, DISASTER_RECOVERY].into_iter().flat_map(lines) {
-        let token = if line.contains("TOKEN") { tokens.remove(0) } else { String::new() };
-        let printed = shell.run(&line.replace("TOKEN", &token));
-        tokens.extend(printed.iter().filter_map(|line| Some(line.split_once("cluster join ")?.1.to_owned())));
-    }
+    follow(&mut shell, GETTING_STARTED);
+    shell.run("grep 'Console: .*token=' node-1.log");
+    shell.run("holdfast fs cat /photos/one | cmp - ~/photos/one");
+    shell.fails("holdfast mount missing", 3, "mkdir -p missing");
+    wait_for_three_replicas(&mut shell);
+    check_protect_again(&mut shell);
+    check_restarts(&mut shell);
+    check_wiped_founder(&mut shell);
+    follow(&mut shell, RESTORE);
+    follow(&mut shell, DISASTER_RECOVERY);
+    check_ordinary_user(&mut shell);
 
     let trial = home.join("holdfast-trial");
     for restored in ["restored/photos/one", "older/one", "recovered/one"] {
         assert!(fs::read(trial.join(restored)).unwrap() == vec![1; 100_000], "{restored}");
     }
-    assert_eq!(fs::read_dir(&checkout).unwrap().count(), 1, "the guides must not write into the checkout");
+    assert_eq!(fs::read_dir(&checkout).unwrap().count(), 0, "the guides must not write into the checkout");
 }

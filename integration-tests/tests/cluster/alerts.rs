@@ -161,9 +161,12 @@ fn lost_quorum_is_sent_once_by_a_survivor() {
     // The second one would repeat the alert. It waits up to three seconds for a quorum.
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!(webhook.reports("firing", "no_quorum").len(), 1);
+    assert!(cluster.node(3).http_get("/livez").unwrap().starts_with("HTTP/1.1 200 "));
+    assert!(cluster.node(3).http_get("/readyz").unwrap().starts_with("HTTP/1.1 503 "));
 
     cluster.node(1).start().unwrap();
     assert_eq!(webhook.wait_for("resolved", "no_quorum")["id"], fired["id"]);
+    eventually("readiness", || cluster.node(3).http_get("/readyz").is_ok_and(|text| text.starts_with("HTTP/1.1 200 ")));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod erasure;
 mod failing_disk;
 mod failover;
 mod failures;
+mod format_level;
 mod fsck;
 mod idle;
 mod mail;

@@ -1,5 +1,7 @@
 //! The web console: its pages in a real browser, and its protections at the level of HTTP.
 
+mod operations;
+mod passwords;
 mod protections;
 
 use std::fs;

@@ -8,20 +8,20 @@ use testkit::cluster::{Cluster, Daemon, Programs, free_ports, wait_for};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-struct Reply {
-    status: u16,
+pub struct Reply {
+    pub status: u16,
     /// The headers and the body.
-    text: String,
+    pub text: String,
 }
 
 impl Reply {
-    fn between(&self, start: &str, end: char) -> String {
+    pub fn between(&self, start: &str, end: char) -> String {
         let (_, rest) = self.text.split_once(start).unwrap_or_else(|| panic!("no {start} in {}", self.text));
         rest.split(end).next().unwrap().to_owned()
     }
 }
 
-fn curl(url: &str, options: &[&str]) -> Reply {
+pub fn curl(url: &str, options: &[&str]) -> Reply {
     let output =
         Command::new("curl").args(["-qsSi", "--noproxy", "*", "-m", "60", url]).args(options).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -29,15 +29,15 @@ fn curl(url: &str, options: &[&str]) -> Reply {
     Reply { status: text.split(' ').nth(1).unwrap().parse().unwrap(), text }
 }
 
-struct Session {
+pub struct Session {
     origin: String,
     cookie: String,
     /// The form field with the CSRF token.
-    csrf: String,
+    pub csrf: String,
 }
 
 impl Session {
-    fn open(link: &str) -> Self {
+    pub fn open(link: &str) -> Self {
         let (origin, _) = link.split_once("/login").unwrap();
         let cookie = curl(link, &[]).between("set-cookie: ", ';');
         let page = curl(&format!("{origin}/nowhere"), &["-b", &cookie]);
@@ -48,13 +48,13 @@ impl Session {
         }
     }
 
-    fn request(&self, path: &str, options: &[&str]) -> Reply {
+    pub fn request(&self, path: &str, options: &[&str]) -> Reply {
         curl(&format!("{}{path}", self.origin), &[&["-b", self.cookie.as_str()][..], options].concat())
     }
 
     /// Waits until a page contains all of `texts`.
     #[track_caller]
-    fn expect(&self, path: &str, texts: &[&str]) {
+    pub fn expect(&self, path: &str, texts: &[&str]) {
         let check = || {
             let page = self.request(path, &[]).text;
             if texts.iter().all(|text| page.contains(text)) { Ok(()) } else { Err(page) }
@@ -135,6 +135,7 @@ fn check_roles(cluster: &Cluster) {
         assert_eq!(session.request("/audit", &[]).status, 200);
         assert_eq!(session.request("/files", &[]).status, 403);
         assert_eq!(session.request("/snapshots", &["-d", &session.csrf, "-d", "name=denied"]).status, 403);
+        check_forms_are_denied(session);
     }
     let operator = Session::open(cli.ok(&as_user("otto", "--role operator")).trim());
     assert_eq!(operator.request("/snapshots", &["-d", &operator.csrf, "-d", "name=allowed"]).status, 303);
@@ -147,6 +148,26 @@ fn check_roles(cluster: &Cluster) {
     let (origin, _) = unused_link.split_once("/login").unwrap();
     let cookie = curl(&unused_link, &[]).between("set-cookie: ", ';');
     Session { origin: origin.to_owned(), cookie, csrf: String::new() }.expect("/", &["has been revoked"]);
+}
+
+/// A viewer sees the lists, but can neither see nor submit their forms.
+fn check_forms_are_denied(viewer: &Session) {
+    let forms = [
+        ("/exports", "name=denied&path=/"),
+        ("/quotas", "kind=user&target=7"),
+        ("/schedules", "name=denied&schedule=@daily"),
+        ("/sites", "name=denied&url=file:///denied"),
+        ("/users/smb", "name=denied"),
+    ];
+    for (path, values) in forms {
+        let page = viewer.request(path, &[]);
+        assert!(page.status == 200 && !page.text.contains(&format!("action=\"{path}")), "{}", page.text);
+        assert_eq!(viewer.request(path, &["-d", &viewer.csrf, "-d", values]).status, 403, "{path}");
+    }
+    for path in ["/users", "/sites/1/kit"] {
+        assert_eq!(viewer.request(path, &[]).status, 403, "{path}");
+    }
+    assert_eq!(viewer.request("/users", &["-d", &viewer.csrf, "-d", "name=denied&role=admin"]).status, 403);
 }
 
 /// The overview is green only while `holdfast status` succeeds, and it works without a quorum.

@@ -1,15 +1,15 @@
-//! Opens the repositories that earlier versions wrote.
+//! Opens the repositories and nodes that earlier versions wrote.
 //!
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
-//! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. The node is
-//! not opened, because its formats may change until the first release.
+//! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
+//! promised only its repository. Later fixtures also have three nodes, and all their nodes are opened.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::cluster::{Cli, Cluster};
+use testkit::cluster::{Cli, Cluster, Programs};
 use testkit::compare::{CompareOptions, compare};
 
 /// Returns the archive and the expectations of each release.
@@ -22,12 +22,31 @@ fn fixtures() -> Vec<(PathBuf, Value)> {
     fixtures
 }
 
+fn extract(archive: &Path, dir: &Path, arguments: &[&str]) {
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--preserve-permissions", "--xattrs", "--file"]).arg(archive).args(arguments);
+    assert!(tar.current_dir(dir).status().unwrap().success());
+}
+
+/// Starts the three nodes of an archive, on other ports than they had.
+fn start_three(archive: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare(3, &Programs::find().unwrap()).unwrap();
+    extract(archive, cluster.dir(), &["trees"]);
+    let peers = cluster.nodes().iter().map(|node| format!("n{} = \"127.0.0.1:{}\"", node.number(), node.port()));
+    let peers = format!("[network.peers]\n{}\n", peers.collect::<Vec<_>>().join("\n"));
+    for number in 1..=3 {
+        let node = cluster.node(number);
+        extract(archive, node.dir(), &["--strip-components=2", &format!("cluster/n{number}")]);
+        node.configure(&peers).unwrap();
+        node.start().unwrap();
+    }
+    cluster
+}
+
 /// Extracts some directories of an archive and starts a node next to them.
 fn start(archive: &Path, members: &[&str]) -> Cluster {
     let cluster = Cluster::start_prepared(1, |node| {
-        let mut tar = Command::new("tar");
-        tar.args(["--extract", "--preserve-permissions", "--xattrs", "--file"]).arg(archive).args(members);
-        assert!(tar.current_dir(node.dir()).status().unwrap().success());
+        extract(archive, node.dir(), members);
         // The URL of the site is relative to the working directory.
         node.work_in_own_dir();
     });
@@ -63,5 +82,24 @@ fn repositories_of_earlier_releases_are_restored_and_adopted() {
         run_steps(cluster.cli_without_cluster(), &cluster.path("n1"), &steps["repository"]);
         cluster.form().unwrap();
         run_steps(&cluster.cli(1), &cluster.path("n1"), &steps["recovery"]);
+    }
+}
+
+#[test]
+fn nodes_of_earlier_releases_are_opened() {
+    let mut released = fixtures();
+    released.retain(|(archive, _)| !archive.ends_with("0.1.0.txz"));
+    if released.is_empty() {
+        return testkit::skip("no release has frozen the formats of nodes yet");
+    }
+    for (archive, steps) in released {
+        let single = start(&archive, &["bucket", "kit", "passphrase", "trees", "data", "volume"]);
+        single.wait_until_ready().unwrap();
+        run_steps(&single.cli(1), &single.path("n1"), &steps["node"]);
+        drop(single);
+
+        let three = start_three(&archive);
+        three.wait_until_ready().unwrap();
+        run_steps(&three.cli(1), three.dir(), &steps["cluster"]);
     }
 }

@@ -180,8 +180,12 @@ fn ca_key_and_a_removed_node_admit_nobody() {
         volumes: vec![thief.cluster.to_string()],
         name: "again".to_owned(),
         labels: None,
+        format_level: types::encoding::FORMAT_LEVEL,
     };
     let mut enrolment = peer::enrolment_client::EnrolmentClient::new(thief.connect(None));
+    let too_old = peer::JoinRequest { format_level: types::encoding::FORMAT_LEVEL - 1, ..again.clone() };
+    let refusal = thief.runtime.block_on(enrolment.join(too_old)).unwrap_err();
+    assert!(refusal.message().contains("upgrade Holdfast on this node"), "{refusal}");
     let refusal = thief.runtime.block_on(enrolment.join(again)).unwrap_err();
     assert!(refusal.message().contains("has been removed"), "{refusal}");
 }

@@ -1,6 +1,8 @@
 //! A user's authority, lent to a part of the node that calls the API on that user's behalf
 //! (docs/protocols.md#console-rights).
 
+use std::sync::Arc;
+
 use runtime::Clock;
 use tonic::Status;
 use types::UserRole;
@@ -11,17 +13,33 @@ use crate::PeerCertificate;
 /// The only method whose handler receives a [`Delegation`] in the request extensions.
 pub(super) const DELEGATING_METHOD: &str = "/holdfast.v1.Console/CreateLink";
 
-/// The right to make requests as a user, for as long as the user's certificate is valid. Only the authorizer creates
-/// one. A request presents it in its extensions, which cannot come from the network.
+/// Fails once the credential behind a delegation is no longer valid.
+type Validity = Arc<dyn Fn(&Clock) -> Result<(), Status> + Send + Sync>;
+
+/// The right to make requests as a user, for as long as the user's certificate or password is valid. A request presents
+/// it in its extensions, which cannot come from the network.
 #[derive(Clone)]
 pub struct Delegation {
-    pub(super) caller: Caller,
-    /// Where and how the user authenticated.
-    pub(super) listener: Listener,
-    pub(super) certificate: Option<PeerCertificate>,
+    caller: Caller,
+    validity: Validity,
 }
 
 impl Delegation {
+    /// Creates the delegation of a caller whom the authorizer has identified on `listener`.
+    pub(super) fn on_listener(caller: Caller, listener: Listener, certificate: Option<PeerCertificate>) -> Self {
+        let validity = move |clock: &Clock| network_caller(&listener, certificate.as_ref(), clock).map(drop);
+        Self { caller, validity: Arc::new(validity) }
+    }
+
+    /// Creates the delegation of a user whose password has just been verified. `validity` runs with every request, and
+    /// must fail once the password has changed or the user has lost access.
+    pub fn by_password(
+        caller: Caller,
+        validity: impl Fn(&Clock) -> Result<(), Status> + Send + Sync + 'static,
+    ) -> Self {
+        Self { caller, validity: Arc::new(validity) }
+    }
+
     /// Returns the identity under which requests are made.
     pub const fn caller(&self) -> &Caller {
         &self.caller
@@ -62,11 +80,11 @@ impl Delegation {
         Ok(Self { caller, ..self })
     }
 
-    /// Checks that the user's certificate has neither expired nor been revoked since.
+    /// Checks that the user's certificate or password is still valid.
     ///
     /// # Errors
-    /// The error that a request with the certificate would get.
+    /// Why it is not.
     pub fn check(&self, clock: &Clock) -> Result<(), Status> {
-        network_caller(&self.listener, self.certificate.as_ref(), clock).map(drop)
+        (self.validity)(clock)
     }
 }

@@ -166,7 +166,7 @@ impl AuthorizerLayer {
             Listener::Local => local_caller(extensions),
             Listener::Network { .. } => network_caller(&self.listener, extensions.get(), &self.clock),
             Listener::Delegated => match extensions.get::<Delegation>() {
-                Some(delegation) => delegation.check(&self.clock).map(|()| delegation.caller.clone()),
+                Some(delegation) => delegation.check(&self.clock).map(|()| delegation.caller().clone()),
                 None => Ok(Caller::Anonymous),
             },
         }
@@ -319,7 +319,7 @@ where
                 if request.uri().path() == DELEGATING_METHOD && request.extensions().get::<Delegation>().is_none() {
                     let listener = self.layer.listener.clone();
                     let certificate = request.extensions().get().cloned();
-                    request.extensions_mut().insert(Delegation { caller: caller.clone(), listener, certificate });
+                    request.extensions_mut().insert(Delegation::on_listener(caller.clone(), listener, certificate));
                 }
                 request.extensions_mut().insert(caller);
                 Either::Left(self.inner.call(request))

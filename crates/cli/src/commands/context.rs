@@ -1,7 +1,12 @@
 //! `holdfast context`: manages the saved cluster addresses and credentials.
 
+use std::path::{Path, PathBuf};
+
+use auth::CredentialsFile;
 use clap::Subcommand;
+use runtime::Files;
 use serde_json::{Value, json};
+use wire::v1;
 
 use super::examples;
 use crate::config::Context;
@@ -19,6 +24,14 @@ pub enum Command {
     Show {
         /// Context name
         name: String,
+    },
+    /// Save the credentials of a user that was created in the console, as a context named after the user
+    ///
+    /// It becomes the current context if there is no other. Delete the file afterwards: it holds the private key.
+    #[command(after_help = examples(&["holdfast context import laptop.holdfast"]))]
+    Import {
+        /// Downloaded credentials
+        file: PathBuf,
     },
     /// Set the current context
     #[command(after_help = examples(&["holdfast context use office"]))]
@@ -47,11 +60,35 @@ pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError
             }
             found
         }
+        Command::Import { file } => {
+            let name = import(&file, invocation)?;
+            invocation.cluster.contexts()?.into_iter().filter(|(other, ..)| *other == name).collect()
+        }
         Command::Use { name } => return invocation.cluster.set_current(&name),
         Command::Delete { name } => return invocation.cluster.remove(&name),
     };
     let rows: Vec<_> = contexts.iter().map(|entry| (cells(entry), value(entry))).collect();
     invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], &rows)
+}
+
+/// Returns the name of the context.
+fn import(file: &Path, invocation: &Invocation) -> Result<String, CliError> {
+    let invalid = |reason: String| CliError::usage(format!("{}: {reason}", file.display()));
+    let bytes = Files::real().read(file)?;
+    let CredentialsFile { user, exports, cluster, endpoints, authority, certificate, key } =
+        CredentialsFile::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let issued = v1::UserCertificate {
+        user: Some(v1::User { name: user.clone(), exports, ..v1::User::default() }),
+        certificate_pem: certificate,
+        authority_pem: authority,
+        cluster,
+        addresses: endpoints,
+        former_clusters: Vec::new(),
+    };
+    let is_first = invocation.cluster.contexts()?.is_empty();
+    invocation.cluster.prepare_for_user(&user)?;
+    invocation.cluster.save_user(&user, &issued, &key, None, is_first)?;
+    Ok(user)
 }
 
 fn cells((name, context, is_current): &(String, Context, bool)) -> Vec<String> {

@@ -10,7 +10,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["status", "notify", "console", "apply", "cluster", "node", "disk", "pool", "job", "audit", "fsck"]),
     ("File", &["mount", "fs", "quota", "placement"]),
     ("Sharing", &["export", "address", "smb", "share", "user", "billing"]),
-    ("Protection", &["snapshot", "site", "policy", "backup"]),
+    ("Protection", &["protect", "snapshot", "site", "policy", "backup"]),
     ("Recovery", &["repo", "restore"]),
     ("Local", &["context", "generate"]),
 ];

@@ -56,8 +56,11 @@ pub struct Arguments {
     pub command: Command,
 }
 
-const ROOT_EXAMPLES: &[&str] =
-    &["holdfast apply -f backup.toml", "holdfast status", "holdfast restore --kit cloud.kit restored"];
+const ROOT_EXAMPLES: &[&str] = &[
+    "holdfast protect / s3://bucket/prefix --kit cloud.kit",
+    "holdfast status",
+    "holdfast restore --kit cloud.kit restored",
+];
 
 /// Top-level commands.
 #[derive(Debug, Subcommand)]
@@ -134,6 +137,12 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast user create backup-bot --role operator"]))]
     User(user::Command),
+    /// Back a directory up every night: add the site, write its kit, schedule backups and snapshots, and run a backup
+    ///
+    /// Prints the settings that it chooses. It creates only what is missing, so it can be run again, and it never overwrites
+    /// a kit. It fails if the backup does.
+    #[command(after_help = examples(apply::protect::EXAMPLES))]
+    Protect(Box<apply::protect::Arguments>),
     /// Manage snapshots and snapshot schedules
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast snapshot create monday"]))]
@@ -234,6 +243,7 @@ impl Command {
             Self::Smb(command) => Box::pin(smb::run(command, invocation)).await,
             Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
+            Self::Protect(arguments) => Box::pin(apply::protect::run(*arguments, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
@@ -331,7 +341,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 159, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 162, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();

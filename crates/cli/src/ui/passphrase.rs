@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use auth::SecretText;
 use clap::Args;
 use runtime::{Files, blocking};
 use rustix::fs::{Mode, OFlags};
@@ -26,6 +27,9 @@ pub struct PassphraseSource {
     /// Read the passphrase from the first line of this file [default: $HOLDFAST_PASSPHRASE, or a prompt]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
+    /// What has already been read.
+    #[arg(skip)]
+    known: Option<SecretText>,
 }
 
 /// How to prompt for a passphrase.
@@ -39,14 +43,23 @@ pub enum Prompt {
 
 impl From<PathBuf> for PassphraseSource {
     fn from(file: PathBuf) -> Self {
-        Self { passphrase_file: Some(file) }
+        Self { passphrase_file: Some(file), known: None }
     }
 }
 
 impl PassphraseSource {
     /// Reads the passphrase. Fails if it is empty.
     pub async fn read(&self, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+        if let Some(known) = &self.known {
+            return Ok(Zeroizing::new(known.expose().to_owned()));
+        }
         read(self.passphrase_file.as_deref(), VARIABLE, "Passphrase: ", prompt).await
+    }
+
+    /// Reads the passphrase now, and returns a source that yields it without prompting again.
+    pub async fn remembered(&self, prompt: Prompt) -> Result<Self, CliError> {
+        let passphrase = self.read(prompt).await?;
+        Ok(Self { passphrase_file: None, known: Some(SecretText::new(passphrase.as_str().to_owned())) })
     }
 }
 
@@ -67,12 +80,23 @@ pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>
 
 /// Reads the password of an SMB user, or of a domain's administrator.
 pub async fn read_smb_password(file: Option<&Path>, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
-    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", prompt).await.map_err(|error| match error {
-        CliError::Passphrase { reason: NO_TERMINAL } => {
-            CliError::Passphrase { reason: "no terminal to prompt on; use --password-file or $HOLDFAST_SMB_PASSWORD" }
-        }
+    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_SMB_PASSWORD";
+    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", prompt).await.map_err(|error| without_terminal(error, reason))
+}
+
+/// Reads a new password for the console.
+pub async fn read_console_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_CONSOLE_PASSWORD";
+    let password = read(file, "HOLDFAST_CONSOLE_PASSWORD", "Password: ", Prompt::Confirm).await;
+    password.map_err(|error| without_terminal(error, reason))
+}
+
+/// Replaces the reason of an error that is due to a missing terminal.
+fn without_terminal(error: CliError, reason: &'static str) -> CliError {
+    match error {
+        CliError::Passphrase { reason: NO_TERMINAL } => CliError::Passphrase { reason },
         error => error,
-    })
+    }
 }
 
 async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
@@ -165,7 +189,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("passphrase");
         Files::real().write_atomic(&file, content, 0o600).unwrap();
-        PassphraseSource { passphrase_file: Some(file) }.read(Prompt::Once).await
+        PassphraseSource::from(file).read(Prompt::Once).await
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ mod alerts;
 pub(crate) mod audit;
 mod billing;
 mod jobs;
+pub(crate) mod mount_commands;
 mod nodes;
 mod placement;
 mod policies;

@@ -1,29 +1,50 @@
 //! The pages, and the navigation that leads to them.
 
+mod account;
+mod activity;
+mod addresses;
 mod audit;
 mod browser;
+mod checklist;
+mod exports;
 mod inventory;
 mod jobs;
+mod membership;
 mod nodes;
+mod notifications;
 mod overview;
 mod policies;
+mod quotas;
+mod schedules;
 mod shares;
 mod sites;
+mod space;
 mod usage;
+mod users;
 
 use axum::Router;
 
-use crate::App;
+use crate::{App, Page};
 
 pub fn routes() -> Router<App> {
     Router::new()
         .merge(overview::routes())
         .merge(nodes::routes())
+        .merge(membership::routes())
+        .merge(activity::routes())
+        .merge(space::routes())
+        .merge(addresses::routes())
+        .merge(notifications::routes())
+        .merge(account::routes())
         .merge(audit::routes())
         .merge(policies::routes())
         .merge(sites::routes())
         .merge(jobs::routes())
         .merge(browser::routes())
+        .merge(exports::routes())
+        .merge(users::routes())
+        .merge(quotas::routes())
+        .merge(schedules::routes())
         .merge(usage::routes())
         .merge(shares::routes())
 }
@@ -38,22 +59,48 @@ pub struct Entry {
     pub icon: &'static str,
 }
 
+impl Entry {
+    /// Returns whether the page is of use to the user.
+    pub fn is_offered(&self, page: &Page) -> bool {
+        let needs_billing = match self.path {
+            "/usage" => true,
+            // A user who may not list the links sees only sponsor slots there.
+            "/shares" => !page.may("Shares/List"),
+            _ => false,
+        };
+        page.may(self.method) && (!needs_billing || page.has_billing())
+    }
+}
+
 const fn entry(label: &'static str, path: &'static str, method: &'static str, icon: &'static str) -> Entry {
     Entry { label, path, method, icon }
 }
 
 /// The links, under their headings.
-pub const NAVIGATION: [(&str, &[Entry]); 4] = [
+pub const NAVIGATION: [(&str, &[Entry]); 5] = [
     (
         "Cluster",
         &[
             entry("Overview", "/", "Cluster/Status", "M3 12h4l3-7 4 14 3-7h4"),
             entry("Nodes", "/nodes", "Cluster/Status", "M4 4h16v6H4zM4 14h16v6H4zM8 7h.1M8 17h.1"),
+            entry("Activity", "/activity", "Activity/Get", "M4 18a9 9 0 1 1 16 0M12 14l4-5"),
+            entry("Space", "/space", "Snapshots/GetSpace", "M12 3a9 9 0 1 0 9 9h-9zM16 3a9 9 0 0 1 5 5h-5z"),
+            entry("Addresses", "/addresses", "Addresses/List", "M4 8h15l-4-4M20 16H5l4 4"),
+        ],
+    ),
+    (
+        "Sharing",
+        &[
+            entry("Exports", "/exports", "Exports/List", "M4 4h16v9H4zM12 13v7M4 20h16"),
+            entry("Users", "/users", "Users/List", "M12 4a4 4 0 0 1 0 8 4 4 0 0 1 0-8zM4 21q1-6 8-6t8 6"),
+            entry("Quotas", "/quotas", "Quotas/List", "M3 8h18v8H3zM7 8v8M11 8v8"),
+            entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
         ],
     ),
     (
         "Protection",
         &[
+            entry("Schedules", "/schedules", "Schedules/List", "M4 6h16v14H4zM4 11h16M8 3v4M16 3v4"),
             entry("Policies", "/policies", "Policies/List", "M12 3l8 3v6q0 6-8 9-8-3-8-9V6z"),
             entry("Jobs", "/jobs", "Backups/List", "M5 20v-7M12 20V5M19 20V9"),
             entry("Sites", "/sites", "Sites/List", "M7 19a4.5 4.5 0 0 1-.5-9 5.7 5.7 0 0 1 11 0 4.5 4.5 0 0 1-.5 9z"),
@@ -71,8 +118,13 @@ pub const NAVIGATION: [(&str, &[Entry]); 4] = [
     (
         "Administration",
         &[
-            entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
             entry("Usage", "/usage", "Billing/Invoices", "M6 3h12v18l-3-2-3 2-3-2-3 2zM10 8h4M10 12h4"),
+            entry(
+                "Notifications",
+                "/notifications",
+                "Notifications/List",
+                "M4 17h16l-2-3v-4a6 6 0 0 0-12 0v4zM10 21h4",
+            ),
             entry("Audit log", "/audit", "Audit/List", "M9 6h11M9 12h11M9 18h11M4 6h.1M4 12h.1M4 18h.1"),
         ],
     ),

@@ -18,16 +18,17 @@ pub fn routes() -> Router<App> {
 async fn nodes(page: Page) -> PageResult {
     let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
     let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
-    let nodes = html! { @for node in &cluster.nodes { (node_row(node, cluster.leader)) } };
+    let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };
     let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {
         @for alert in &cluster.alerts { (super::overview::alert(alert, page.now())) }
         (recovery(&cluster, &pools))
-        (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space"], nodes)))
+        (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
         (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
     };
-    Ok(page.render("Nodes", ui::live("nodes", body)))
+    let add = html! { @if page.may("Cluster/CreateTokens") { (page.button("/nodes/token", "Add a node", None)) } };
+    Ok(page.render_with("Nodes", add, ui::live("nodes", body)))
 }
 
 /// Shows the progress of recovery, or nothing if all replicas are in place.
@@ -81,11 +82,11 @@ fn space(capacity: u64, free: u64) -> Markup {
     }
 }
 
-fn name(status: &v1::NodeStatus) -> &str {
+pub(super) fn name(status: &v1::NodeStatus) -> &str {
     status.node.as_ref().map_or("", |node| &node.name)
 }
 
-fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
+fn node_row(page: &Page, status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
     let node = status.node.clone().unwrap_or_default();
     let labels = status.labels.clone().unwrap_or_default();
     let role = match status.role() {
@@ -108,11 +109,12 @@ fn node_row(status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
             }
             td.num { @if status.reachable { (format::bytes(status.block_bytes)) } }
             (space(status.capacity_bytes, status.free_bytes))
+            td { @if page.may("Nodes/SetMode") { a.button href={ "/nodes/" (node.id) } { "Manage" } } }
         }
     }
 }
 
-fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
+pub(super) fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
     let name = status.health_name();
     let health = (if name == "up" { Tone::Good } else { Tone::Bad }, name);
     let others = [

@@ -12,7 +12,7 @@ use wire::v1::snapshots_client::SnapshotsClient;
 use wire::v1::verification_client::VerificationClient;
 use wire::{AlertCode, v1};
 
-use super::nodes;
+use super::{checklist, nodes};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
@@ -38,9 +38,12 @@ pub fn routes() -> Router<App> {
 async fn overview(page: Page) -> PageResult {
     let status = fetch(&page).await?;
     let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
+    let first_steps =
+        if status.cluster.ready { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
         (verdict(&status))
         @for found in &status.alerts { (alert(found, page.now())) }
+        (first_steps)
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
         @if status.cluster.ready {
@@ -119,8 +122,6 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
     let nodes = &status.cluster.nodes;
     let exposures = &status.schedules.exposures;
     let online = nodes.iter().filter(|node| node.reachable).count();
-    let capacity: u64 = nodes.iter().map(|node| node.capacity_bytes).sum();
-    let free: u64 = nodes.iter().map(|node| node.free_bytes).sum();
     let data = format::bytes(pools.iter().map(|pool| pool.data_bytes).sum());
     let replicas = pools.first().map(|pool| format::plural(pool.replicas.into(), "replica", "replicas"));
     // `None` sorts first, so a policy without a backup counts as the oldest.
@@ -139,12 +140,22 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
                     (ui::measurement(space, now))
                 }))
             }
-            (ui::stat("Free disk space", format::bytes(free), html! {
-                "of " (format::bytes(capacity)) (nodes::fill(capacity, free))
-            }))
+            (usable_space(pools))
             (ui::stat("Oldest recovery point", oldest.unwrap_or_else(|| html! { (unknown) }), "of all policies and sites"))
         }
     }
+}
+
+/// Shows how much more data fits, after replication, as `holdfast fs df` does.
+fn usable_space(pools: &[v1::PoolStatus]) -> Markup {
+    let Some(pool) = pools.iter().find(|pool| pool.id == types::PoolId::DEFAULT.0) else {
+        return ui::stat("Available", "Unknown", "");
+    };
+    let detail = html! {
+        "of " a href="/space" { (format::bytes(pool.capacity_bytes)) " usable" }
+        (nodes::fill(pool.capacity_bytes, pool.available_bytes))
+    };
+    ui::stat("Available", format::bytes(pool.available_bytes), detail)
 }
 
 fn protection(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Markup {
@@ -186,7 +197,7 @@ fn unprotected(exposure: &v1::Exposure) -> Markup {
 
 fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
     if sites.is_empty() {
-        return ui::empty("No sites", ui::message("Add a bucket or directory with `holdfast site add`."));
+        return ui::empty("No sites", html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." });
     }
     let rows = html! {
         @for site in sites {
@@ -203,7 +214,10 @@ fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
 
 fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
     if schedules.is_empty() {
-        return ui::empty("No snapshot schedules", ui::message("Create one with `holdfast snapshot schedule create`."));
+        return ui::empty(
+            "No snapshot schedules",
+            html! { "Create one under " a href="/schedules" { "Schedules" } "." },
+        );
     }
     let rows = html! {
         @for status in schedules {

@@ -4,15 +4,14 @@ use axum::Router;
 use axum::extract::Path;
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse as _;
-use axum::routing::{get, post};
+use axum::routing::get;
 use invoice::Sheet;
 use maud::{Markup, html};
 use web::format;
-use wire::{Connection, Failure, code, v1};
+use wire::{Connection, v1};
 
 use crate::chart::{Chart, Series, Unit};
-use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{App, Page, PageError, PageResult, ui};
 
 /// The columns that hold text rather than numbers.
 const TEXT_COLUMNS: [&str; 10] =
@@ -28,17 +27,14 @@ const RANKS: [(&str, RankBytes); 3] = [
 ];
 
 pub fn routes() -> Router<App> {
-    Router::new().route("/usage", get(show)).route("/usage/enable", post(enable)).route("/usage/csv/{what}", get(csv))
+    Router::new().route("/usage", get(show)).route("/usage/csv/{what}", get(csv))
 }
 
 async fn show(page: Page) -> PageResult {
+    require_billing(&page)?;
     let mut api = Connection::in_process(page.handler()).billing();
     let month = month(&page);
-    let prices = match api.prices(v1::PricesRequest {}).await.map_err(Failure::from) {
-        Ok(prices) => prices.into_inner(),
-        Err(failure) if failure.code == code::BILLING_DISABLED => return Ok(page.render("Usage", disabled(&page))),
-        Err(failure) => return Err(failure.into()),
-    };
+    let prices = api.prices(v1::PricesRequest {}).await?.into_inner();
     let invoices = api.invoices(v1::InvoicesRequest { month, owner: String::new() }).await?.into_inner();
     let period = invoices.period.clone().unwrap_or_default();
     let payouts = api.payouts(v1::PayoutsRequest { month: period.month.clone(), lender: String::new() }).await?;
@@ -63,9 +59,6 @@ async fn show(page: Page) -> PageResult {
         format!("In {}. Monthly is a full month at the current capacity; amount is the month to date.", period.currency)
     };
     let body = html! {
-        @if !period.enabled {
-            (ui::alert(Tone::Warn, ui::message("Billing is off, so nothing accrues. `holdfast billing update --enable` resumes it.")))
-        }
         (months(&period))
         (history(&invoices.history))
         (section("Invoices", "invoices", &charged, &legend))
@@ -76,21 +69,17 @@ async fn show(page: Page) -> PageResult {
     Ok(page.render("Usage", body))
 }
 
-fn disabled(page: &Page) -> Markup {
-    let hint = html! {
-        p { (ui::message("Run `holdfast billing update --enable` to meter usage by owner and rank, and to get invoices.")) }
-        @if page.may("Billing/Configure") { (page.button("/usage/enable", "Enable billing", None)) }
-    };
-    ui::empty("Billing is off", hint)
-}
-
-async fn enable(page: Page) -> PageResult {
-    let request = v1::ConfigureBillingRequest { enabled: Some(true), ..Default::default() };
-    Connection::in_process(page.handler()).billing().configure(request).await?;
-    Ok(page.redirect("/usage", "Enabled billing."))
+/// Fails unless billing is enabled.
+pub(super) fn require_billing(page: &Page) -> Result<(), PageError> {
+    if page.has_billing() {
+        return Ok(());
+    }
+    let advice = "run `holdfast billing update --enable` to get invoices and sponsor slots";
+    Err(PageError::not_found(format!("Billing is off: {advice}.")))
 }
 
 async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
+    require_billing(&page)?;
     let mut api = Connection::in_process(page.handler()).billing();
     let month = month(&page);
     let (sheet, period) = match what.as_str() {

@@ -1,10 +1,12 @@
-//! The node's configuration: one TOML file, validated in full before any port is opened.
+//! The node's configuration: a TOML file and command-line options, validated in full before any port is opened.
 //!
 //! Unknown keys are rejected, so that a typo cannot silently leave a default in place. Relative paths are resolved
 //! against the file's directory. `cluster-config/holdfastd.toml` documents every key.
 
 mod error;
+mod instance;
 mod limits;
+mod overrides;
 mod validate;
 
 use std::collections::BTreeMap;
@@ -17,7 +19,10 @@ use serde::Deserialize;
 use types::{Labels, Network, Node, Rank};
 
 pub use error::ConfigError;
+pub use instance::Instance;
 pub use limits::LimitsConfig;
+pub use overrides::Overrides;
+pub use validate::is_address;
 
 use crate::audit::SyslogTarget;
 use crate::confinement::Confinement;
@@ -297,19 +302,21 @@ impl Config {
     /// # Errors
     /// The file is unreadable or invalid. The error names the file and the key.
     pub fn read(files: &Files, path: &Path) -> Result<Self, ConfigError> {
-        let bytes = files.read(path).map_err(|source| ConfigError::Read { source })?;
-        let text = String::from_utf8(bytes)
-            .map_err(|_| ConfigError::Syntax { path: path.to_owned(), reason: "the file is not UTF-8".to_owned() })?;
-        let config: Self = toml::from_str(&text)
+        let config: Self = toml::from_str(&read_text(files, path)?)
             .map_err(|error| ConfigError::Syntax { path: path.to_owned(), reason: error.to_string() })?;
+        config.completed(path)
+    }
+
+    /// Resolves the paths against the file at `path`, supplies the advertised address, and validates the result.
+    fn completed(self, path: &Path) -> Result<Self, ConfigError> {
         let value = |invalid: validate::InvalidValue| ConfigError::Value {
             path: path.to_owned(),
             key: invalid.key,
             reason: invalid.reason,
         };
         // Check before resolving, which would turn an empty path into the file's directory.
-        validate::check_paths_not_empty(&config).map_err(value)?;
-        let mut config = config.relative_to(path.parent().unwrap_or(Path::new("")));
+        validate::check_paths_not_empty(&self).map_err(value)?;
+        let mut config = self.relative_to(path.parent().unwrap_or(Path::new("")));
         if config.network.advertise.is_empty() {
             config.network.advertise = default_advertise(config.network.listen);
         }
@@ -358,6 +365,17 @@ impl Config {
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
+}
+
+fn read_text(files: &Files, path: &Path) -> Result<String, ConfigError> {
+    let bytes = files.read(path).map_err(|source| ConfigError::Read { source })?;
+    String::from_utf8(bytes)
+        .map_err(|_| ConfigError::Syntax { path: path.to_owned(), reason: "the file is not UTF-8".to_owned() })
+}
+
+/// Resolves a path against the working directory, if there is one.
+pub fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Ten years. Peers check a node's key against its record on every request, so expiry adds little, and a long lifetime

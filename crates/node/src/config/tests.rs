@@ -148,10 +148,6 @@ fn missing_file_is_named() {
 }
 
 #[test]
-fn sample_files_are_valid() {
-    let dir = Path::new("../../cluster-config");
-    for name in ["holdfastd.toml", "local-1.toml", "local-2.toml", "local-3.toml"] {
-        let read = Config::read(&Files::real(), &dir.join(name));
-        assert!(read.is_ok(), "{name}: {read:?}");
-    }
+fn sample_file_is_valid() {
+    Config::read(&Files::real(), Path::new("../../cluster-config/holdfastd.toml")).unwrap();
 }

@@ -165,11 +165,15 @@ fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
     }
 }
 
-fn check_address(key: &'static str, address: &str) -> Result<(), InvalidValue> {
-    let is_address = address.rsplit_once(':').is_some_and(|(host, port)| {
+/// Returns whether `address` has the form `host:port`.
+pub fn is_address(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
-    require(is_address, key, || format!("{address:?} is not host:port"))
+    })
+}
+
+fn check_address(key: &'static str, address: &str) -> Result<(), InvalidValue> {
+    require(is_address(address), key, || format!("{address:?} is not host:port"))
 }
 
 fn check_network(config: &Config) -> Result<(), InvalidValue> {

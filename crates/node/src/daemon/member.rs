@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use types::{ErrorKind, NodeId};
 use wire::{Failure, code};
 
-use super::Platform;
+use super::{IoHistory, Platform};
 use crate::NodeError;
 use crate::backups::BackupServices;
 use crate::config::Config;
@@ -55,6 +55,7 @@ pub struct Member {
     pub acknowledgements: Acknowledgements,
     pub uploads: Uploads,
     pub activity: cluster::repair::Activity,
+    pub io_history: IoHistory,
 
     /// File access for NFS, share links and the `Files` service.
     pub gateway: Arc<Gateway>,
@@ -115,6 +116,11 @@ impl Member {
     /// Returns a handle to the billing records.
     pub fn billing(&self) -> billing::Billing {
         billing::Billing { state: self.shared_state(), survey: self.survey.clone() }
+    }
+
+    /// Returns whether billing is enabled, as far as the local state knows.
+    pub fn has_billing(&self) -> bool {
+        self.state.peek(|view| billing::currency(&view)).is_ok_and(|currency| currency.is_some())
     }
 
     /// Returns a handle to the floating addresses.

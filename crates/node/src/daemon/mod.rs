@@ -2,6 +2,7 @@
 
 mod command;
 mod data_dir;
+mod io_history;
 mod limits;
 mod member;
 mod platform;
@@ -23,6 +24,7 @@ use crate::config::{Config, mebibytes};
 
 pub use self::command::{COMMAND_QUEUE, Command};
 pub use self::data_dir::DataDir;
+pub use self::io_history::{IoHistory, IoKind};
 pub use self::member::Member;
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
@@ -51,6 +53,7 @@ pub struct Daemon {
     pub work: backup::WorkService,
     /// Issues login links, once the console has started.
     pub console: console::Console,
+    pub passwords: crate::passwords::Passwords,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
     stage: Stage,
@@ -110,6 +113,7 @@ impl Daemon {
             listeners,
             work: backup::WorkService::default(),
             console: console::Console::default(),
+            passwords: crate::passwords::Passwords::default(),
             block_metrics,
             stage: Stage::default(),
         }

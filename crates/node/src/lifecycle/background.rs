@@ -42,6 +42,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer::new(Arc::clone(member)));
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
+    spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, dir);
     spawn_storage(&runner, member);
@@ -64,6 +65,14 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     );
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
     spawn_backups(&runner, member, scratch_dir, work);
+}
+
+/// Stops the process if the cluster turns out to be at a format level that it does not support.
+fn spawn_format_level(member: &Member) {
+    let shutdown = member.background.shutdown();
+    let enforcing = Box::pin(cluster::format_level::enforce(member.state.clone(), crate::FORMAT_LEVEL));
+    let task = async move { shutdown.unless_cancelled(enforcing).await.map_or(Ok(()), Err) };
+    member.background.spawn("format level", OnError::Exit, task);
 }
 
 fn spawn_control(runner: &TaskRunner, member: &Member) {

@@ -28,13 +28,13 @@ const FIRST_NODE: NodeId = NodeId(1);
 const ADMIN_NAME_MAX: usize = 64;
 
 /// What is created before Raft starts.
-struct Prepared {
+pub struct Prepared {
     identity: Identity,
     authority: Authority,
     fingerprint: String,
 }
 
-/// Creates a cluster and starts this node as its member.
+/// Creates a cluster, starts this node as its member, and certifies the first administrator.
 ///
 /// # Errors
 /// The node is already a member, an argument is invalid, or a step failed. A failed attempt can be repeated.
@@ -53,18 +53,29 @@ pub async fn bootstrap(
     if admin.is_empty() || admin.len() > ADMIN_NAME_MAX {
         return Err(NodeError::AdminName { length: admin.len() });
     }
+    let (member, prepared) = Box::pin(found(daemon, &principal, bootstrap_expect, labels)).await?;
+    issue_credentials(daemon, &member, &prepared, principal, admin).await
+}
+
+/// Creates a cluster without users, and starts this node as its member. The node must not be a member yet.
+pub async fn found(
+    daemon: &Arc<Daemon>,
+    principal: &Principal,
+    bootstrap_expect: u16,
+    labels: &Labels,
+) -> Result<(Arc<Member>, Prepared), NodeError> {
     join::clear_failed_attempt(daemon).await?;
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
     let prepared = prepare(daemon, bootstrap_expect, volumes.ids()).await?;
     let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
-    if let Err(error) = register(daemon, &member, &principal, &prepared, labels).await {
+    if let Err(error) = register(daemon, &member, principal, &prepared, labels).await {
         join::abandon(&member).await;
         return Err(error);
     }
     member::start(daemon, &member, listener);
-    issue_credentials(daemon, &member, &prepared, principal, admin).await
+    Ok((member, prepared))
 }
 
 /// Issues the first administrator's certificate and the join tokens.
@@ -143,6 +154,7 @@ async fn register(
 ) -> Result<(), NodeError> {
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
     member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any).into()).await?;
+    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL).into()).await?;
     let file = daemon.identity_file();
     let identity = prepared.identity.clone().into_member();
     blocking(move || file.write(&identity)).await?;

@@ -172,6 +172,7 @@ async fn send_request(
         address: daemon.config.network.advertise.clone(),
         volumes: volumes.iter().map(VolumeId::to_string).collect(),
         labels: Some(labels.into()),
+        format_level: crate::FORMAT_LEVEL,
     };
     Ok(connection.enrolment().join(request).await?.into_inner())
 }

@@ -22,7 +22,7 @@ use types::NodeId;
 use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
 use crate::config::mebibytes;
-use crate::daemon::{Daemon, Member, Platform};
+use crate::daemon::{Daemon, IoHistory, Member, Platform};
 use crate::{NodeError, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -74,6 +74,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         samples: Arc::clone(&state_samples),
         nfs_address: config.nfs_address(),
         share_url: config.share_url(),
+        format_level: crate::FORMAT_LEVEL,
     };
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
@@ -106,6 +107,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         acknowledgements: Acknowledgements::default(),
         uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
         activity,
+        io_history: IoHistory::new(clock.clone()),
         revocations,
         file_servers: gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
@@ -138,6 +140,7 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
     let mut raft = Stopped::open(raft_options(daemon, node), context).await?;
+    check_format_level(&raft.view()?)?;
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);
     Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
@@ -145,6 +148,10 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let rate =
         cluster::ActionRate::new(daemon.config.limits.actions_per_hour, daemon.limits.metrics.exceeded("actions"));
     Ok(ReplicatedState::new(node, raft.start().await?, clock).with_action_rate(rate))
+}
+
+fn check_format_level(view: &namespace::View) -> Result<(), cluster::ClusterError> {
+    Ok(cluster::format_level::admit(cluster::format_level::current(view)?, crate::FORMAT_LEVEL)?)
 }
 
 /// Treats `network.peers` like announcements, which the nodes' own replace.

@@ -6,6 +6,7 @@ pub mod candidate;
 mod certificate;
 mod commands;
 mod file_access;
+mod first_start;
 mod force;
 mod join;
 mod member;
@@ -14,6 +15,8 @@ mod removal;
 mod shutdown;
 mod startup;
 mod volumes;
+mod welcome;
 
 pub use certificate::client_identity;
+pub use first_start::FirstStart;
 pub use startup::run;

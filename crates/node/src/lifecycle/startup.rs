@@ -1,6 +1,5 @@
 //! Starts the process and runs it until shutdown.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,9 +8,10 @@ use runtime::{OnError, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{commands, file_access, member, removal, shutdown};
+use super::{FirstStart, commands, file_access, first_start, member, removal, shutdown, welcome};
 use crate::NodeError;
-use crate::config::Config;
+use crate::cli::Arguments;
+use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
 use crate::rpc;
 
@@ -25,9 +25,11 @@ const OPEN_FILES: u64 = 4096;
 const OPEN_FILES_PER_VOLUME: u64 = 512;
 
 /// Runs a node until SIGTERM or SIGINT.
-pub fn run(config: &Path, force_new_cluster: bool) -> Result<(), NodeError> {
+pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     let platform = Platform::real();
-    let config = Config::read(&platform.files, config)?;
+    let overrides = &arguments.overrides;
+    let instance = overrides.data_dir.as_deref().map(|dir| Instance::open(&platform.files, dir)).transpose()?;
+    let config = overrides.load(&platform.files, arguments.config.as_deref(), instance.as_ref())?;
     runtime::telemetry::init(&config.telemetry())?;
     raise_open_file_limit(&config);
     let confinement = config.confinement.clone();
@@ -36,7 +38,8 @@ pub fn run(config: &Path, force_new_cluster: bool) -> Result<(), NodeError> {
         .enable_all()
         .build()
         .map_err(|source| NodeError::Runtime { source })?;
-    let result = threads.block_on(serve(platform, config, force_new_cluster));
+    let number = instance.as_ref().map(|instance| instance.number);
+    let result = threads.block_on(serve(platform, config, arguments, number));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
     threads.shutdown_timeout(THREADS_TIMEOUT);
     result
@@ -54,17 +57,22 @@ fn raise_open_file_limit(config: &Config) {
     }
 }
 
-async fn serve(platform: Platform, config: Config, force_new_cluster: bool) -> Result<(), NodeError> {
+async fn serve(
+    platform: Platform,
+    config: Config,
+    arguments: &Arguments,
+    instance: Option<u16>,
+) -> Result<(), NodeError> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
     let mut signals = Signals::watch()?;
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
-    let daemon = Arc::new(Daemon::new(platform, config, force_new_cluster, dir, sender));
+    let daemon = Arc::new(Daemon::new(platform, config, arguments.force_new_cluster, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
     daemon.listeners.spawn("admin", OnError::Exit, serving);
     let result = tokio::select! {
-        result = start_and_wait(&daemon, receiver) => result,
+        result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
         name = signals.next() => {
             tracing::info!("received {name}; shutting down");
             Ok(())
@@ -76,14 +84,37 @@ async fn serve(platform: Platform, config: Config, force_new_cluster: bool) -> R
 }
 
 /// Starts the node and waits until an essential task fails.
-async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>) -> Result<(), NodeError> {
+async fn start_and_wait(
+    daemon: &Arc<Daemon>,
+    receiver: mpsc::Receiver<Command>,
+    first: &FirstStart,
+    instance: Option<u16>,
+) -> Result<(), NodeError> {
+    // A node that has only a configuration file writes nothing outside the directories in it.
+    let is_recorded = instance.is_some() || first.is_requested();
+    if is_recorded {
+        first_start::record(daemon, instance).await;
+    }
     serve_metrics(daemon).await?;
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
-    start_as_member(daemon).await?;
+    let is_empty = !resume_membership(daemon).await?;
+    let is_first_start = is_empty && first.is_requested();
+    if is_first_start {
+        Box::pin(first.run(daemon)).await?;
+    } else if is_empty {
+        daemon.set_unjoined();
+        tracing::info!("this node does not belong to a cluster yet");
+    }
+    if is_recorded {
+        first_start::record(daemon, instance).await;
+    }
     let serving = commands::serve(Arc::clone(daemon), receiver);
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
     tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
+    if is_first_start {
+        welcome::run(daemon, first.is_bootstrap()).await;
+    }
     super::readiness::notify();
     daemon.platform.tasks.shutdown().cancelled().await;
     daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
@@ -95,7 +126,7 @@ async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, 
     blocking(move || DataDir::open(&files, &path)).await
 }
 
-async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
+async fn serve_metrics(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let Platform { metrics, tasks, .. } = daemon.platform.clone();
     let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
     crate::metrics::describe_node(&metrics, &daemon.config.name);
@@ -104,6 +135,7 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
         daemon.config.metrics.clients.clone(),
         daemon.limits.scrapers.clone(),
         metrics,
+        crate::metrics::probes::routes(Arc::clone(daemon)),
         tasks.clone(),
     );
     tasks.spawn("metrics", OnError::Exit, serving);
@@ -112,6 +144,7 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
 
 async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let Platform { clock, seed, files, .. } = daemon.platform.clone();
+    let owner = Arc::clone(daemon);
     let environment = console::Environment {
         node: daemon.config.name.clone(),
         advertise: daemon.config.network.advertise.clone(),
@@ -119,6 +152,8 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         api: rpc::delegated(daemon),
         connections: daemon.limits.console.clone(),
         auditor: Arc::clone(&daemon.observations) as _,
+        has_billing: Arc::new(move || owner.member().is_ok_and(|member| member.has_billing())),
+        passwords: Arc::new(crate::passwords::SignIn(Arc::clone(daemon))),
         clock,
         seed,
         files,
@@ -127,18 +162,15 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     daemon.console.start(&daemon.config.console, environment).await.map_err(NodeError::Console)
 }
 
-/// Resumes membership if the data directory has an identity; otherwise waits for `cluster init` or `cluster join`.
-async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+/// Resumes membership. Returns false if the node has never completed a bootstrap or a join.
+async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
     let file = daemon.identity_file();
     let found = blocking(move || file.read()).await?;
     if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
         return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });
     }
     match found.filter(|identity| identity.state != MembershipState::Joining) {
-        None => {
-            daemon.set_unjoined();
-            tracing::info!("this node does not belong to a cluster yet");
-        }
+        None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(identity) => {
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
@@ -147,7 +179,7 @@ async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
             member::start(daemon, &member::open(daemon, identity, volumes).await?, listener);
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// The signals that trigger shutdown.

@@ -1,6 +1,7 @@
 //! The Prometheus endpoint, and the task that samples the node's gauges.
 
 mod collector;
+pub mod probes;
 
 use std::net::IpAddr;
 
@@ -23,17 +24,18 @@ pub fn describe_node(metrics: &Metrics, name: &str) {
     metrics.gauges("node_info", "Always 1; the labels describe this node").get_or_create(&labels).set(1);
 }
 
-/// Serves `GET /metrics` to loopback and to `clients` until `tasks` shuts down.
+/// Serves `GET /metrics` and `probes` to loopback and to `clients` until `tasks` shuts down.
 pub async fn serve(
     listener: TcpListener,
     clients: Vec<Network>,
     connections: Connections,
     metrics: Metrics,
+    probes: Router,
     tasks: Tasks,
 ) {
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
     let server = web::Server { connections, tls: None };
-    let router = Router::new().route("/metrics", get(scrape));
+    let router = probes.route("/metrics", get(scrape));
     let admission =
         move |peer| if is_admitted(&clients, peer) { Admission::unless_loopback(peer) } else { Admission::Denied };
     server.serve_with(admission, listener, router, tasks).await;
@@ -61,7 +63,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let connections =
             Connections::new("test", ConnectionLimits { total: 1, per_peer: 1 }, &LimitMetrics::default());
-        tasks.spawn("metrics", OnError::Log, serve(listener, Vec::new(), connections, metrics, tasks.clone()));
+        let serving = serve(listener, Vec::new(), connections, metrics, Router::new(), tasks.clone());
+        tasks.spawn("metrics", OnError::Log, serving);
         let mut stream = runtime::net::connect(&address).await.unwrap();
         stream.write_all(request).await.unwrap();
         let mut response = String::new();

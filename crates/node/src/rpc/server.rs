@@ -243,6 +243,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(AdminService::new(daemon())),
         v1::schedules_server::SchedulesServer(AdminService::new(daemon())),
         v1::policies_server::PoliciesServer(AdminService::new(daemon())),
+        v1::activity_server::ActivityServer(AdminService::new(daemon())),
         v1::addresses_server::AddressesServer(AdminService::new(daemon())),
         v1::smb_server::SmbServer(AdminService::new(daemon())),
         v1::alerts_server::AlertsServer(AdminService::new(daemon())),

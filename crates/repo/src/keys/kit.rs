@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use runtime::Seed;
 use thiserror::Error;
-use types::{ErrorKind, RepositoryId};
+use types::{ErrorKind, RepositoryId, Site};
 
 use super::hex_array::Hex;
 use super::{PrivateKey, Secret};
@@ -49,6 +49,16 @@ impl KitError {
 }
 
 impl RecoveryKit {
+    /// Returns the kit of a site, given its private key.
+    pub fn of_site(record: &Site, private: PrivateKey) -> Self {
+        Self { url: site::settings::to_kit_url(&record.url, &record.settings), repository: record.repository, private }
+    }
+
+    /// Returns whether the kit has the key to which the backups at a site are encrypted.
+    pub fn opens(&self, record: &Site) -> bool {
+        self.repository == record.repository && self.private.public() == record.data_key_public
+    }
+
     /// Formats the kit. The text contains the private key and must never be logged.
     pub fn to_text(&self) -> String {
         let key = Hex(*self.private.expose()).to_string();

@@ -74,6 +74,11 @@ impl<K: Clone + Eq + Hash> Connections<K> {
         self.admit_up_to(peer, self.limits.total)
     }
 
+    /// Returns the peers that have a connection, in no particular order.
+    pub fn peers(&self) -> Vec<K> {
+        self.table.lock().peers.keys().cloned().collect()
+    }
+
     fn admit_up_to(&self, peer: K, peer_max: usize) -> Option<Slot<K>> {
         let mut table = self.table.lock();
         let held = table.peers.get(&peer).map_or(0, BTreeMap::len);

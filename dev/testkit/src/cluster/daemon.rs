@@ -100,8 +100,14 @@ impl Daemon {
 
     /// Scrapes all metrics.
     pub fn metrics(&self) -> std::io::Result<String> {
+        self.http_get("/metrics")
+    }
+
+    /// Requests a path from the metrics port, and returns the response with its status line and headers.
+    pub fn http_get(&self, path: &str) -> std::io::Result<String> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port))?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")?;
+        let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes())?;
         std::io::read_to_string(stream)
     }
 

@@ -83,7 +83,7 @@ pub async fn fetch_authority(
     Ok(AuthorityCertificate::from_der(authority)?)
 }
 
-fn pinned_config(pin: [u8; 32]) -> Result<ClientConfig, rustls::Error> {
+pub(super) fn pinned_config(pin: [u8; 32]) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(ring::default_provider());
     let verifier = Arc::new(PinnedVerifier { pin, provider: Arc::clone(&provider) });
     // rustls calls every custom verifier `dangerous`. This one only selects the root and delegates to the standard

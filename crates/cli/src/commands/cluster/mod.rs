@@ -14,6 +14,7 @@ pub mod node_names;
 pub mod notify;
 pub mod pool;
 pub mod status;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -83,6 +84,16 @@ pub enum Command {
         #[arg(long, default_value_t = 1)]
         count: u32,
     },
+    /// Show the cluster's format level, or raise it after all nodes have been upgraded
+    ///
+    /// Until the level is raised, a new release writes only what the previous one can read, and you can go back. Raising
+    /// it needs every node to be online and to support the level. It cannot be undone: older releases then refuse to start.
+    #[command(after_help = examples(&["holdfast cluster upgrade", "holdfast cluster upgrade --to 2"]))]
+    Upgrade {
+        /// Raise the cluster to this format level
+        #[arg(long, value_name = "LEVEL")]
+        to: Option<u32>,
+    },
     /// Replace the key and root certificate of the cluster's certificate authority, while everything keeps running
     ///
     /// Do this after removing a node, or if a node's disk or keystore may have been copied. Nodes get new certificates at
@@ -145,6 +156,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
+        Command::Upgrade { to } => upgrade::run(to, invocation).await,
         Command::RotateCa { detach } => {
             let client = invocation.connect().await?;
             let started = client.rotate_authority(v1::RotateAuthorityRequest {}).await?;
@@ -231,9 +243,13 @@ async fn wait_for_node(invocation: &Invocation) -> Result<Client, CliError> {
     let mut has_notified = false;
     loop {
         match invocation.connect().await {
-            Err(CliError::Unreachable { source, .. }) if clock.now() < deadline => {
+            Err(error @ (CliError::Unreachable { .. } | CliError::NoCluster { .. })) if clock.now() < deadline => {
                 if !has_notified {
-                    notify(invocation.output.format(), &format!("{source}; waiting for a node to start"));
+                    let reason = match error {
+                        CliError::Unreachable { source, .. } => source.to_string(),
+                        _ => "no node runs on this machine".to_owned(),
+                    };
+                    notify(invocation.output.format(), &format!("{reason}; waiting for a node to start"));
                     has_notified = true;
                 }
                 clock.sleep(POLL_INTERVAL).await;
@@ -382,6 +398,7 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
         "term": status.term,
         "applied_index": status.applied_index,
         "bootstrap_expect": status.bootstrap_expect,
+        "format_level": status.format_level,
         "ready": status.ready,
         "health": status.health_name(),
         "recovery": health::recovery_value(status),

@@ -58,6 +58,7 @@ pub struct Arguments {
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout } = arguments;
+    check_mount_point(&path)?;
     let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
     let mut signals = StopSignals::watch()?;
@@ -79,6 +80,15 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         () = signals.recv() => Err(std::io::ErrorKind::Interrupted.into()),
     };
     served.and(flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)))
+}
+
+/// Does not create the directory, so that a mistyped path leaves nothing behind.
+fn check_mount_point(path: &Path) -> Result<(), CliError> {
+    if !matches!(path.try_exists(), Ok(false)) {
+        return Ok(());
+    }
+    let advice = format!("the directory does not exist; create it with `mkdir -p {}`", path.display());
+    Err(CliError::local("mount on", path, std::io::Error::new(std::io::ErrorKind::NotFound, advice)))
 }
 
 /// Returns the file system, and whether the selected export is read-only.

@@ -1,9 +1,9 @@
 //! `holdfast export`: manages the directory trees that are shared with clients.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
-use client::{Client, FilePath, LastLink, printable};
+use client::{Client, FilePath, LastLink, MountCommands, printable};
 use serde_json::{Value, json};
 use types::{FileKind, Lin, Network};
 use wire::v1;
@@ -243,21 +243,13 @@ fn texts(networks: Vec<Network>) -> Vec<String> {
 
 async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let export = &client.get_export(v1::GetExportRequest { name }).await?;
-    let servers = if export.nfs { nfs_servers(client).await? } else { Vec::new() };
-    let nfs: Vec<_> = servers.iter().filter_map(|server| nfs_mount_command(export, server)).collect();
-    let fuse = format!("holdfast mount /mnt/{0} --export {0}", export.name);
+    let servers = if export.nfs { client.nfs_servers().await? } else { Vec::new() };
+    let MountCommands { fuse, nfs, smb } = MountCommands::new(export, &servers);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
-    if !export.smb_address.is_empty() {
-        let host = if export.smb_address.contains(':') {
-            format!("[{}]", export.smb_address)
-        } else {
-            export.smb_address.clone()
-        };
-        lines.push(format!("SMB clients connect to smb://{host}/{}.", export.name));
-    }
+    lines.extend(smb.map(|share| format!("SMB clients connect to {}.", share.url)));
     if !export.smb_problem.is_empty() {
         lines.push(format!("The SMB share is unavailable: {}.", export.smb_problem));
     }
@@ -273,34 +265,6 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     let value = text::merged(value(export), json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)
-}
-
-/// Returns each `HOST:PORT` that serves NFS. Floating addresses come first, because they outlive a node.
-async fn nfs_servers(client: &Client) -> Result<Vec<String>, CliError> {
-    let nodes = client.status().await?.nodes;
-    let floating = client.floating_addresses().await?.into_iter().filter_map(|address| {
-        let holder = nodes.iter().find(|status| status.node.as_ref().is_some_and(|node| node.name == address.node))?;
-        let port = holder.nfs_address.rsplit_once(':')?.1.parse().ok()?;
-        Some(SocketAddr::new(address::ip(&address.address)?, port).to_string())
-    });
-    Ok(floating.chain(nodes.iter().map(|node| node.nfs_address.clone())).collect())
-}
-
-/// Linux negotiates the version, and needs to be told only what is unusual.
-fn nfs_mount_command(export: &v1::Export, address: &str) -> Option<String> {
-    let (host, port) = address.rsplit_once(':')?;
-    let options = match (port, export.read_only) {
-        ("2049", false) => String::new(),
-        ("2049", true) => "-o ro ".to_owned(),
-        (_, false) => format!("-o port={port} "),
-        (_, true) => format!("-o port={port},ro "),
-    };
-    Some(format!("mount -t nfs {options}{} /mnt/{}", shell_word(format!("{host}:{}", export.path)), export.name))
-}
-
-fn shell_word(word: String) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_alphanumeric() || "/:._-".contains(letter));
-    if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 const HEADINGS: [&str; 7] = ["NAME", "PATH", "CLIENTS", "ACCESS", "ROOT", "NFS", "SMB"];
@@ -350,18 +314,4 @@ fn value(export: &v1::Export) -> Value {
         "smb_node": known(&export.smb_node),
         "smb_problem": known(&export.smb_problem),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mount_command_is_ready_for_a_shell() {
-        let export = v1::Export { name: "home".to_owned(), path: "/home".to_owned(), ..Default::default() };
-        assert_eq!(nfs_mount_command(&export, "nas-1:2049").unwrap(), "mount -t nfs nas-1:/home /mnt/home");
-        let export = v1::Export { path: "/Ann's files".to_owned(), read_only: true, ..export };
-        let command = nfs_mount_command(&export, "[::1]:7").unwrap();
-        assert!(command.ends_with(r"-o port=7,ro '[::1]:/Ann'\''s files' /mnt/home"), "{command}");
-    }
 }

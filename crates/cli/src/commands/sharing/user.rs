@@ -16,7 +16,7 @@ use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
-use crate::ui::text;
+use crate::ui::{passphrase, text};
 
 const HEADINGS: [&str; 6] = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
 
@@ -53,6 +53,20 @@ pub enum Command {
         /// Save a configuration of its own in this directory
         #[arg(long, value_name = "DIR", requires = "name")]
         output: Option<PathBuf>,
+    },
+    /// Set or remove the password with which a user signs in to the web console
+    ///
+    /// A user without a password signs in with `holdfast console`. Sessions that were opened with the former password end.
+    #[command(after_help = examples(&["holdfast user passwd ada", "holdfast user passwd ada --remove"]))]
+    Passwd {
+        /// User name
+        name: String,
+        /// Read the password from the first line of this file [default: $HOLDFAST_CONSOLE_PASSWORD, or a prompt]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+        /// Remove the password
+        #[arg(long, conflicts_with = "password_file")]
+        remove: bool,
     },
     /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and share links
     ///
@@ -126,6 +140,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::List => client.users().await?,
         Command::Show { name } => vec![client.get_user(v1::GetUserRequest { name }).await?],
         Command::Update(arguments) => vec![client.update_user(arguments.into_request()?).await?],
+        Command::Passwd { name, password_file, remove } => {
+            let password = match remove {
+                true => None,
+                false => Some(passphrase::read_console_password(password_file.as_deref()).await?.to_string()),
+            };
+            let user = client.set_console_password(v1::SetConsolePasswordRequest { name, password }).await?;
+            let line = format!("{} the console password of user {}", if remove { "removed" } else { "set" }, user.name);
+            return invocation.output.summary(line, &value(&user));
+        }
         Command::Revoke { name, cascade } => {
             return revoke(v1::RevokeUserRequest { name, cascade }, &client, invocation).await;
         }

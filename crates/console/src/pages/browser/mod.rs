@@ -9,6 +9,7 @@ mod files;
 mod listing;
 pub(super) mod location;
 mod restore;
+mod snapshot;
 mod snapshots;
 mod versions;
 
@@ -28,4 +29,5 @@ pub fn routes() -> Router<App> {
         .route("/snapshots/{id}/delete", post(snapshots::delete))
         .route("/backups", get(backups::list))
         .merge(restore::routes())
+        .merge(snapshot::routes())
 }

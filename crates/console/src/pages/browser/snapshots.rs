@@ -3,16 +3,20 @@
 use axum::Form;
 use axum::extract::Path;
 use maud::{Markup, html};
-use serde::Deserialize;
 use types::{Name, Snapshot, SnapshotId, SnapshotState};
 
 use super::location::{Location, Source, number};
+use crate::form::Fields;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
 const SNAPSHOTS_PER_PAGE: usize = 50;
 
 pub async fn list(page: Page) -> PageResult {
+    render(page, Fields::default()).await
+}
+
+async fn render(page: Page, fields: Fields) -> PageResult {
     let before = number(&page, "before")?;
     let client = page.client().await?;
     let mut snapshots = client.snapshots().await?;
@@ -25,13 +29,14 @@ pub async fn list(page: Page) -> PageResult {
         @if page.may("Snapshots/Create") {
             form.actions method="post" action="/snapshots" {
                 (page.csrf())
-                input name="name" placeholder="Name" aria-label="Name of the new snapshot" required;
+                input name="name" value=(fields.exact("name")) placeholder="Name" aria-label="Name of the new snapshot" required;
                 button.primary { "Create snapshot" }
             }
         }
     };
     let rows = html! { @for snapshot in &snapshots { (row(&page, snapshot, &space)) } };
     let body = html! {
+        (fields.error())
         @if snapshots.is_empty() {
             (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
         } @else {
@@ -45,7 +50,7 @@ pub async fn list(page: Page) -> PageResult {
             }
         }
     };
-    Ok(page.render_with("Snapshots", form, body))
+    Ok(fields.respond(page.render_with("Snapshots", form, body)))
 }
 
 fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Markup {
@@ -74,6 +79,11 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
             td.num { (web::format::bytes(exclusive_bytes)) }
             td { div.actions {
                 @if is_live && page.may("Namespace/Lookup") { a.button href=(root.url("/files")) { "Browse" } }
+                @if is_live && snapshot.is_visible() && page.may("Snapshots/Lock") {
+                    a.button href={ "/snapshots/" (snapshot.id.0) } {
+                        @if page.may("Restores/StartRollback") { "Lock or roll back" } @else { "Lock" }
+                    }
+                }
                 @if snapshot.is_visible() && snapshot.pins == 0 && snapshot.locked_until.is_none() && page.may("Snapshots/Delete") {
                     (page.button(&format!("/snapshots/{}/delete", snapshot.id.0), "Delete", Some(question.as_str())))
                 }
@@ -82,16 +92,18 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
     }
 }
 
-#[derive(Deserialize)]
-pub struct NewSnapshot {
-    name: String,
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let name = fields.exact("name").to_owned();
+    match Box::pin(submit(&page, &name)).await {
+        Ok(_) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}."))),
+        Err(error) => render(page, fields.rejected(error)).await,
+    }
 }
 
-pub async fn create(page: Page, Form(NewSnapshot { name }): Form<NewSnapshot>) -> PageResult {
+async fn submit(page: &Page, name: &str) -> Result<Snapshot, PageError> {
     // The name appears in `.snapshot` directories.
-    Name::new(name.clone()).map_err(PageError::invalid)?;
-    page.client().await?.create_snapshot(&name).await?;
-    Ok(page.redirect("/snapshots", format!("Created snapshot {name}.")))
+    Name::new(name.to_owned()).map_err(PageError::invalid)?;
+    Ok(page.client().await?.create_snapshot(name).await?)
 }
 
 pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {

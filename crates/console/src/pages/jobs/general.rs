@@ -22,7 +22,7 @@ pub fn table(page: &Page, jobs: &[v1::Job]) -> Markup {
             tr {
                 td.nowrap { a href={ "/jobs/" (job.name) } { (job.name) } }
                 td { (ui::name(job.subject.as_bytes())) }
-                td { (state(job)) }
+                td { (state(job)) @if !job.problems.is_empty() { " " (ui::badge(Tone::Warn, "needs attention")) } }
                 td.nowrap { (ui::ago(page.now(), job.start_time.unwrap_or_default().seconds)) }
                 td {
                     @if let Some(current) = &job.progress { (progress(current)) }
@@ -41,9 +41,20 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
         (verdict(&job, &restore))
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, ui::message(warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
+        @if !job.problems.is_empty() { (problems(&page, &job)) }
         @if !restore.failures.is_empty() { (failures(&restore)) }
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
+}
+
+fn problems(page: &Page, job: &v1::Job) -> Markup {
+    let body = html! {
+        @for problem in &job.problems { p { (ui::message(problem)) } }
+        @if job.has_ended() && page.may("Jobs/Dismiss") {
+            (page.button(&format!("/jobs/{}/dismiss", job.name), "Dismiss", None))
+        }
+    };
+    ui::card("Needs attention", body)
 }
 
 fn has_restored(job: &RestoreJob) -> bool {
@@ -56,11 +67,13 @@ fn state(job: &v1::Job) -> Markup {
 }
 
 fn progress(progress: &v1::JobProgress) -> Markup {
+    let is_bytes = progress.unit() == v1::job_progress::Unit::Bytes;
+    let amount = |value: u64| if is_bytes { format::bytes(value) } else { format::count(value) };
     html! {
         (progress.phase)
         @if progress.total > 0 {
             " " (ui::progress(progress.done, progress.total))
-            " " (format::bytes(progress.done)) " of " (format::bytes(progress.total))
+            " " (amount(progress.done)) " of " (amount(progress.total))
         }
         @if let Some(left) = progress.time_left { ", " (format::duration(left.seconds.unsigned_abs())) " left" }
     }

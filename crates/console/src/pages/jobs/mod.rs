@@ -23,7 +23,11 @@ use crate::{App, Page, PageError, PageResult, ui};
 const JOBS_MAX: u32 = 100;
 
 pub fn routes() -> Router<App> {
-    Router::new().route("/jobs", get(list)).route("/jobs/{id}", get(show)).route("/jobs/{id}/cancel", post(cancel))
+    Router::new()
+        .route("/jobs", get(list))
+        .route("/jobs/{id}", get(show))
+        .route("/jobs/{id}/cancel", post(cancel))
+        .route("/jobs/{id}/dismiss", post(dismiss))
 }
 
 #[derive(Deserialize)]
@@ -39,7 +43,7 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     let current = |id: Option<PolicyId>| (id == selected).then_some("page");
     let body = html! {
         @if jobs.is_empty() && others.is_empty() {
-            (ui::empty("No jobs yet", html! { "Each run of a " a href="/policies" { "policy" } " appears here." }))
+            (ui::empty("No jobs yet", html! { "Each run of a " a href="/policies" { "policy" } " appears here, as do restores, prunes and all other jobs." }))
         } @else if !jobs.is_empty() {
             (charts(&inventory, &jobs))
             (table(&page, &inventory, &jobs))
@@ -49,7 +53,7 @@ async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
     };
     let tabs = html! {
         nav.tabs {
-            a href="/jobs" aria-current=[current(None)] { "All policies" }
+            a href="/jobs" aria-current=[current(None)] { "All jobs" }
             @for policy in &inventory.policies {
                 a href={ "/jobs?policy=" (policy.id.0) } aria-current=[current(Some(policy.id))] {
                     (ui::name(policy.spec.name.as_bytes()))
@@ -74,6 +78,12 @@ async fn cancel(page: Page, Path(job): Path<String>) -> PageResult {
     let name = job_name(&job)?.to_string();
     JobsClient::new(page.api()).cancel(v1::CancelJobRequest { name }).await?;
     Ok(page.redirect(&format!("/jobs/{job}"), format!("Cancelled job {job}.")))
+}
+
+async fn dismiss(page: Page, Path(job): Path<String>) -> PageResult {
+    let name = job_name(&job)?;
+    page.client().await?.dismiss_job(&name).await?;
+    Ok(page.redirect(&format!("/jobs/{name}"), format!("Job {name} no longer needs attention.")))
 }
 
 /// Returns the newest jobs, newest first, optionally of one policy only.

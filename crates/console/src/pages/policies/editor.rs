@@ -15,7 +15,6 @@ use super::draft::{Draft, Errors, NAME, original_key};
 use super::fields::{Control, FIELDS, Field, Section};
 use super::{name, url};
 use crate::pages::inventory::Inventory;
-use crate::pages::sites;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -41,8 +40,8 @@ pub struct Editor {
 pub async fn blank(page: Page) -> PageResult {
     let editor = Editor::open(page, None).await?;
     let Some(site) = editor.inventory.sites.first() else {
-        let notice = ui::empty("No sites yet", "A policy needs a site that stores its backups.");
-        return Ok(editor.page.render("New policy", html! { (notice) (sites::instructions()) }));
+        let hint = html! { "A policy needs a site that stores its backups. " a href="/sites" { "Add one" } " first." };
+        return Ok(editor.page.render("New policy", ui::empty("No sites yet", hint)));
     };
     let mut spec = PolicySpec::new("", site.id, &["/"]);
     spec.schedule.expression = Some("0 2 * * *".to_owned());

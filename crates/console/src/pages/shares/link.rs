@@ -51,7 +51,9 @@ async fn details(page: &Page, link: String, error: Option<PageError>) -> PageRes
         nav.crumbs { a href="/shares" { "All links" } }
         div.columns {
             (ui::card("Link", html! { (facts) (revoke_button(page, &share)) }))
-            @if share.state() == v1::ShareState::Active { (ui::card("Sponsor slot", offer_form(page, &share))) }
+            @if share.state() == v1::ShareState::Active && page.has_billing() {
+                (ui::card("Sponsor slot", offer_form(page, &share)))
+            }
         }
         (ui::live("figures", tables))
     };

@@ -64,7 +64,7 @@ async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
         p.muted { "The link follows a rename, but stops working if that file or directory is deleted or replaced." }
         div.actions {
             a.button.primary href="/shares" { "Done" }
-            a.button href={ "/shares/links/" (share.id) } { "Figures and sponsor slot" }
+            a.button href={ "/shares/links/" (share.id) } { "Figures" @if page.has_billing() { " and sponsor slot" } }
         }
     };
     Ok(page.render(TITLE, ui::card("Link created", body)))
@@ -86,7 +86,7 @@ async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> Page
         false => ui::table(&["Path", "State", "Expires", "#Views", "#Downloads", "#Sent", ""], rows),
     };
     let body = html! {
-        (tabs(page, "/shares"))
+        @if page.has_billing() { (tabs(page, "/shares")) }
         (ui::card("New link", page.form("/shares", fields(form))))
         (ui::live("links", links))
     };

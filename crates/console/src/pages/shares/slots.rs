@@ -6,6 +6,7 @@ use serde::Deserialize;
 use wire::v1;
 
 use super::{TITLE, client, count_cells, figures, render, tabs};
+use crate::pages::usage::require_billing;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -19,6 +20,7 @@ pub struct NewBooking {
 }
 
 pub async fn list(page: Page) -> PageResult {
+    require_billing(&page)?;
     let v1::ListSlotsResponse { slots, currency, .. } = page.client().await?.slots().await?;
     let rows = html! {
         @for slot in &slots {
@@ -38,10 +40,12 @@ pub async fn list(page: Page) -> PageResult {
 }
 
 pub async fn show(page: Page, Path(id): Path<String>) -> PageResult {
+    require_billing(&page)?;
     details(&page, &id, &NewBooking { days: 1, ..NewBooking::default() }, None).await
 }
 
 pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<NewBooking>) -> PageResult {
+    require_billing(&page)?;
     match submit(&page, &id, &form).await {
         Ok(booking) => {
             let notice = format!("Booked the slot. Its owner is credited {}.", booking.amount);

@@ -1,7 +1,10 @@
-//! The list of backup sites. Only the CLI adds them, so that no node ever sees a repository's private key.
+//! The list of backup sites, and the forms that add one.
+
+mod add;
+mod kit;
 
 use axum::Router;
-use axum::routing::get;
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use types::{Job, Site};
 use wire::v1;
@@ -9,22 +12,28 @@ use wire::v1::verification_client::VerificationClient;
 
 use super::inventory::Inventory;
 use super::jobs;
+use crate::form::Fields;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
 
-const COMMANDS: &str = "holdfast site add cloud s3://BUCKET/PREFIX\nholdfast repo kit cloud --output cloud.kit";
-
 pub fn routes() -> Router<App> {
-    Router::new().route("/sites", get(list))
+    Router::new()
+        .route("/sites", get(list).post(add::add))
+        .route("/sites/{id}/kit", get(kit::show).post(kit::unlock))
+        .route("/sites/{id}/kit/confirm", post(kit::confirm))
 }
 
 async fn list(page: Page) -> PageResult {
-    let inventory = Inventory::fetch(&page).await?;
-    let jobs = jobs::fetch(&page, None).await?;
+    render(&page, &Fields::default()).await
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let inventory = Inventory::fetch(page).await?;
+    let jobs = jobs::fetch(page, None).await?;
     let statuses = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner();
     let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
     let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
-    let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill"];
+    let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill", ""];
     let body = html! {
         @for (site, status) in &sites {
             @for problem in obstacle(site).map(|(_, advice)| advice).iter().chain(&status.problems) {
@@ -35,11 +44,11 @@ async fn list(page: Page) -> PageResult {
             (ui::empty("No sites yet", "A site is a bucket or directory that stores backups."))
         } @else {
             (ui::table(&headings, html! {
-                @for (site, status) in &sites { (row(&page, &inventory, site, status, &jobs)) }
+                @for (site, status) in &sites { (row(page, &inventory, site, status, &jobs)) }
             }))
         }
     };
-    Ok(page.render("Sites", html! { (ui::live("sites", body)) @if page.may("Sites/Add") { (instructions()) } }))
+    Ok(fields.respond(page.render("Sites", html! { (ui::live("sites", body)) (add::card(page, fields)) })))
 }
 
 fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerification, jobs: &[Job]) -> Markup {
@@ -66,6 +75,7 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
                 (ui::ago_or(page.now(), status.drill.as_ref().and_then(|drill| drill.time), "never"))
                 @if status.drill.as_ref().is_some_and(|drill| drill.failure.is_some()) { " " (ui::state("failed")) }
             }
+            td { @if page.may("Sites/ReadKeyObjects") { a.button href=(kit::path(site)) { "Recovery kit" } } }
         }
     }
 }
@@ -81,23 +91,9 @@ fn obstacle(site: &Site) -> Option<(&'static str, String)> {
         None
     } else {
         let command = format!("holdfast repo kit {name} --output FILE");
-        Some(("no recovery kit", format!("no backup can start until its recovery kit is exported: `{command}`")))
+        Some((
+            "no recovery kit",
+            format!("no backup can start until its recovery kit is saved: press Recovery kit, or run `{command}`"),
+        ))
     }
-}
-
-/// Explains how to add a site.
-pub fn instructions() -> Markup {
-    let body = html! {
-        p {
-            "Sites are added on the command line, which generates the repository's private key, so that no node ever \
-             sees it. Run these with the bucket's credentials in the environment, and keep the recovery kit outside \
-             the cluster:"
-        }
-        pre { (COMMANDS) }
-        p.muted {
-            "The URL can also be " code { "az://CONTAINER/PREFIX" } ", " code { "gs://BUCKET/PREFIX" } " or "
-            code { "file:///PATH" } "."
-        }
-    };
-    ui::card("Add a site", body)
 }

@@ -97,6 +97,17 @@ impl Cluster for AdminService {
         Ok(Response::new(crate::rotation::start(self.daemon.member()?, principal(&request)?).await?))
     }
 
+    async fn raise_format_level(
+        &self,
+        request: Request<v1::RaiseFormatLevelRequest>,
+    ) -> RpcResult<v1::RaiseFormatLevelResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let level = request.into_inner().level;
+        let former_level = cluster::format_level::raise(&member.state, &member.survey, principal, level).await?;
+        Ok(Response::new(v1::RaiseFormatLevelResponse { former_level }))
+    }
+
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;

@@ -1,5 +1,6 @@
 //! Services for administrators. One type implements them all.
 
+mod activity;
 mod addresses;
 mod alerts;
 mod audit;

@@ -19,6 +19,7 @@ use wire::{Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
+use crate::passwords::{Account, ConsolePassword};
 use crate::rpc::fs::admission::current_user;
 use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
 
@@ -142,6 +143,47 @@ impl Users for AdminService {
         member.revocations.refresh().await?;
         Ok(Response::new(response))
     }
+
+    async fn set_console_password(&self, request: Request<v1::SetConsolePasswordRequest>) -> RpcResult<v1::User> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let caller = caller(&request);
+        let v1::SetConsolePasswordRequest { name, password } = request.into_inner();
+        let key = name.clone();
+        let update = if let Some(password) = password {
+            let now = member.platform.wall();
+            let stored = member.state.read(move |view| password_owner(&view, &caller, &key, now)).await?;
+            let password = self.daemon.passwords.create(member, &stored.value, password.into()).await?;
+            let update = RecordUpdate::default().put(&name, &stored.value, Condition::Unchanged(stored.modified));
+            update.put(&name, &password, Condition::Any).audited(Action::SetConsolePassword, &name)
+        } else {
+            member.state.read(move |view| existing::<User>(&view, &key)).await?;
+            let update = RecordUpdate::default().delete::<ConsolePassword>(&name, Condition::Any);
+            update.audited(Action::RemoveConsolePassword, &name)
+        };
+        member.state.propose_for(principal, update.into()).await?;
+        Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
+    }
+
+    async fn change_console_password(
+        &self,
+        request: Request<v1::ChangeConsolePasswordRequest>,
+    ) -> RpcResult<v1::ChangeConsolePasswordResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let Caller::User { name, address, .. } = caller(&request) else {
+            return Err(invalid_setting("the admin socket has no password: use `holdfast user passwd NAME`").into());
+        };
+        let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
+        let passwords = &self.daemon.passwords;
+        let Account { user, password } = passwords.verify(member, &name, current_password.into(), address).await?;
+        let new = passwords.create(member, &user, new_password.into()).await?;
+        let update = RecordUpdate::default().put(&name, &new, Condition::Unchanged(password.modified));
+        member.state.propose_for(principal, update.audited(Action::SetConsolePassword, &name).into()).await?;
+        // The user signs in next, which reads this node's copy of the state.
+        member.revocations.catch_up().await?;
+        Ok(Response::new(v1::ChangeConsolePasswordResponse {}))
+    }
 }
 
 fn caller<T>(request: &Request<T>) -> Caller {
@@ -160,7 +202,25 @@ fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
     // overwrite its successor.
     let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
     let user = User { revoked: true, ..stored.value };
-    (RecordUpdate::default().put(&user.name, &user, condition).audited(Action::RevokeUser, &user.name), user)
+    let update = RecordUpdate::default().put(&user.name, &user, condition);
+    let update = update.delete::<ConsolePassword>(&user.name, Condition::Any);
+    (update.audited(Action::RevokeUser, &user.name), user)
+}
+
+/// Returns the user whose password `caller` asks to set, with the caller among those who may hold its credentials.
+fn password_owner(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
+    let mut stored = existing::<User>(view, name)?;
+    if stored.value.role == UserRole::Client {
+        return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());
+    }
+    if !stored.value.is_active(now) {
+        let text = format!("user {name:?} has been revoked, or the account has ended: see `holdfast user show`");
+        return Err(Failure::new(ErrorKind::Conflict, "revoked", text).into());
+    }
+    if user_name(caller) != Some(name) {
+        add_certifier(view, caller, &mut stored.value, now)?;
+    }
+    Ok(stored)
 }
 
 /// Returns the valid users whose keys an admin may hold, and the names of the nodes that it has invited.

@@ -14,7 +14,7 @@ use wire::v1::blocks_server::Blocks;
 use wire::{Failure, InvalidMessage, RpcResult, code, v1};
 
 use super::admission::{Admission, admit, check, check_cached};
-use crate::daemon::Member;
+use crate::daemon::{IoKind, Member};
 use crate::rpc::{budget, service, too_many};
 
 /// Blocks per request. The message size limit bounds their bytes.
@@ -30,6 +30,7 @@ service!(BlocksService);
 impl Blocks for BlocksService {
     async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> RpcResult<v1::ReplicateResponse> {
         let member = self.daemon.member()?;
+        let started = member.platform.clock.now();
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
@@ -47,6 +48,7 @@ impl Blocks for BlocksService {
             check(member, admit).await?;
             verified = verify_blocks(&blocks).await?;
         }
+        let bytes = blocks.iter().map(|block| block.stored.len()).sum();
         let put = Put { group, blocks };
         #[cfg(debug_assertions)]
         if let Some(claimed) = super::early_ack::replicate(member, &put) {
@@ -54,11 +56,13 @@ impl Blocks for BlocksService {
         }
         let acknowledged = member.writer.replicate(put).await?;
         member.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), acknowledged);
+        member.io_history.record(IoKind::Write, started, bytes);
         Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         let member = self.daemon.member()?;
+        let started = member.platform.clock.now();
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
         let allowance = budget::allowance(request.extensions().get());
@@ -90,6 +94,7 @@ impl Blocks for BlocksService {
             Ok(Some(block))
         };
         let Page { blocks, remaining } = read_until_full(parts, found).await?;
+        member.io_history.record(IoKind::Read, started, blocks.iter().map(|block| block.stored.len()).sum());
         Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }
 }

@@ -12,6 +12,7 @@ use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::admit;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::audit::Origin;
+use crate::daemon::IoKind;
 use crate::rpc::{service, too_many};
 
 /// Directories per response. Each can have 256 holders and a path of 4 KiB.
@@ -23,6 +24,7 @@ service!(LeasesService);
 impl Leases for LeasesService {
     async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> RpcResult<v1::ApplyLogResponse> {
         let member = self.daemon.member()?;
+        let started = member.platform.clock.now();
         member.require_formed().await?;
         let admission = admit(member, &request).await?;
         let session = SessionId(request.get_ref().session);
@@ -34,6 +36,7 @@ impl Leases for LeasesService {
         if let Some(rejected) = results.iter().position(Result::is_err) {
             results.truncate(rejected + 1);
         }
+        member.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(&self.daemon, "Leases/ApplyLog", &results);
         Ok(Response::new(v1::ApplyLogResponse { results: results.into_iter().map(Into::into).collect() }))
     }

@@ -17,7 +17,7 @@ use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::{Admission, admit};
 use super::{disk_usage, reads, sessions};
 use crate::audit::Origin;
-use crate::daemon::Member;
+use crate::daemon::{IoKind, Member};
 use crate::rpc::{budget, principal, service, too_many};
 
 /// Changes per request; together they fit in one log entry.
@@ -130,6 +130,7 @@ impl Namespace for NamespaceService {
 
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> RpcResult<v1::ExecuteResponse> {
         let member = self.member()?;
+        let started = member.platform.clock.now();
         member.require_formed().await?;
         let admission = self.admit(&request).await?;
         let origin = Origin::of_request(&request);
@@ -154,6 +155,7 @@ impl Namespace for NamespaceService {
             return Ok(Response::new(response));
         }
         let results = member.state.propose_all(requests).await?;
+        member.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(&self.daemon, "Namespace/Execute", &results);
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }

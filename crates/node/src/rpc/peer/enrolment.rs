@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerprint};
 use bytes::Bytes;
-use cluster::ClusterError;
+use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
@@ -38,6 +38,8 @@ impl Enrolment for EnrolmentService {
         let invited_by = check_token(member, request.secret.clone(), TokenStore::check).await?;
         let new = new_node(&request)?;
         let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
+        // Checked before the token is used up, and again once a raise of the level must take the node into account.
+        format_level::admit(member.state.read(|view| format_level::current(&view)).await?, request.format_level)?;
         let fingerprint = redeem(member, &request).await?;
         let invitation =
             Invitation { token: token_fingerprint(&request.secret), key: fingerprint.as_str().to_owned(), invited_by };
@@ -48,6 +50,8 @@ impl Enrolment for EnrolmentService {
         let id = node.id.to_string();
         let update = RecordUpdate::default().put(&id, &labels, Condition::Any).put(&id, &invitation, Condition::Any);
         member.state.propose(update.into()).await?;
+        let level = format_level::declare(&member.state, node.id, request.format_level).await.map_err(Failure::from)?;
+        format_level::admit(level, request.format_level)?;
         let own = member.credentials.borrow().clone();
         let cluster = member.identity.cluster;
         let introductions_pem =

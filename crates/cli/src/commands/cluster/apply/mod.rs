@@ -10,6 +10,7 @@ mod file;
 mod notifications;
 mod placement;
 mod pools;
+pub mod protect;
 mod quotas;
 
 use std::collections::BTreeSet;

@@ -8,11 +8,11 @@ mod rebuild;
 
 use clap::{Args, Subcommand};
 use client::Client;
-use repo::{KeyObject, NewKeys, NewRepository, PassphraseCost};
+use repo::NewSite;
 use runtime::{Seed, blocking};
 use serde_json::{Value, json};
 use site::{Credentials, Identity};
-use types::{ClusterId, Generation, Policy, RepositoryId, Site};
+use types::{ClusterId, Policy, Site};
 use wire::{AlertCode, v1};
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
@@ -24,8 +24,6 @@ use crate::invocation::Invocation;
 use crate::ui::output::notify;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
-
-const FIRST_GENERATION: Generation = Generation(1);
 
 /// Site commands.
 #[derive(Debug, Subcommand)]
@@ -138,22 +136,15 @@ pub async fn add(
     let credentials = options.credentials(&spec.url.parse()?)?;
     let cluster = cluster_id(client).await?;
     let passphrase = passphrase.read(Prompt::Confirm).await?;
-    let seed = Seed::from_os();
-    let repository = RepositoryId(seed.uuid());
-    let key_seed = seed.clone();
-    let wrap = move || KeyObject::create(repository, &passphrase, PassphraseCost::RECOMMENDED, &key_seed);
-    let NewKeys { keys, object } = blocking(wrap).await?;
-
-    let mut site = Site::proposed(name.to_owned(), spec.url, repository, FIRST_GENERATION);
-    site.organization = spec.organization;
-    site.location = spec.location;
-    *site.settings = spec.settings;
-    site.data_key_public = keys.writer.data_public;
-    site.keys_fingerprint = keys.writer.fingerprint();
+    let name = name.to_owned();
+    let SiteSpec { url, organization, location, settings } = spec;
+    let generate = move || NewSite::generate(name, url, cluster, &passphrase, &Seed::from_os());
+    let NewSite { record, keys, objects } = blocking(generate).await?;
+    let site = Site { organization, location, settings: Box::new(settings), ..record };
     let request = v1::AddSiteRequest {
         request_id: String::new(),
         site: Some(site.into()),
-        objects: initial_objects(repository, cluster, object),
+        objects: objects.into_iter().map(|(name, bytes)| v1::NewObject { name, bytes }).collect(),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),
         digest_key: keys.writer.digest.expose().to_vec().into(),
         credentials: Some(credentials.into()),
@@ -246,11 +237,6 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
         name = added.name
     );
     invocation.output.result(line, &value(&added))
-}
-
-fn initial_objects(repository: RepositoryId, cluster: ClusterId, keys: KeyObject) -> Vec<v1::NewObject> {
-    let new = NewRepository { repository, cluster, generation: FIRST_GENERATION, keys };
-    new.objects().into_iter().map(|(name, bytes)| v1::NewObject { name, bytes }).collect()
 }
 
 async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {

@@ -70,16 +70,25 @@ pub async fn export(
     warn_about_damage(&repository, &invocation.output);
     let missing = || CliError::usage("the repository was opened without its private key");
     let private = repository.private_key().cloned().ok_or_else(missing)?;
-    let kit = RecoveryKit {
-        url: site::settings::to_kit_url(&site.url, &site.settings),
-        repository: repository.id(),
-        private,
-    };
+    let kit = RecoveryKit::of_site(&site, private);
     Files::real().write_atomic(output, kit.to_text().as_bytes(), KIT_MODE)?;
     open_with_kit(output, &keys).await?;
     client.kit_exported(site.id).await?;
     let line = format!("wrote the recovery kit to {}; store it outside the cluster", output.display());
     invocation.output.result(line, &json!({ "file": output, "repository": repository.id() }))
+}
+
+/// Checks that an existing file is the kit of a site, and marks the site as exported, which an interrupted [`export`] has not.
+pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -> Result<(), CliError> {
+    if read_kit(file)?.repository != site.repository {
+        let advice = "it is the kit of another repository, and is never overwritten; choose another file";
+        return Err(CliError::Exists { what: "file", name: file.display().to_string(), advice });
+    }
+    open_with_kit(file, &key_objects(client, site).await?).await?;
+    if !site.state.kit_exported {
+        client.kit_exported(site.id).await?;
+    }
+    Ok(())
 }
 
 /// Opens the repository of a site, and checks that its ID and keys are those registered in the cluster.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
+use runtime::OnError;
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use types::{Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
@@ -48,8 +50,14 @@ impl Sites for AdminService {
         }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
-        let add = admin.add(record, &keys, credentials, objects);
-        Ok(Response::new(key.scope(Box::pin(add)).await?.into()))
+        let add = Box::pin(async move { admin.add(record, &keys, credentials, objects).await });
+        // It continues if the client is interrupted: a repository without a site would block its prefix for a retry.
+        let (reply, added) = oneshot::channel();
+        self.daemon.member()?.background.spawn("add site", OnError::Log, async move {
+            let _gone = reply.send(key.scope(add).await);
+        });
+        let site = added.await.map_err(|_| Status::unavailable("node is shutting down"))??;
+        Ok(Response::new(site.into()))
     }
 
     async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> RpcResult<v1::Site> {

@@ -1,0 +1,197 @@
+//! `holdfast protect`: applies a default site, policy and snapshot schedule, writes the kit, and runs a backup.
+//!
+//! Only what is missing is declared, so running it again completes an interrupted run and undoes no later change.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::Client;
+use policy::RootPath;
+use types::Site;
+use wire::JobName;
+
+use super::diff::Action;
+use super::file::Source;
+use super::{execute, plan};
+use crate::commands::cluster::job;
+use crate::commands::protection::backup;
+use crate::commands::protection::policy::check_root;
+use crate::commands::protection::site::SiteOptions;
+use crate::commands::recovery::repo::kit;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::passphrase::{PassphraseSource, Prompt};
+
+pub const EXAMPLES: &[&str] = &[
+    "holdfast protect / s3://bucket/prefix --kit nas.kit",
+    "holdfast protect /photos file:///mnt/backups --kit photos.kit --passphrase-file passphrase",
+];
+
+const SITE_NAME: &str = "cloud";
+const POLICY_NAME: &str = "daily";
+const POLICY_DEFAULTS: &str =
+    "schedule = '30 2 * * *'\nkeep_last = 7\nkeep_daily = 14\nkeep_weekly = 8\nkeep_monthly = 12\n";
+const SNAPSHOT_SCHEDULE: &str = "[snapshot_schedule.hourly]\nschedule = '@every 1h'\nkeep_last = 24\nkeep_daily = 7\n";
+
+/// Arguments of `protect`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Directory in the cluster, such as /
+    path: RootPath,
+    /// s3://bucket/prefix, az://container/prefix, gs://bucket/prefix, or file:///path on the nodes
+    url: String,
+    /// Write the recovery kit to this file; store it outside the cluster
+    #[arg(long, value_name = "FILE")]
+    kit: PathBuf,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+    #[command(flatten)]
+    options: SiteOptions,
+}
+
+/// What a run still has to create.
+struct Missing {
+    /// The tables of an `apply` file.
+    tables: Vec<String>,
+    /// The name of the policy, whether or not it exists.
+    policy: String,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let url = arguments.url.parse::<site::Location>()?.to_string();
+    let client = invocation.connect().await?;
+    check_root(&client, &arguments.path.0).await?;
+    let sites = client.sites().await?;
+    let existing = sites.iter().find(|site| site.url == url);
+    if let Some(site) = existing {
+        let line = format!("= site {}: exists; `holdfast site update` changes its settings", site.name);
+        invocation.output.line(line)?;
+        Box::pin(ensure_kit(site, &arguments.kit, &arguments.passphrase, &client, invocation)).await?;
+    } else {
+        // Planning repeats these checks, but would report positions in a file that the user has not written.
+        kit::check_kit_path(&arguments.kit)?;
+        arguments.options.resolve(&url)?;
+        arguments.options.credentials(&url.parse()?)?;
+    }
+    let missing = find_missing(&arguments.path.0, &url, &sites, &client).await?;
+    Box::pin(create(&missing, &arguments, &client, invocation)).await?;
+    let advice = "Schedules are in UTC. `holdfast policy update` and `holdfast snapshot schedule update` change them.";
+    invocation.output.line(advice)?;
+    flush(invocation)?;
+    Box::pin(back_up(missing.policy, &client, invocation)).await
+}
+
+/// Leaves a verified kit of an existing site in `file`.
+async fn ensure_kit(
+    site: &Site,
+    file: &Path,
+    passphrase: &PassphraseSource,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    if !file.exists() {
+        let passphrase = passphrase.remembered(Prompt::Once).await?;
+        return kit::export(&site.name, file, &passphrase, invocation).await;
+    }
+    kit::confirm(site, file, client).await?;
+    invocation.output.line(format!("= kit {}: opens the repository", file.display()))
+}
+
+async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<Missing, CliError> {
+    let mut tables = Vec::new();
+    let existing = sites.iter().find(|site| site.url == url);
+    let site_name = if let Some(site) = existing {
+        site.name.clone()
+    } else {
+        let name = unused_name(SITE_NAME, |name| sites.iter().any(|site| site.name == name));
+        tables.push(format!("[site.{name}]\nurl = {}\n", quoted(url)));
+        name
+    };
+    if client.snapshot_schedules().await?.is_empty() {
+        tables.push(SNAPSHOT_SCHEDULE.to_owned());
+    }
+    let policies = client.policies().await?;
+    let covering = policies.iter().map(|policy| &policy.spec).find(|spec| {
+        let has_site = existing.is_some_and(|site| spec.sites.contains(&site.id));
+        has_site && spec.definition.paths.iter().any(|root| root == path)
+    });
+    if let Some(spec) = covering {
+        return Ok(Missing { tables, policy: spec.name.clone() });
+    }
+    let name = unused_name(POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
+    tables.push(format!(
+        "[policy.{name}]\nsite = {}\npaths = [{}]\n{POLICY_DEFAULTS}",
+        quoted(&site_name),
+        quoted(path)
+    ));
+    Ok(Missing { tables, policy: name })
+}
+
+/// Returns `base`, or else the first of `base-2`, `base-3` and so on that is not taken.
+fn unused_name(base: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let mut name = base.to_owned();
+    let mut number = 1_u32;
+    while is_taken(&name) {
+        number += 1;
+        name = format!("{base}-{number}");
+    }
+    name
+}
+
+fn quoted(text: &str) -> String {
+    toml::Value::String(text.to_owned()).to_string()
+}
+
+/// Prints the missing resources with their settings, and creates them.
+async fn create(
+    missing: &Missing,
+    arguments: &Arguments,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let source = Source::generated("protect", missing.tables.concat());
+    let mut declared = source.parse()?;
+    let has_new_site = !declared.site.is_empty();
+    for entry in declared.site.values_mut() {
+        entry.kit = Some(arguments.kit.clone());
+        entry.options.clone_from(&arguments.options);
+    }
+    let mut steps = plan(&source, declared, client).await?;
+    steps.retain(|(diff, _)| diff.action == Action::Create);
+    for (diff, _) in &steps {
+        ignore_closed(diff.print(&mut invocation.output))?;
+    }
+    flush(invocation)?;
+    // Both the repository and its kit need the passphrase.
+    let passphrase = if has_new_site {
+        arguments.passphrase.remembered(Prompt::Confirm).await?
+    } else {
+        PassphraseSource::default()
+    };
+    for (diff, desired) in steps {
+        Box::pin(execute(&diff, desired, &passphrase, client, invocation)).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the backup that an interrupted run has started, or starts one.
+async fn back_up(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let running = client.policy(&name).await?.targets.iter().find_map(|target| target.open_job);
+    if let Some(id) = running {
+        return Box::pin(job::wait(&JobName::backup(id), client, &mut invocation.output)).await;
+    }
+    let command = backup::Command::Run { policy: name, full: false, accept_shrunk: false, detach: false };
+    Box::pin(backup::run(command, invocation)).await
+}
+
+fn flush(invocation: &mut Invocation) -> Result<(), CliError> {
+    ignore_closed(invocation.output.flush())
+}
+
+/// A closed pipe makes other commands exit successfully; here it must not skip the remaining steps.
+fn ignore_closed(written: Result<(), CliError>) -> Result<(), CliError> {
+    match written {
+        Err(CliError::OutputClosed) => Ok(()),
+        written => written,
+    }
+}

@@ -1,0 +1,45 @@
+//! `holdfast cluster upgrade`: shows the cluster's format level, or raises it.
+
+use serde_json::{Value, json};
+use wire::v1;
+
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Format, Output};
+
+pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let Some(level) = to else { return show(&client.status().await?, &mut invocation.output) };
+    let former = client.raise_format_level(v1::RaiseFormatLevelRequest { level }).await?.former_level;
+    let line = match former == level {
+        true => format!("the cluster is at format level {level}"),
+        false => format!("raised the format level from {former} to {level}"),
+    };
+    invocation.output.result(line, &json!({ "format_level": level, "former_level": former }))
+}
+
+fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<(), CliError> {
+    let level = status.format_level;
+    let supported = status.supported_format_level();
+    if output.format() == Format::Json {
+        return output.result("", &json!({ "format_level": level, "supported_level": supported }));
+    }
+    output.line(format!("the cluster is at format level {level}"))?;
+    let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node), Value::Null)).collect();
+    output.table(&["NODE", "RELEASE", "SUPPORTED LEVEL"], &rows)?;
+    output.line(match supported {
+        None => "the level cannot be raised while a node is offline".to_owned(),
+        Some(next) if next > level => {
+            format!("to raise it, which cannot be undone, run: holdfast cluster upgrade --to {next}")
+        }
+        Some(_) => "that is the highest level that all nodes support".to_owned(),
+    })
+}
+
+fn cells(status: &v1::NodeStatus) -> Vec<String> {
+    let name = status.node.as_ref().map(|node| node.name.clone()).unwrap_or_default();
+    match status.reachable {
+        true => vec![name, status.version.clone(), status.format_level.to_string()],
+        false => vec![name, "?".to_owned(), "?".to_owned()],
+    }
+}

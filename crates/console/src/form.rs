@@ -1,0 +1,156 @@
+//! Forms that show an error beside their controls, and keep what was entered.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use crate::ui::{self, Tone};
+use crate::{Page, PageError};
+
+/// The values of a form by name, and why it was rejected. They may be secret, so there is no `Debug`.
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+pub struct Fields {
+    values: BTreeMap<String, String>,
+    #[serde(skip)]
+    error: Option<PageError>,
+}
+
+/// Everything about a form but its controls.
+pub struct Frame<'a> {
+    pub title: &'a str,
+    /// The path that it posts to.
+    pub action: &'a str,
+    /// The form is hidden from users who may not call this method.
+    pub method: &'a str,
+    pub button: &'a str,
+    /// The question that precedes an action which cannot be undone.
+    pub confirm: Option<&'a str>,
+}
+
+impl Fields {
+    /// Returns a new form with initial values.
+    pub fn of(values: &[(&str, &str)]) -> Self {
+        let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        Self { values, error: None }
+    }
+
+    /// Returns the form with the reason for its rejection.
+    pub fn rejected(self, error: PageError) -> Self {
+        Self { error: Some(error), ..self }
+    }
+
+    /// Returns a value exactly as it was entered, or the empty string.
+    pub fn exact(&self, name: &str) -> &str {
+        self.values.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns a value without the spaces around it.
+    pub fn text(&self, name: &str) -> &str {
+        self.exact(name).trim()
+    }
+
+    /// Returns a value unless it is empty.
+    pub fn optional(&self, name: &str) -> Option<String> {
+        Some(self.text(name).to_owned()).filter(|text| !text.is_empty())
+    }
+
+    /// Parses a value unless it is empty. The error starts with `label`.
+    pub fn parse<T, E: std::fmt::Display>(
+        &self,
+        name: &str,
+        label: &str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, PageError> {
+        let parsed = self.optional(name).as_deref().map(parse).transpose();
+        parsed.map_err(|error| PageError::invalid(format!("{label}: {error}")))
+    }
+
+    pub fn is_checked(&self, name: &str) -> bool {
+        self.values.contains_key(name)
+    }
+
+    /// Returns the secret of [`new_secret`], if both entries match.
+    pub fn new_secret(&self, name: &str) -> Result<&str, PageError> {
+        if self.exact(name) == self.exact(&format!("{name}_again")) {
+            Ok(self.exact(name))
+        } else {
+            Err(PageError::invalid(format!("The two entries of the {name} differ. Enter it again.")))
+        }
+    }
+
+    /// A text control that may stay empty.
+    pub fn input(&self, name: &str, label: &str, hint: &str) -> Markup {
+        ui::field(
+            label,
+            hint,
+            html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false"; },
+        )
+    }
+
+    /// A text control that must be filled.
+    pub fn required(&self, name: &str, label: &str, hint: &str) -> Markup {
+        let control =
+            html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false" required; };
+        ui::field(label, hint, control)
+    }
+
+    pub fn checkbox(&self, name: &str, label: &str) -> Markup {
+        html! { label.check { input type="checkbox" name=(name) checked[self.is_checked(name)]; (label) } }
+    }
+
+    /// A choice among `options`, each a value and its label.
+    pub fn select(&self, name: &str, label: &str, hint: &str, options: &[(&str, &str)]) -> Markup {
+        let control = html! {
+            select name=(name) {
+                @for (value, text) in options { option value=(value) selected[*value == self.exact(name)] { (text) } }
+            }
+        };
+        ui::field(label, hint, control)
+    }
+
+    /// The error, if there is one. It takes the focus, so that the browser scrolls to it.
+    pub fn error(&self) -> Markup {
+        html! {
+            @if let Some(error) = &self.error {
+                div.rejection tabindex="-1" autofocus { (ui::alert(Tone::Bad, ui::message(&error.message))) }
+            }
+        }
+    }
+
+    /// The whole form in a card, or only its error if the user may not submit it.
+    pub fn card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
+        if !page.may(frame.method) {
+            return self.error();
+        }
+        let form = html! {
+            form method="post" action=(frame.action) data-confirm=[frame.confirm] {
+                (page.csrf())
+                (self.error())
+                (controls)
+                button.primary { (frame.button) }
+            }
+        };
+        ui::card(frame.title, form)
+    }
+
+    /// Gives the page that shows this form the status of its error.
+    pub fn respond(&self, response: Response) -> Response {
+        match &self.error {
+            Some(error) => (error.status, response).into_response(),
+            None => response,
+        }
+    }
+}
+
+/// A control for a secret, which is never sent back to the browser.
+pub fn secret(name: &str, label: &str, hint: &str) -> Markup {
+    ui::field(label, hint, html! { input type="password" name=(name) autocomplete="new-password"; })
+}
+
+/// Two controls for choosing a secret. `name` is also its noun, such as `password`.
+pub fn new_secret(name: &str, label: &str, hint: &str) -> Markup {
+    html! { (secret(name, label, hint)) (secret(&format!("{name}_again"), &format!("Repeat the {name}"), "")) }
+}

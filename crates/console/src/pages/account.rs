@@ -1,0 +1,70 @@
+//! The signed-in user's own account.
+
+use auth::Caller;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Form, Router};
+use maud::{Markup, html};
+use serde::Deserialize;
+use wire::v1::ChangeConsolePasswordRequest;
+use wire::v1::users_client::UsersClient;
+
+use crate::{App, Page, PageError, PageResult, guard, login, ui};
+
+const PATH: &str = "/account";
+const NEEDS_HTTPS: &str = "Passwords are accepted only over HTTPS, or at a loopback address such as localhost.";
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(show).post(change_password))
+}
+
+async fn show(page: Page, headers: HeaderMap) -> Response {
+    let body = match page.caller() {
+        Caller::User { .. } if !guard::is_confidential(&page.app, &headers) => html! { p { (NEEDS_HTTPS) } },
+        // Users' generations start at 1; the admin socket has none.
+        Caller::User { name, generation: 1.., .. } => password_form(&page, name),
+        _ => {
+            let text = "You signed in through a node's admin socket, which has no password. To sign in with one, create a \
+                        user and run `holdfast user passwd NAME`.";
+            html! { p { (ui::message(text)) } }
+        }
+    };
+    page.render("Account", ui::card("Password", body))
+}
+
+fn password_form(page: &Page, user: &str) -> Markup {
+    let input =
+        |name: &str, purpose: &str| html! { input type="password" name=(name) autocomplete=(purpose) required; };
+    let first = format!("If you have none, an admin sets it with `holdfast user passwd {user}`.");
+    let fields = html! {
+        div.fields {
+            (ui::field("Current password", &first, input("current", "current-password")))
+            (ui::field("New password", "At least 12 characters.", input("new", "new-password")))
+            (ui::field("New password again", "", input("confirmation", "new-password")))
+        }
+        button.primary { "Change password" }
+    };
+    page.form(PATH, fields)
+}
+
+#[derive(Deserialize)]
+struct Change {
+    current: String,
+    new: String,
+    confirmation: String,
+}
+
+async fn change_password(page: Page, headers: HeaderMap, Form(change): Form<Change>) -> PageResult {
+    if !guard::is_confidential(&page.app, &headers) {
+        return Err(PageError::new(StatusCode::FORBIDDEN, NEEDS_HTTPS));
+    }
+    if change.new != change.confirmation {
+        return Err(PageError::invalid("The two new passwords differ. Go back and enter them again."));
+    }
+    let request = ChangeConsolePasswordRequest { current_password: change.current, new_password: change.new };
+    UsersClient::new(page.api()).change_console_password(request).await?;
+    login::end_session(&page.app, &headers);
+    let sign_in = login::sign_in_page(&page.app, &headers, "Your password has been changed.");
+    Ok((StatusCode::OK, sign_in).into_response())
+}

@@ -1,0 +1,173 @@
+//! One snapshot: its lock, and rollbacks to it.
+//!
+//! A rollback starts as a dry run. Only the page of that dry run, which lists the changes, can start the real one.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post};
+use client::{Client, FilePath};
+use maud::{Markup, html};
+use types::{Snapshot, SnapshotId};
+use web::format;
+use wire::JobName;
+use wire::v1::{self, InPlaceChanges, RollbackJob};
+
+use super::location::unescape;
+use crate::form::{Fields, Frame};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+/// A job that ends within this time is shown with its result at once.
+const BRIEF: Duration = Duration::from_secs(2);
+const ROLLBACK: &str = "Restores/StartRollback";
+
+pub fn routes() -> Router<App> {
+    Router::new()
+        .route("/snapshots/{id}", get(show))
+        .route("/snapshots/{id}/lock", post(lock))
+        .route("/snapshots/{id}/rollbacks", post(preview))
+        .route("/snapshots/{id}/rollbacks/{job}", get(show_rollback).post(confirm))
+}
+
+async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+    let snapshot = find(&page.client().await?, id).await?;
+    Ok(render(&page, &snapshot, &Fields::default(), &Fields::default()))
+}
+
+async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    let client = page.client().await?;
+    let snapshot = find(&client, id).await?;
+    Ok(match Box::pin(submit_lock(&client, snapshot.id, &fields)).await {
+        Ok(()) => page.redirect(&format!("/snapshots/{id}"), "Locked the snapshot."),
+        Err(error) => render(&page, &snapshot, &fields.rejected(error), &Fields::default()),
+    })
+}
+
+async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> Result<(), PageError> {
+    let period = policy::parse_duration(fields.text("period")).map_err(PageError::invalid)?;
+    client.lock_snapshot(snapshot, period).await?;
+    Ok(())
+}
+
+async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    let client = page.client().await?;
+    let snapshot = find(&client, id).await?;
+    let started = Box::pin(start(&page, &client, snapshot.id, unescape(fields.exact("path")), true)).await;
+    Ok(started.unwrap_or_else(|error| render(&page, &snapshot, &Fields::default(), &fields.rejected(error))))
+}
+
+async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
+    let client = page.client().await?;
+    let snapshot = find(&client, id).await?;
+    let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
+    let Some(changes) = report(&job, &snapshot).and_then(|report| report.changes).filter(|changes| changes.dry_run)
+    else {
+        return Err(PageError::new(StatusCode::CONFLICT, "Preview the rollback before you start it."));
+    };
+    Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), false)).await
+}
+
+/// Starts a job, and redirects to its page.
+async fn start(page: &Page, client: &Client, snapshot: SnapshotId, path: Vec<u8>, dry_run: bool) -> PageResult {
+    let path = FilePath::new(path).map_err(PageError::invalid)?;
+    let started = client.start_rollback(snapshot, &path, dry_run).await?;
+    let name: JobName = started.name.parse().map_err(PageError::invalid)?;
+    let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
+    Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}", snapshot.0), ""))
+}
+
+async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
+    let client = page.client().await?;
+    let snapshot = find(&client, id).await?;
+    let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
+    let link = html! { "Job " a href={ "/jobs/" (job.name) } { (job.name) } ": " (ui::state(job.state_name())) };
+    let body = html! {
+        nav.crumbs { a href={ "/snapshots/" (id) } { "Snapshot " (ui::name(snapshot.name.as_bytes())) } }
+        p { (link) }
+        @if let Some(error) = &job.error { (ui::alert(Tone::Bad, ui::message(&error.message))) }
+        @if let Some(found) = report(&job, &snapshot) { (outcome(&page, &found)) }
+    };
+    Ok(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) }))
+}
+
+async fn find(client: &Client, id: u64) -> Result<Snapshot, PageError> {
+    let found = client.snapshots().await?.into_iter().find(|snapshot| snapshot.id == SnapshotId(id));
+    found.ok_or_else(|| PageError::not_found(format!("There is no snapshot {id}. It may have been deleted.")))
+}
+
+/// Returns the report of a job, if it is a rollback to `snapshot` that has ended.
+fn report(job: &v1::Job, snapshot: &Snapshot) -> Option<RollbackJob> {
+    job.unpack::<RollbackJob>().filter(|report| job.has_ended() && report.snapshot == snapshot.name)
+}
+
+fn render(page: &Page, snapshot: &Snapshot, lock: &Fields, rollback: &Fields) -> Response {
+    let locked = snapshot.locked_until.map_or_else(|| html! { "no" }, |end| html! { "until " (ui::time(end.seconds)) });
+    let facts = ui::facts(&[("Created", ui::time(snapshot.created.seconds)), ("Locked", locked)]);
+    let body = html! {
+        nav.crumbs { a href="/snapshots" { "All snapshots" } }
+        section.card { (facts) }
+        div.columns { div { (lock_card(page, snapshot.id, lock)) } div { (rollback_card(page, snapshot.id, rollback)) } }
+    };
+    let title = format!("Snapshot {}", web::name::display(snapshot.name.as_bytes()));
+    lock.respond(rollback.respond(page.render(&title, body)))
+}
+
+fn lock_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
+    let action = format!("/snapshots/{}/lock", snapshot.0);
+    let confirm = Some("Lock this snapshot? Nobody can shorten or remove the lock.");
+    let frame = Frame { title: "Lock", action: &action, method: "Snapshots/Lock", button: "Lock snapshot", confirm };
+    let controls = html! {
+        p { "Nobody can delete a locked snapshot, not even an admin. It keeps its space even if the cluster fills up." }
+        (fields.required("period", "Lock for", "Such as `30d`: at most 366d, and 31d for an operator."))
+    };
+    fields.card(page, &frame, controls)
+}
+
+fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
+    let action = format!("/snapshots/{}/rollbacks", snapshot.0);
+    let frame =
+        Frame { title: "Roll back", action: &action, method: ROLLBACK, button: "Preview rollback", confirm: None };
+    let controls = html! {
+        p { "A rollback makes a file or directory equal to its version in this snapshot, and removes what was added since." }
+        (fields.required("path", "Path", "Such as `/projects/film`. The preview changes nothing."))
+    };
+    fields.card(page, &frame, controls)
+}
+
+fn outcome(page: &Page, report: &RollbackJob) -> Markup {
+    let changes = report.changes.clone().unwrap_or_default();
+    let total = changes.added.saturating_add(changes.modified).saturating_add(changes.removed);
+    let unlisted = total.saturating_sub(changes.listed.len() as u64);
+    let body = html! {
+        @if report.failed > 0 {
+            (ui::alert(Tone::Bad, format!("{} could not be rolled back.", format::plural(report.failed, "path", "paths"))))
+            @for failure in &report.failures { p { (ui::name(failure.as_bytes())) } }
+        }
+        p { (ui::name(&changes.path)) ": " (changes.added) " added, " (changes.modified) " modified, " (changes.removed) " removed." }
+        @if !changes.listed.is_empty() {
+            pre.scroll {
+                @for change in &changes.listed { (web::name::display(change.as_bytes())) "\n" }
+                @if unlisted > 0 { "and " (format::count(unlisted)) " more" }
+            }
+        }
+        @if total > 0 { (next_step(page, &changes)) }
+    };
+    ui::card(if changes.dry_run { "What the rollback would change" } else { "What the rollback has changed" }, body)
+}
+
+fn next_step(page: &Page, changes: &InPlaceChanges) -> Markup {
+    let question = format!("Roll back {}? What was added since is removed.", web::name::display(&changes.path));
+    html! {
+        @if changes.dry_run && page.may(ROLLBACK) {
+            p { "Stop the programs that write there first. A snapshot is taken beforehand, so that you can undo the rollback." }
+            (page.button(page.uri.path(), "Roll back", Some(question.as_str())))
+        } @else if !changes.undo_snapshot.is_empty() {
+            p { "The state before the rollback is in snapshot " a href="/snapshots" { (changes.undo_snapshot) } "." }
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The steps from a new cluster to a protected one, for the overview.
+
+use maud::{Markup, html};
+use wire::v1;
+
+use crate::ui::{self, Tone};
+use crate::{Page, PageError};
+
+struct Step {
+    is_done: bool,
+    path: &'static str,
+    title: &'static str,
+    reason: &'static str,
+}
+
+const fn step(is_done: bool, path: &'static str, title: &'static str, reason: &'static str) -> Step {
+    Step { is_done, path, title, reason }
+}
+
+/// Returns the checklist for an admin, or nothing once there is a backup and a snapshot schedule. The cluster must be ready.
+pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Result<Markup, PageError> {
+    let has_backup = schedules.exposures.iter().any(|exposure| exposure.recovery_point.is_some());
+    let has_schedule = !schedules.snapshot_schedules.is_empty();
+    if (has_backup && has_schedule) || !page.may("Sites/Add") {
+        return Ok(Markup::default());
+    }
+    let client = page.client().await?;
+    let sites = client.sites().await?;
+    let has_kit = sites.iter().any(|site| site.state.kit_exported);
+    let has_export = !client.exports().await?.is_empty();
+    let steps = [
+        step(has_export, "/exports", "Export a directory", "Optional: an admin can mount all files without one."),
+        step(has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
+        step(!sites.is_empty(), "/sites", "Add a site", "It is the bucket or directory that stores the backups."),
+        step(has_kit, "/sites", "Save its recovery kit", "It restores the backups if the cluster is lost."),
+        step(!schedules.policies.is_empty(), "/policies", "Create a policy", "It says what is backed up, and when."),
+        step(has_backup, "/policies", "Run the first backup", "Later ones upload only what has changed."),
+    ];
+    let list = html! { ol #checklist { @for step in &steps { (item(step)) } } };
+    Ok(ui::card("Get started", list))
+}
+
+fn item(step: &Step) -> Markup {
+    html! {
+        li {
+            @if step.is_done {
+                (step.title) " " (ui::badge(Tone::Good, "done"))
+            } @else {
+                a href=(step.path) { (step.title) } " " span.muted { (step.reason) }
+            }
+        }
+    }
+}

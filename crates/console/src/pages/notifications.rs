@@ -1,0 +1,141 @@
+//! Where the cluster sends its alerts.
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use wire::v1::notifications_client::NotificationsClient;
+use wire::v1::{self, NotificationKind};
+
+use crate::form::{self, Fields, Frame};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageResult};
+
+const KINDS: [(&str, &str); 3] = [("email", "E-mail"), ("webhook", "Webhook"), ("heartbeat", "Heartbeat")];
+const ADD_NOTIFICATION: Frame<'static> = Frame {
+    title: "Add a notification",
+    action: "/notifications",
+    method: "Notifications/Create",
+    button: "Test and add",
+    confirm: None,
+};
+
+pub fn routes() -> Router<App> {
+    Router::new()
+        .route("/notifications", get(list).post(create))
+        .route("/notifications/{name}/test", post(send_test))
+        .route("/notifications/{name}/delete", post(delete))
+}
+
+async fn list(page: Page) -> PageResult {
+    render(&page, &Fields::default(), &Fields::default()).await
+}
+
+async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let created = NotificationsClient::new(page.api()).create(request(&fields)).await.map(tonic::Response::into_inner);
+    match created {
+        Ok(created) => {
+            let notice = format!("Added notification {}; {} accepted a test message.", created.name, created.server);
+            Ok(page.redirect("/notifications", notice))
+        }
+        Err(status) => render(&page, &Fields::default(), &fields.rejected(status.into())).await,
+    }
+}
+
+async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
+    let request = v1::TestNotificationRequest { name: name.clone() };
+    let sent = NotificationsClient::new(page.api()).test(request).await.map(drop);
+    match sent {
+        Ok(()) => Ok(page.redirect("/notifications", format!("Sent a test message to {name}."))),
+        Err(status) => render(&page, &Fields::default().rejected(status.into()), &Fields::default()).await,
+    }
+}
+
+async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+    NotificationsClient::new(page.api()).delete(v1::DeleteNotificationRequest { name: name.clone() }).await?;
+    Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
+}
+
+fn request(fields: &Fields) -> v1::CreateNotificationRequest {
+    let kind = match fields.text("kind") {
+        "email" => NotificationKind::Email,
+        "webhook" => NotificationKind::Webhook,
+        "heartbeat" => NotificationKind::Heartbeat,
+        _ => NotificationKind::Unspecified,
+    };
+    let mut request = v1::CreateNotificationRequest {
+        name: fields.text("name").to_owned(),
+        kind: kind.into(),
+        url: fields.text("url").to_owned(),
+        ..Default::default()
+    };
+    if kind == NotificationKind::Email {
+        let recipients = fields.text("recipients").split([',', ' ']).filter(|address| !address.is_empty());
+        request.recipients = recipients.map(str::to_owned).collect();
+        request.sender = fields.text("sender").to_owned();
+        request.smtp_user = fields.text("smtp_user").to_owned();
+        request.smtp_password = fields.exact("smtp_password").to_owned();
+    }
+    request
+}
+
+/// `test_form` holds the error of a test, and `fields` is the form for a new notification. The list is not live, because a
+/// failed test is shown at an address that cannot be reloaded.
+async fn render(page: &Page, test_form: &Fields, fields: &Fields) -> PageResult {
+    let notifications = page.client().await?.notifications().await?;
+    let rows = html! { @for notification in &notifications { (row(page, notification)) } };
+    let body = html! {
+        (test_form.error())
+        @if notifications.is_empty() {
+            (ui::empty("No notifications", "Nobody is told when a node or a backup fails."))
+        } @else {
+            (ui::table(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows))
+        }
+        (fields.card(page, &ADD_NOTIFICATION, controls(fields)))
+    };
+    Ok(test_form.respond(fields.respond(page.render("Notifications", body))))
+}
+
+fn controls(fields: &Fields) -> Markup {
+    let kind_hint = "A webhook gets alerts as JSON. A heartbeat is requested every minute.";
+    html! {
+        div.fields {
+            (fields.required("name", "Name", ""))
+            (fields.select("kind", "Kind", kind_hint, &KINDS))
+            (fields.required("url", "URL", "For e-mail, `smtps://HOST`, or `smtp://HOST` for STARTTLS."))
+        }
+        p.muted { "Only for e-mail:" }
+        div.fields {
+            (fields.input("recipients", "Recipients", "Separate them with commas."))
+            (fields.input("sender", "Sender", "By default, the first recipient."))
+            (fields.input("smtp_user", "User", "If the mail server needs a login."))
+            (form::secret("smtp_password", "Password", ""))
+        }
+    }
+}
+
+fn row(page: &Page, notification: &v1::Notification) -> Markup {
+    let name = &notification.name;
+    let question = format!("Remove notification {name}? It will get no more alerts.");
+    html! {
+        tr {
+            td { strong { (name) } }
+            td { (notification.kind().name()) }
+            td { (notification.server) }
+            td { (notification.recipients.join(", ")) }
+            td {
+                @if let Some(failure) = &notification.failure {
+                    (ui::state("failing")) div.muted { (ui::message(failure)) }
+                } @else {
+                    (ui::badge(Tone::Good, "ok"))
+                }
+            }
+            td { div.actions {
+                @if page.may("Notifications/Test") { (page.button(&format!("/notifications/{name}/test"), "Test", None)) }
+                @if page.may("Notifications/Delete") {
+                    (page.button(&format!("/notifications/{name}/delete"), "Remove", Some(question.as_str())))
+                }
+            } }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Quotas and their usage. Users and groups are numbers, because their names belong to the clients' hosts.
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::routing::{get, post};
+use client::{FilePath, NamedQuota};
+use maud::{Markup, html};
+use types::{Account, Limits, Lin, Quota, QuotaState};
+use web::format;
+
+use super::browser::location::{escape, unescape};
+use super::exports;
+use crate::form::{Fields, Frame};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+const DIRECTORY: &str = "directory";
+const USER: &str = "user";
+const GROUP: &str = "group";
+const SET_QUOTA: Frame<'static> =
+    Frame { title: "Set a quota", action: "/quotas", method: "Quotas/Set", button: "Set quota", confirm: None };
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/quotas", get(list).post(set)).route("/quotas/{kind}/{id}/delete", post(delete))
+}
+
+/// The query fills the form.
+async fn list(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    render(&page, &fields).await
+}
+
+async fn set(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(submit(&page, &fields)).await {
+        Ok(()) => Ok(page.redirect("/quotas", "The quota is set.")),
+        Err(error) => render(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> PageResult {
+    let account = if kind == DIRECTORY {
+        Account::Directory(Lin(id.parse().map_err(PageError::invalid)?))
+    } else {
+        owner(&kind, &id)?
+    };
+    page.client().await?.remove_quota(account).await?;
+    Ok(page.redirect("/quotas", "Removed the quota."))
+}
+
+async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
+    let limits = Limits {
+        bytes: fields.parse("bytes", "Size limit", policy::parse_bytes)?,
+        inodes: fields.parse("inodes", "File limit", str::parse::<u64>)?,
+    };
+    let client = page.client().await?;
+    let account = if fields.text("kind") == DIRECTORY {
+        let path = FilePath::new(unescape(fields.exact("target"))).map_err(PageError::invalid)?;
+        Account::Directory(exports::directory(&client, &path).await?)
+    } else {
+        owner(fields.text("kind"), fields.text("target"))?
+    };
+    client.set_quota(account, limits).await?;
+    Ok(())
+}
+
+fn owner(kind: &str, id: &str) -> Result<Account, PageError> {
+    let account = match kind {
+        USER => Account::User,
+        GROUP => Account::Group,
+        _ => return Err(PageError::invalid("A quota applies to a directory, a user or a group.")),
+    };
+    let not_numeric =
+        |_| PageError::invalid(format!("Enter the numeric ID of the {kind}, as `id` prints it on a client."));
+    id.parse::<u32>().map(account).map_err(not_numeric)
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let quotas = page.client().await?.quotas().await?;
+    let list = if quotas.is_empty() {
+        ui::empty("No quotas", "A quota limits the size and number of the files of a directory, user or group.")
+    } else {
+        ui::table(&["Applies to", "Size", "Files", "State", ""], html! { @for quota in &quotas { (row(page, quota)) } })
+    };
+    let kinds = [(DIRECTORY, "Directory"), (USER, "User"), (GROUP, "Group")];
+    let controls = html! {
+        div.fields {
+            (fields.select("kind", "Applies to", "It replaces an earlier quota.", &kinds))
+            (fields.required("target", "Path or ID", "Such as `/photos`, or the numeric ID `1000`."))
+            (fields.input("bytes", "Size limit", "Such as `200GiB`. If empty, there is none."))
+            (fields.input("inodes", "File limit", "Directories and links count too."))
+        }
+    };
+    let body = html! { (ui::live("quotas", list)) div #set { (fields.card(page, &SET_QUOTA, controls)) } };
+    Ok(fields.respond(page.render("Quotas", body)))
+}
+
+fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota) -> Markup {
+    let (kind, id, target) = match quota.account {
+        Account::Directory(lin) => (DIRECTORY, lin.get(), escape(path)),
+        Account::User(uid) => (USER, u64::from(uid), uid.to_string()),
+        Account::Group(gid) => (GROUP, u64::from(gid), gid.to_string()),
+    };
+    html! {
+        tr {
+            td { @if path.is_empty() { (quota.account.to_string()) } @else { (ui::name(path)) } }
+            td.space { (usage(quota.used_bytes, quota.limits.bytes, format::bytes)) }
+            td.space { (usage(quota.used_inodes, quota.limits.inodes, format::count)) }
+            td { (state(quota)) }
+            td { div.actions {
+                @if page.may("Quotas/Set") { a.button href=(change_url(kind, &target, quota.limits)) { "Change" } }
+                @if page.may("Quotas/Delete") {
+                    (page.button(&format!("/quotas/{kind}/{id}/delete"), "Remove", Some("Remove this quota?")))
+                }
+            } }
+        }
+    }
+}
+
+fn change_url(kind: &str, target: &str, limits: Limits) -> String {
+    let target = web::name::encode(target.as_bytes());
+    let bytes = limits.bytes.map(policy::exact_bytes).unwrap_or_default();
+    let inodes = limits.inodes.map(|limit| limit.to_string()).unwrap_or_default();
+    format!("/quotas?kind={kind}&target={target}&bytes={bytes}&inodes={inodes}#set")
+}
+
+fn usage(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Markup {
+    html! {
+        (show(used))
+        @if let Some(limit) = limit { " of " (show(limit)) (ui::progress(used, limit)) }
+    }
+}
+
+fn state(quota: &Quota) -> Markup {
+    let has_reached = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit);
+    if quota.state == QuotaState::Counting {
+        ui::badge(Tone::Info, "counting")
+    } else if has_reached(quota.used_bytes, quota.limits.bytes) || has_reached(quota.used_inodes, quota.limits.inodes) {
+        ui::badge(Tone::Bad, "full")
+    } else {
+        ui::badge(Tone::Good, "enforced")
+    }
+}

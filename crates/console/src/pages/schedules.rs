@@ -1,0 +1,132 @@
+//! Snapshot schedules.
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use policy::SchedulePatch;
+use types::SnapshotSchedule;
+use wire::v1;
+
+use crate::form::{Fields, Frame};
+use crate::{App, Page, PageError, PageResult, ui};
+
+/// The key in [`SchedulePatch::SETTINGS`], the label and the hint of each optional control.
+const SETTINGS: [(&str, &str, &str); 2] = [
+    ("timezone", "Time zone", "Such as `Europe/Berlin`. If empty, UTC."),
+    ("lock_for", "Lock each for", "Such as `7d`. Nobody can delete a locked snapshot."),
+];
+/// The key and the label of each retention rule.
+const RULES: [(&str, &str); 6] = [
+    ("keep_last", "Last"),
+    ("keep_hourly", "Hourly"),
+    ("keep_daily", "Daily"),
+    ("keep_weekly", "Weekly"),
+    ("keep_monthly", "Monthly"),
+    ("keep_yearly", "Yearly"),
+];
+const NEW_SCHEDULE: Frame<'static> = Frame {
+    title: "New schedule",
+    action: "/schedules",
+    method: "Schedules/Create",
+    button: "Create schedule",
+    confirm: None,
+};
+
+pub fn routes() -> Router<App> {
+    Router::new().route("/schedules", get(list).post(create)).route("/schedules/{name}/delete", post(delete))
+}
+
+async fn list(page: Page) -> PageResult {
+    render(&page, &Fields::of(&[("schedule", "@hourly"), ("keep_hourly", "24"), ("keep_daily", "7")])).await
+}
+
+async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(submit(&page, &fields)).await {
+        Ok(()) => Ok(page.redirect("/schedules", format!("Created schedule {}.", fields.text("name")))),
+        Err(error) => render(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+    let notice = format!("Deleted schedule {name}. Its snapshots are kept.");
+    page.client().await?.delete_snapshot_schedule(name).await?;
+    Ok(page.redirect("/schedules", notice))
+}
+
+async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
+    let mut schedule = SnapshotSchedule { name: fields.text("name").to_owned(), ..SnapshotSchedule::default() };
+    for setting in SchedulePatch::SETTINGS {
+        fields.parse(setting.key, &label(setting.key), |text| (setting.set)(&mut schedule, text))?;
+    }
+    if schedule.schedule.expression.is_none() {
+        return Err(PageError::invalid("Enter when the schedule runs, such as `@hourly`."));
+    }
+    Ok(page.client().await?.create_snapshot_schedule(schedule).await?)
+}
+
+fn label(key: &str) -> String {
+    let setting = SETTINGS.iter().find(|(other, ..)| *other == key).map(|(_, label, _)| (*label).to_owned());
+    let rule = RULES.iter().find(|(other, _)| *other == key).map(|(_, label)| format!("Keep {}", label.to_lowercase()));
+    setting.or(rule).unwrap_or_else(|| "Schedule".to_owned())
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let client = page.client().await?;
+    let schedules = client.snapshot_schedules().await?;
+    let statuses = client.schedule_status().await?.snapshot_schedules;
+    let status = |name: &str| statuses.iter().find(|status| status.name == name).cloned().unwrap_or_default();
+    let list = if schedules.is_empty() {
+        ui::empty("No snapshot schedules", "A schedule takes snapshots of all files, and deletes the old ones.")
+    } else {
+        let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
+        ui::table(&["Name", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows)
+    };
+    let body = html! { (ui::live("schedules", list)) (fields.card(page, &NEW_SCHEDULE, controls(fields))) };
+    Ok(fields.respond(page.render("Snapshot schedules", body)))
+}
+
+fn controls(fields: &Fields) -> Markup {
+    html! {
+        div.fields {
+            (fields.required("name", "Name", "The names of its snapshots start with it."))
+            (fields.required("schedule", "Schedule", "Such as `@daily`, `@every 15m` or `30 2 * * *`."))
+            @for (key, label, hint) in SETTINGS { (fields.input(key, label, hint)) }
+        }
+        h3 { "Snapshots to keep" }
+        p.muted { "A snapshot is kept if any rule selects it. Without a rule, all are kept." }
+        div.fields.narrow { @for (key, label) in RULES { (fields.input(key, label, "")) } }
+    }
+}
+
+fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) -> Markup {
+    let action = format!("/schedules/{}/delete", web::name::encode(schedule.name.as_bytes()));
+    let question = "Delete this schedule? Its snapshots are kept, and no longer expire.";
+    html! {
+        tr {
+            td { (ui::name(schedule.name.as_bytes())) }
+            td.nowrap {
+                code { (schedule.schedule.expression.as_deref().unwrap_or("never")) }
+                @if let Some(zone) = &schedule.schedule.timezone { " " span.muted { (zone) } }
+            }
+            td {
+                (retention(schedule))
+                @if let Some(period) = schedule.lock_for { div.muted { "locked for " (policy::exact_duration(period)) } }
+            }
+            td { (ui::states(status)) @if let Some(problem) = &status.problem { div { (ui::message(problem)) } } }
+            td { (ui::ago_or(page.now(), status.last_success, "never")) }
+            td { (ui::ago_or(page.now(), status.next_run, "not scheduled")) }
+            td { div.actions { @if page.may("Schedules/Delete") { (page.button(&action, "Delete", Some(question))) } } }
+        }
+    }
+}
+
+fn retention(schedule: &SnapshotSchedule) -> String {
+    let rule = |setting: &policy::Setting<SnapshotSchedule>| {
+        let period = setting.key.strip_prefix("keep_")?;
+        let count = (setting.text)(schedule);
+        (!count.is_empty()).then(|| format!("{period} {count}"))
+    };
+    let rules: Vec<_> = SchedulePatch::SETTINGS.iter().filter_map(rule).collect();
+    if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
+}

@@ -1,0 +1,103 @@
+//! The form that adds a site. The private key and the passphrase are in memory until the response has been sent.
+
+use axum::extract::Form;
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use repo::{NewSite, RecoveryKit};
+use runtime::{Seed, blocking};
+use site::{Location, Provider};
+use types::{ClusterId, Site, SiteCredentials, SiteIdentity, SiteSettings};
+use wire::v1;
+
+use super::kit;
+use crate::form::{self, Fields, Frame};
+use crate::{Page, PageError, PageResult};
+
+const ADD_SITE: Frame<'static> =
+    Frame { title: "Add a site", action: "/sites", method: "Sites/Add", button: "Add site", confirm: None };
+
+pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    // The API would refuse too, but only after the costly derivation of a key.
+    if !page.may(ADD_SITE.method) {
+        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can add a site."));
+    }
+    match Box::pin(submit(&page, &fields)).await {
+        Ok((site, recovery_kit)) => Ok(kit::offer(&page, &site, &recovery_kit)),
+        Err(error) => super::render(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), PageError> {
+    let location: Location = fields.text("url").parse().map_err(PageError::invalid)?;
+    let settings = SiteSettings {
+        endpoint: fields.optional("endpoint"),
+        region: fields.optional("region"),
+        account: fields.optional("account"),
+        allow_http: fields.is_checked("allow_http"),
+        ..SiteSettings::default()
+    };
+    site::settings::validate(&location, &settings).map_err(PageError::invalid)?;
+    let credentials = SiteCredentials { identity: identity(location.provider(), fields)?, proxy_login: None };
+    let passphrase = fields.new_secret("passphrase")?.to_owned();
+
+    let client = page.client().await?;
+    let cluster: ClusterId = client.status().await?.cluster.parse().map_err(PageError::invalid)?;
+    let name = fields.text("name").to_owned();
+    let generate = move || NewSite::generate(name, location.to_string(), cluster, &passphrase, &Seed::from_os());
+    let NewSite { mut record, keys, objects } = blocking(generate).await.map_err(PageError::invalid)?;
+    *record.settings = settings;
+    let request = v1::AddSiteRequest {
+        request_id: String::new(),
+        site: Some(record.into()),
+        objects: objects.into_iter().map(|(name, bytes)| v1::NewObject { name, bytes }).collect(),
+        metadata_key: keys.writer.metadata.expose().to_vec().into(),
+        digest_key: keys.writer.digest.expose().to_vec().into(),
+        credentials: Some(credentials.into()),
+    };
+    let added = client.add_site(request).await?;
+    let recovery_kit = RecoveryKit::of_site(&added, keys.private.clone());
+    Ok((added, recovery_kit))
+}
+
+fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
+    let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
+        (None, None, None) => return Ok(None),
+        (None, ..) => return Err(PageError::invalid("A `file://` site needs no credentials: leave them empty.")),
+        (Some(_), None, None) => SiteIdentity::Ambient,
+        (Some(Provider::S3), Some(id), Some(secret)) => SiteIdentity::AwsKey { id, secret, token: None },
+        (Some(Provider::S3), ..) => return Err(PageError::invalid("Enter both the access key ID and its secret.")),
+        (Some(Provider::Azure), None, Some(key)) => SiteIdentity::AzureKey(key),
+        (Some(Provider::Google), None, Some(key)) => SiteIdentity::GoogleKey(key),
+        (Some(_), Some(_), _) => return Err(PageError::invalid("Only S3 has an access key ID: leave it empty.")),
+    };
+    Ok(Some(identity))
+}
+
+pub fn card(page: &Page, fields: &Fields) -> Markup {
+    let url_hint =
+        "`s3://bucket/prefix`, `az://container/prefix`, `gs://bucket/prefix`, or `file:///path` on every node.";
+    let secret_hint =
+        "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
+    let passphrase_hint =
+        format!("At least {} characters. It opens the backups, as the kit does.", repo::PASSPHRASE_LENGTH_MIN);
+    let controls = html! {
+        div.fields { (fields.required("name", "Name", "")) (fields.required("url", "URL", url_hint)) }
+        div.fields {
+            (fields.input("key_id", "Access key ID", "Only for S3."))
+            (form::secret("secret", "Secret", secret_hint))
+        }
+        div.fields {
+            (fields.input("endpoint", "Endpoint", "The URL of a compatible or private service."))
+            (fields.input("region", "Region", "Only for S3. If empty, `us-east-1`."))
+            (fields.input("account", "Storage account", "Only for Azure."))
+        }
+        (fields.checkbox("allow_http", "Allow an http:// endpoint"))
+        div.fields { (form::new_secret("passphrase", "Passphrase", &passphrase_hint)) }
+        p.muted {
+            "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \
+             the request, and neither stores nor logs them. If no node may ever see them, run "
+            code { "holdfast site add" } " on another machine instead."
+        }
+    };
+    fields.card(page, &ADD_SITE, controls)
+}

@@ -1,0 +1,121 @@
+//! The recovery kit of a site: its download, and the upload that proves that it was saved.
+//!
+//! Only that upload marks the kit as exported, and no backup starts before. If a download is lost, the passphrase yields
+//! the kit again. The key is in memory only during a request, and is never stored or logged.
+
+use std::sync::Arc;
+
+use axum::extract::{Form, Multipart, Path};
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::{Markup, html};
+use repo::{RecoveryKit, Repository, Unlock};
+use types::{Site, SiteId};
+
+use crate::form::{self, Fields, Frame};
+use crate::{Page, PageError, PageResult, ui};
+
+const TITLE: &str = "Recovery kit";
+const READ_KEYS: &str = "Sites/ReadKeyObjects";
+
+/// Returns the path of a site's kit page.
+pub fn path(site: &Site) -> String {
+    format!("/sites/{}/kit", site.id.0)
+}
+
+pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+    let site = find(&page, id).await?;
+    Ok(render(&page, &site, &Fields::default(), &Fields::default()))
+}
+
+pub async fn unlock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    let site = find(&page, id).await?;
+    let unlocked = Box::pin(from_passphrase(&page, &site, fields.exact("passphrase").to_owned())).await;
+    Ok(match unlocked {
+        Ok(kit) => offer(&page, &site, &kit),
+        Err(error) => render(&page, &site, &fields.rejected(error), &Fields::default()),
+    })
+}
+
+pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> PageResult {
+    let site = find(&page, id).await?;
+    if let Err(error) = check_upload(&site, upload).await {
+        return Ok(render(&page, &site, &Fields::default(), &Fields::default().rejected(error)));
+    }
+    page.client().await?.kit_exported(site.id).await?;
+    Ok(page.redirect("/sites", format!("The kit opens site {}. Keep it outside the cluster.", site.name)))
+}
+
+async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
+    if !page.may(READ_KEYS) {
+        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can handle a recovery kit."));
+    }
+    let found = page.client().await?.sites().await?.into_iter().find(|site| site.id == SiteId(id));
+    found.ok_or_else(|| PageError::not_found(format!("There is no site {id}. It may have been removed.")))
+}
+
+async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Result<RecoveryKit, PageError> {
+    let memory = site::Memory::default();
+    for (name, bytes) in page.client().await?.key_objects(record.id).await?.objects {
+        memory.replace(&name, Some(bytes));
+    }
+    let store = site::Site::over(&record.url, Arc::new(memory));
+    let repository =
+        Repository::open(&store, Unlock::Passphrase(passphrase.into())).await.map_err(PageError::invalid)?;
+    let kit = repository.private_key().map(|private| RecoveryKit::of_site(record, private.clone()));
+    let replaced = || PageError::new(StatusCode::CONFLICT, format!("{} now holds another repository.", record.url));
+    kit.filter(|kit| kit.opens(record)).ok_or_else(replaced)
+}
+
+async fn check_upload(site: &Site, mut upload: Multipart) -> Result<(), PageError> {
+    while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
+        if field.name() == Some("kit") {
+            let text = field.text().await.map_err(PageError::invalid)?;
+            let kit: RecoveryKit = text.parse().map_err(PageError::invalid)?;
+            let foreign = || PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url));
+            return kit.opens(site).then_some(()).ok_or_else(foreign);
+        }
+    }
+    Err(PageError::invalid("Choose the file of the recovery kit."))
+}
+
+/// Responds with the kit, which is part of the page, so that the node need not keep it for a second request.
+pub fn offer(page: &Page, site: &Site, kit: &RecoveryKit) -> Response {
+    let download = html! {
+        p {
+            "The kit restores every backup at " strong { (ui::name(site.name.as_bytes())) } ", even without this cluster. \
+             Anyone who has it and can read the site can read your files. Keep it outside the cluster."
+        }
+        p { (ui::download(&format!("{}.kit", site.name), &kit.to_text(), "Download recovery kit")) }
+    };
+    let body = html! { (ui::card("Save the kit", download)) (confirmation(page, site, &Fields::default())) };
+    page.render(TITLE, body)
+}
+
+fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Response {
+    let action = path(site);
+    let frame = Frame { title: "Get the kit", action: &action, method: READ_KEYS, button: "Unlock kit", confirm: None };
+    let hint =
+        "This node sees the passphrase and the key while it handles the request, and neither stores nor logs them.";
+    let controls = html! { div.fields { (form::secret("passphrase", "Passphrase of the site", hint)) } };
+    let body = html! {
+        nav.crumbs { a href="/sites" { "All sites" } " / " (ui::name(site.name.as_bytes())) }
+        (passphrase.card(page, &frame, controls))
+        (confirmation(page, site, upload))
+    };
+    upload.respond(passphrase.respond(page.render(TITLE, body)))
+}
+
+fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
+    let hint = "This node compares its key with the site's, and neither stores nor logs it.";
+    let form = html! {
+        form method="post" enctype="multipart/form-data" action={ (path(site)) "/confirm" } {
+            (page.csrf())
+            (upload.error())
+            @if !site.state.kit_exported { p { "No backup to this site starts until you have shown that the kit is saved." } }
+            (ui::field("The saved file", hint, html! { input type="file" name="kit" required; }))
+            button.primary { "Check kit" }
+        }
+    };
+    ui::card("Check the saved kit", form)
+}

@@ -1,0 +1,244 @@
+//! What uses the space: directories, snapshots and sites.
+//!
+//! These pages do not refresh themselves, because they walk a tree or read from the sites.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use axum::Router;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use client::{Client, ClientError, LastLink};
+use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
+use maud::{Markup, html};
+use types::{FileKind, Lin, Name, Site};
+use web::format;
+use wire::v1;
+
+use super::browser::location::{Location, Source};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+const ROWS_MAX: usize = 50;
+/// How long a page waits for a walk or for a site. It is well below the deadline of the page.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+const WALK_METHOD: &str = "Namespace/DiskUsage";
+/// The label, path and required method of each tab.
+const TABS: [(&str, &str, &str); 3] = [
+    ("Directories", "/space", WALK_METHOD),
+    ("Snapshots", "/space/snapshots", "Snapshots/GetSpace"),
+    ("Sites", "/space/sites", "Catalog/ListRetained"),
+];
+
+pub fn routes() -> Router<App> {
+    Router::new()
+        .route("/space", get(directories))
+        .route("/space/snapshots", get(snapshots))
+        .route("/space/sites", get(sites))
+}
+
+fn render(page: &Page, body: &Markup) -> Response {
+    let content = html! {
+        nav.tabs {
+            @for (label, path, method) in TABS {
+                @if page.may(method) {
+                    a href=(path) aria-current=[(path == page.uri.path()).then_some("page")] { (label) }
+                }
+            }
+        }
+        (body)
+    };
+    page.render("Space", content)
+}
+
+/// The result of a walk so far.
+#[derive(Default)]
+struct Usage {
+    /// Largest first.
+    largest: Vec<v1::EntryUsage>,
+    entries: u64,
+    bytes: u64,
+    /// The name of the last entry that has been summed.
+    last: Option<Name>,
+}
+
+impl Usage {
+    /// Sums the entries of a directory. Dropping the future stops the walk, and keeps what has been summed.
+    async fn measure(&mut self, client: &Client, directory: Lin) -> Result<(), ClientError> {
+        let mut pages = client.disk_usage(directory, None).await?.boxed();
+        while let Some(entries) = pages.try_next().await? {
+            self.add(entries);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, entries: Vec<v1::EntryUsage>) {
+        if let Some(last) = entries.last() {
+            self.last = Name::new(last.name.clone()).ok();
+        }
+        self.entries += entries.len() as u64;
+        self.bytes = entries.iter().fold(self.bytes, |sum, entry| sum.saturating_add(entry.bytes));
+        self.largest.extend(entries);
+        self.largest.sort_by_key(|entry| Reverse(entry.bytes));
+        self.largest.truncate(ROWS_MAX);
+    }
+}
+
+async fn directories(page: Page) -> PageResult {
+    if !page.may(WALK_METHOD) {
+        return Ok(Redirect::to("/space/snapshots").into_response());
+    }
+    let location = Location::parse(Source::Live, &page.query("path").unwrap_or_default())?;
+    let path = location.file_path()?;
+    let client = page.client().await?;
+    let directory = client.resolve(&path, LastLink::Follow, None).await?;
+    if directory.kind != FileKind::Directory {
+        return Err(PageError::invalid(format!("{path} is not a directory.")));
+    }
+    let mut usage = Usage::default();
+    let walk = page.clock().timeout(MEASURE_TIMEOUT, Box::pin(usage.measure(&client, directory.lin))).await;
+    let is_complete = walk.ok().transpose()?.is_some();
+    let mut unmeasured = Vec::new();
+    if !is_complete {
+        unmeasured = client.read_entries(directory.lin, usage.last.as_ref(), ROWS_MAX as u32, None).await?.0;
+    }
+    let body = html! {
+        div.toolbar { (location.breadcrumbs("/space")) }
+        @if !is_complete { (incomplete(&location, &unmeasured)) }
+        @if usage.entries > 0 {
+            (usage_table(&location, &usage))
+        } @else if is_complete {
+            (ui::empty("This directory is empty", ""))
+        }
+    };
+    Ok(render(&page, &body))
+}
+
+/// Says that the walk was stopped, and links to the next directories, which may be small enough on their own.
+fn incomplete(location: &Location, unmeasured: &[client::Entry]) -> Markup {
+    let text = html! {
+        div {
+            "This directory is too large to sum in " (MEASURE_TIMEOUT.as_secs()) " seconds, so the list is incomplete. "
+            (ui::message("`holdfast fs du` has no time limit, and a directory quota keeps a running total."))
+            @for entry in unmeasured.iter().filter(|entry| entry.kind == FileKind::Directory) {
+                div { "Not summed: " (directory_link(location, &entry.name)) }
+            }
+        }
+    };
+    ui::alert(Tone::Warn, text)
+}
+
+fn directory_link(parent: &Location, name: &Name) -> Markup {
+    html! { a href=(parent.join(name).url("/space")) { (ui::name(name.as_bytes())) "/" } }
+}
+
+fn usage_table(location: &Location, usage: &Usage) -> Markup {
+    let rows = html! {
+        @for entry in &usage.largest {
+            // Only a directory with entries has more than one inode.
+            @let directory = Name::new(entry.name.clone()).ok().filter(|_| entry.inodes > 1);
+            tr {
+                td { @if let Some(name) = &directory { (directory_link(location, name)) } @else { (ui::name(&entry.name)) } }
+                td.num { (format::count(entry.inodes)) }
+                td.num { (format::bytes(entry.bytes)) }
+                td.space { (ui::progress(entry.bytes, usage.bytes)) }
+            }
+        }
+    };
+    html! {
+        (ui::table(&["Name", "#Inodes", "#Size", "Share"], rows))
+        p.muted {
+            (format::bytes(usage.bytes)) " in " (format::plural(usage.entries, "entry", "entries"))
+            @if usage.entries > ROWS_MAX as u64 { ", of which the " (ROWS_MAX) " largest are shown" }
+            ". Sizes are file lengths, before compression and replication."
+        }
+    }
+}
+
+async fn snapshots(page: Page) -> PageResult {
+    let client = page.client().await?;
+    let mut snapshots = client.snapshots().await?;
+    let space = client.retained_space().await?;
+    let exclusive = |id: u64| space.exclusive_bytes.get(&id).copied().unwrap_or_default();
+    snapshots.sort_by_key(|snapshot| Reverse(exclusive(snapshot.id.0)));
+    let rows = html! {
+        @for snapshot in snapshots.iter().take(ROWS_MAX) {
+            tr {
+                td { (ui::name(snapshot.name.as_bytes())) }
+                td { (ui::ago(page.now(), snapshot.created.seconds)) }
+                td.num { (format::bytes(exclusive(snapshot.id.0))) }
+                td.space { (ui::progress(exclusive(snapshot.id.0), space.snapshot_bytes)) }
+            }
+        }
+    };
+    let body = html! {
+        div.stats {
+            (ui::stat("Held by snapshots", format::bytes(space.snapshot_bytes), "and by no live file"))
+            (ui::stat("Held by backup bases", format::bytes(space.base_bytes), "and by no other snapshot"))
+            (ui::stat("Being freed", format::bytes(space.freeing_bytes), ui::measurement(&space, page.now())))
+        }
+        @if snapshots.is_empty() {
+            (ui::empty("No snapshots", "A snapshot takes space as the files in it are changed or deleted."))
+        } @else {
+            (ui::table(&["Snapshot", "Created", "#Deleting frees", "Share"], rows))
+            p.muted {
+                "Data that several snapshots hold is freed only with the last of them. "
+                a href="/snapshots" { "All snapshots" }
+            }
+        }
+    };
+    Ok(render(&page, &body))
+}
+
+async fn sites(page: Page) -> PageResult {
+    let client = page.client().await?;
+    let sites = client.sites().await?;
+    let tiering = client.tiering_status().await?;
+    let mut pending = Vec::new();
+    for site in &sites {
+        pending.push(site_row(&page, &client, site, &tiering));
+    }
+    let rows = join_all(pending).await;
+    let headings = ["Site", "#Backups", "#Uploaded by them", "#In use at the last prune", "#Tiered"];
+    let body = html! {
+        @if rows.is_empty() {
+            (ui::empty("No sites", html! { "A " a href="/sites" { "site" } " stores backups and tiered files." }))
+        } @else {
+            (ui::table(&headings, html! { @for row in &rows { (row) } }))
+            p.muted { "Backups also use data that expired ones have uploaded. Only a prune measures all that is in use." }
+        }
+    };
+    Ok(render(&page, &body))
+}
+
+/// A site that cannot be read gets a row with the reason, so that it does not hide the others.
+async fn site_row(page: &Page, client: &Client, site: &Site, tiering: &v1::TieringStatus) -> Markup {
+    let tiered = tiering.sites.iter().find(|found| found.site == site.id.0).map_or(0, |found| found.tiered_bytes);
+    let cells = match page.clock().timeout(MEASURE_TIMEOUT, Box::pin(repository_cells(client, site))).await {
+        Ok(Ok(cells)) => cells,
+        Ok(Err(error)) => html! { td colspan="3" { (ui::message(&error.message)) } },
+        Err(_) => html! { td colspan="3" { "The site did not answer in time." } },
+    };
+    html! { tr { td { (ui::name(site.name.as_bytes())) } (cells) td.num { (format::bytes(tiered)) } } }
+}
+
+async fn repository_cells(client: &Client, site: &Site) -> Result<Markup, PageError> {
+    let backups = client.retained_backups(site.id).await?.backups;
+    let uploaded: u64 = backups.iter().map(|backup| backup.bytes_uploaded).sum();
+    let prune = last_prune(client, site).await?;
+    Ok(html! {
+        td.num { (format::count(backups.len() as u64)) }
+        td.num { (format::bytes(uploaded)) }
+        td.num { @if let Some(prune) = &prune { (format::bytes(prune.bytes_live)) } @else { span.muted { "unknown" } } }
+    })
+}
+
+async fn last_prune(client: &Client, site: &Site) -> Result<Option<v1::PruneReport>, PageError> {
+    let request = v1::ListJobsRequest { kind: "prune".to_owned(), subject: site.name.clone(), ..Default::default() };
+    let jobs = client.jobs(request).await?;
+    let Some(job) = jobs.iter().find(|job| job.state() == v1::JobState::Succeeded) else { return Ok(None) };
+    // The list omits the reports.
+    let name: wire::JobName = job.name.parse().map_err(PageError::invalid)?;
+    Ok(client.job(&name).await?.unpack())
+}

@@ -1,0 +1,150 @@
+//! `--bootstrap` and `--join`: makes an empty node a member while it starts (docs/protocols.md#founding-a-cluster).
+//!
+//! The node's record outside its data directory gets the cluster's ID after the identity file does. If a crash
+//! separates the two, the next start completes the record.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{LocalNode, LocalNodes};
+use clap::Args;
+use futures::future::try_join_all;
+use runtime::blocking;
+use rustix::process::geteuid;
+use types::{ErrorKind, Principal};
+
+use super::{bootstrap, join};
+use crate::NodeError;
+use crate::config::absolute;
+use crate::daemon::Daemon;
+
+/// How long a founder listens for former peers, which send a heartbeat every second.
+const LISTEN_PERIOD: Duration = Duration::from_secs(3);
+
+/// What an empty node does when it starts.
+#[derive(Debug, Args)]
+pub struct FirstStart {
+    /// Found a new cluster, unless this node is already a member of one
+    ///
+    /// Refused if there are signs that the node has lost its data and its cluster still exists.
+    #[arg(long, conflicts_with_all = ["join", "join_file"])]
+    bootstrap: bool,
+    /// Refuse to found a cluster if a member of one answers at this address (repeatable)
+    #[arg(long, value_name = "HOST:PORT", requires = "bootstrap", value_parser = parse_address)]
+    peer: Vec<String>,
+    /// Join a cluster with a token from `holdfast cluster token`, unless this node is already a member
+    #[arg(long, value_name = "TOKEN", conflicts_with = "join_file")]
+    join: Option<String>,
+    /// Like --join, with the token in this file; a member does not read it
+    #[arg(long, value_name = "FILE")]
+    join_file: Option<PathBuf>,
+}
+
+/// A mistyped address would never answer, and so would protect nothing.
+fn parse_address(text: &str) -> Result<String, String> {
+    crate::config::is_address(text).then(|| text.to_owned()).ok_or_else(|| "expected host:port".to_owned())
+}
+
+impl FirstStart {
+    /// Returns whether an empty node founds or joins a cluster by itself.
+    pub const fn is_requested(&self) -> bool {
+        self.bootstrap || self.join.is_some() || self.join_file.is_some()
+    }
+
+    /// Returns whether an empty node founds a cluster.
+    pub const fn is_bootstrap(&self) -> bool {
+        self.bootstrap
+    }
+
+    /// Founds or joins a cluster. The node must not be a member.
+    pub async fn run(&self, daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+        if !self.bootstrap {
+            let token = self.token(daemon).await?;
+            return Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await.map(drop).map_err(refusal);
+        }
+        refuse_if_recorded(daemon).await?;
+        // Before this node listens, since one of the addresses may be its own.
+        Box::pin(refuse_if_answered(daemon, &self.peer)).await?;
+        Box::pin(refuse_if_called(daemon)).await?;
+        let principal = Principal::User(geteuid().as_raw());
+        Box::pin(bootstrap::found(daemon, &principal, 1, &daemon.config.labels())).await.map(drop)
+    }
+
+    async fn token(&self, daemon: &Daemon) -> Result<String, NodeError> {
+        let Some(path) = self.join_file.clone() else { return Ok(self.join.clone().unwrap_or_default()) };
+        let files = daemon.platform.files.clone();
+        let bytes = blocking(move || files.read(&path)).await?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+}
+
+/// Marks the errors that another attempt with the same token would repeat.
+fn refusal(error: NodeError) -> NodeError {
+    match error {
+        NodeError::Token(error) => NodeError::CannotJoin { reason: error.to_string() },
+        NodeError::Cluster(error) if error.kind() == ErrorKind::Denied => {
+            NodeError::CannotJoin { reason: error.to_string() }
+        }
+        error => error,
+    }
+}
+
+async fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {
+    let nodes = LocalNodes::of_user(daemon.platform.files.clone());
+    let data_dir = absolute(&daemon.config.data_dir);
+    blocking(move || {
+        let Some(cluster) = nodes.get(&data_dir).and_then(|node| node.cluster) else { return Ok(()) };
+        Err(NodeError::CannotBootstrap {
+            evidence: format!("{} held a node of cluster {cluster}, and no longer does", data_dir.display()),
+            remedy: format!("delete {}", nodes.path(&data_dir).display()),
+        })
+    })
+    .await
+}
+
+async fn refuse_if_answered(daemon: &Daemon, peers: &[String]) -> Result<(), NodeError> {
+    try_join_all(peers.iter().map(|address| refuse_if_member_at(daemon, address))).await.map(drop)
+}
+
+async fn refuse_if_member_at(daemon: &Daemon, address: &str) -> Result<(), NodeError> {
+    if !auth::is_member_at(address, &daemon.platform.clock).await? {
+        return Ok(());
+    }
+    Err(NodeError::CannotBootstrap {
+        evidence: format!("a member of a cluster answers at {address}"),
+        remedy: "leave out that --peer".to_owned(),
+    })
+}
+
+async fn refuse_if_called(daemon: &Daemon) -> Result<(), NodeError> {
+    tracing::info!("listening for the nodes of an existing cluster before founding a new one");
+    let clock = &daemon.platform.clock;
+    let listener = runtime::net::listen(daemon.config.network.listen).await?;
+    let Ok(caller) = clock.timeout(LISTEN_PERIOD, auth::next_calling_node(&listener, clock)).await else {
+        return Ok(());
+    };
+    Err(NodeError::CannotBootstrap {
+        evidence: format!("a node at {caller} expects a member of its cluster at {}", daemon.config.network.advertise),
+        remedy: "stop the nodes of that cluster, or choose another port with --listen".to_owned(),
+    })
+}
+
+/// Records the node's socket and cluster outside its data directory. A node must also start without a writable home.
+pub async fn record(daemon: &Daemon, instance: Option<u16>) {
+    let nodes = LocalNodes::of_user(daemon.platform.files.clone());
+    let data_dir = absolute(&daemon.config.data_dir);
+    let socket = absolute(&daemon.config.admin.socket);
+    let current = daemon.started_member().map(|member| member.identity.cluster);
+    let recorded = blocking(move || {
+        let cluster = current.or_else(|| nodes.get(&data_dir)?.cluster);
+        nodes.put(&LocalNode { data_dir, socket, instance, cluster })
+    });
+    if let Err(error) = recorded.await {
+        tracing::warn!(
+            %error,
+            "cannot record this node outside its data directory, so `holdfast` may need --socket, and a lost disk may go \
+             unnoticed: set XDG_STATE_HOME to a writable directory"
+        );
+    }
+}

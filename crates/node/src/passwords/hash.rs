@@ -1,0 +1,67 @@
+//! The stored form of a password.
+
+use argon2::{Argon2, Params, Version};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+/// With two passes, the cost that OWASP's Password Storage Cheat Sheet recommends.
+const MEMORY_KIB: u32 = 19 << 10;
+const PASSES: u32 = 2;
+const DIGEST_LENGTH: usize = 32;
+
+/// A hash function with its cost. Another one needs a new format level.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Algorithm {
+    Argon2id,
+    /// The addition of the build that `scripts/upgrade` upgrades to. No release can decode it.
+    #[cfg(feature = "next-format-level")]
+    Argon2i,
+}
+
+impl Algorithm {
+    /// Returns the algorithm for new passwords in a cluster at this format level.
+    #[cfg_attr(not(feature = "next-format-level"), expect(unused_variables, reason = "all released levels use one"))]
+    pub const fn at(level: u32) -> Self {
+        #[cfg(feature = "next-format-level")]
+        if level >= crate::FORMAT_LEVEL {
+            return Self::Argon2i;
+        }
+        Self::Argon2id
+    }
+}
+
+/// A salted hash of a password.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PasswordHash {
+    algorithm: Algorithm,
+    salt: [u8; 16],
+    digest: [u8; DIGEST_LENGTH],
+}
+
+impl PasswordHash {
+    /// Takes as long to check as a real hash, and no password is known to match it.
+    pub const DECOY: Self = Self { algorithm: Algorithm::Argon2id, salt: [0; 16], digest: [0; DIGEST_LENGTH] };
+
+    /// Hashes a password. Blocks for tens of milliseconds.
+    ///
+    /// # Errors
+    /// There is too little memory.
+    pub fn new(algorithm: Algorithm, salt: [u8; 16], password: &Zeroizing<String>) -> Result<Self, argon2::Error> {
+        let variant = match algorithm {
+            Algorithm::Argon2id => argon2::Algorithm::Argon2id,
+            #[cfg(feature = "next-format-level")]
+            Algorithm::Argon2i => argon2::Algorithm::Argon2i,
+        };
+        let parameters = Params::new(MEMORY_KIB, PASSES, 1, Some(DIGEST_LENGTH))?;
+        let mut digest = [0; DIGEST_LENGTH];
+        Argon2::new(variant, Version::V0x13, parameters).hash_password_into(password.as_bytes(), &salt, &mut digest)?;
+        Ok(Self { algorithm, salt, digest })
+    }
+
+    /// Returns whether this is the hash of `password`. Blocks and fails like [`Self::new`].
+    pub fn matches(&self, password: &Zeroizing<String>) -> Result<bool, argon2::Error> {
+        // The duration of the comparison tells nothing to someone who lacks the salt.
+        Ok(Self::new(self.algorithm, self.salt, password)? == *self)
+    }
+}

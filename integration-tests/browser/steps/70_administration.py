@@ -1,0 +1,160 @@
+"""An export, a user, a quota, a snapshot schedule, a lock, a rollback and a site, all made in the browser."""
+
+import urllib.parse
+
+PASSPHRASE = "another long passphrase"
+
+
+def fill(b, **values):
+    for name, value in values.items():
+        b.fill(f"main [name='{name}']", value)
+
+
+def rejected(b, button, message, status=400):
+    b.press(button)
+    b.expect(message, "form .rejection")
+    assert b.status == status, b.status
+
+
+def value(b, name):
+    return b.eval(f"document.querySelector('main [name={name}]').value")
+
+
+def download(b):
+    name, url = b.eval("[...document.querySelectorAll('a[download]')].flatMap((link) => [link.download, link.href])")
+    path = b.tmp / name
+    path.write_bytes(urllib.parse.unquote_to_bytes(url.split(",", 1)[1]))
+    return path
+
+
+def export(b):
+    b.goto("/exports")
+    fill(b, name="team", path="/team", clients="127.0.0.0/33", nfs=True)
+    rejected(b, "Create export", "invalid network")
+    assert value(b, "path") == "/team"
+    b.shot("exports-error")
+    fill(b, clients="127.0.0.0/8, ::1")
+    rejected(b, "Create export", "does not exist", status=404)
+    fill(b, create=True)
+    b.press("Create export")
+    b.expect("holdfast mount /mnt/team --export team", "#exports")
+    created = b.json("export", "show", "team")
+    assert created["nfs"] and len(created["clients"]) == 2, created
+    b.shot("exports")
+
+
+def user(b):
+    """Returns the options with which the CLI acts as the new user."""
+    b.goto("/users")
+    fill(b, name="ann", run_as="1000:1000")
+    rejected(b, "Create user", "at least one export")
+    fill(b, **{"export.team": True})
+    b.press("Create user")
+    b.expect("holdfast context import ann.holdfast")
+    b.shot("user-created")
+    ann = ["--config", b.tmp / "ann" / "config.toml"]
+    b.cli(*ann, "context", "import", download(b))
+    b.cli(*ann, "fs", "append", "/notes", input=b"x" * 2048)
+    assert b.cli("fs", "cat", "/team/notes") == "x" * 2048
+    return ann
+
+
+def quota(b, ann):
+    b.goto("/quotas")
+    fill(b, target="/team", bytes="lots")
+    rejected(b, "Set quota", "Size limit")
+    fill(b, bytes="4KiB")
+    b.press("Set quota")
+    b.expect("2.00 KiB of 4.00 KiB", "#quotas")
+    b.expect("enforced", "#quotas")
+    b.shot("quotas")
+    assert b.run(*ann, "fs", "append", "/notes", input=b"x" * 3000).returncode != 0
+    b.press("Change")
+    assert (value(b, "target"), value(b, "bytes")) == ("/team", "4KiB")
+    b.press("Remove")
+    b.expect("No quotas")
+
+
+def schedule(b):
+    b.goto("/")
+    b.expect("Schedule snapshots", "#checklist a[href='/schedules']")
+    b.goto("/schedules")
+    fill(b, name="yearly", schedule="sometimes")
+    rejected(b, "Create schedule", "invalid schedule")
+    fill(b, schedule="@yearly")
+    b.press("Create schedule")
+    b.expect("hourly 24, daily 7", "#schedules")
+    b.shot("schedules")
+    b.cli("policy", "create", "team", "--site", "vault", "/team")
+    b.cli("backup", "run", "team")
+    b.goto("/")
+    assert not b.text("#checklist"), "there is a backup and a schedule"
+    b.goto("/schedules")
+    b.press("Delete")
+    b.expect("No snapshot schedules")
+
+
+def snapshot(b):
+    page = f"/snapshots/{b.json('snapshot', 'create', 'before')['id']}"
+    b.cli("fs", "rm", "/team/notes")
+    b.goto(page)
+    fill(b, period="soon")
+    rejected(b, "Lock snapshot", "expected a duration")
+    fill(b, period="1h")
+    b.press("Lock snapshot")
+    assert b.json("snapshot", "show", "before")["locked_until"]
+    fill(b, path="/team")
+    b.press("Preview rollback")
+    b.expect("1 added")
+    b.shot("rollback-preview")
+    assert b.run("fs", "cat", "/team/notes").returncode != 0, "a preview changes nothing"
+    b.press("Roll back")
+    b.expect("The state before the rollback is in snapshot")
+    assert b.cli("fs", "cat", "/team/notes") == "x" * 2048
+
+
+def site(b):
+    (b.tmp / "offsite").mkdir()
+    b.goto("/sites")
+    fill(b, name="offsite", url=f"file://{b.tmp / 'offsite'}", passphrase=PASSPHRASE, passphrase_again="a typo")
+    rejected(b, "Add site", "differ")
+    assert (value(b, "name"), value(b, "passphrase")) == ("offsite", "")
+    fill(b, passphrase=PASSPHRASE, passphrase_again=PASSPHRASE)
+    b.press("Add site")
+    b.shot("site-kit")
+    first = download(b).read_text()
+
+    b.upload("input[type=file]", b.kit)
+    rejected(b, "Check kit", "belongs to another site")
+    assert not b.json("site", "show", "offsite")["kit_exported"]
+    fill(b, passphrase="not the passphrase")
+    rejected(b, "Unlock kit", "passphrase")
+    fill(b, passphrase=PASSPHRASE)
+    b.press("Unlock kit")
+    kit = download(b)
+    assert kit.read_text() == first, "the passphrase yields a lost kit again"
+    b.upload("input[type=file]", kit)
+    b.press("Check kit")
+    assert b.json("site", "show", "offsite")["kit_exported"]
+    b.cli("repo", "kit", "--verify", kit)
+
+
+def withdraw(b):
+    b.goto("/users")
+    b.click("form[action$='/ann/revoke'] button")
+    assert b.json("user", "show", "ann")["revoked"]
+    b.shot("users")
+    b.goto("/exports")
+    b.click("form[action$='/team/delete'] button")
+    assert b.run("export", "show", "team").returncode != 0
+
+
+def run(b):
+    export(b)
+    quota(b, user(b))
+    schedule(b)
+    snapshot(b)
+    site(b)
+    withdraw(b)
+    b.goto("/users/smb")
+    b.expect("No SMB users")

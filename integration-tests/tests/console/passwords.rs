@@ -1,0 +1,130 @@
+//! Signing in with a password, with curl as the client.
+
+use std::time::Duration;
+
+use testkit::cluster::{Cli, Cluster, free_ports, wait_for};
+
+use super::protections::{Reply, curl};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const FIRST: &str = "first-long-password";
+const SECOND: &str = "second-long-password";
+const WRONG: &str = "not-the-password";
+
+struct Console {
+    origin: String,
+    cli: Cli,
+}
+
+impl Console {
+    fn with_password(&self, password: &str) -> Cli {
+        self.cli.with_variables(&[("HOLDFAST_CONSOLE_PASSWORD", password.to_owned())])
+    }
+
+    fn request(&self, path: &str, options: &[&str]) -> Reply {
+        curl(&format!("{}{path}", self.origin), options)
+    }
+
+    fn sign_in(&self, user: &str, password: &str, options: &[&str]) -> Reply {
+        let form = format!("user={user}&password={password}");
+        self.request("/login", &[&["-d", form.as_str()][..], options].concat())
+    }
+
+    /// Returns the status of a sign-in from the address 127.0.0.`host`.
+    fn sign_in_from(&self, host: u8, user: &str, password: &str) -> u16 {
+        self.sign_in(user, password, &["--interface", &format!("127.0.0.{host}")]).status
+    }
+
+    /// Returns the cookie of a new session.
+    fn session(&self, user: &str, password: &str) -> String {
+        self.sign_in(user, password, &[]).between("set-cookie: ", ';')
+    }
+
+    fn status_of(&self, path: &str, cookie: &str) -> u16 {
+        self.request(path, &["-b", cookie]).status
+    }
+
+    fn offers_passwords(&self, options: &[&str]) -> bool {
+        self.request("/", options).text.contains("type=\"password\"")
+    }
+}
+
+#[test]
+fn password_admits_only_its_user_and_guesses_are_limited() {
+    let port = free_ports(1).unwrap()[0];
+    let config = format!("[console]\nlisten = \"127.0.0.1:{port}\"\nadvertise = \"proxy.example\"\n");
+    let cluster = Cluster::formed_with(1, &config).unwrap();
+    let console = Console { origin: format!("http://127.0.0.1:{port}"), cli: cluster.cli(1) };
+    console.cli.all_ok(&["user create vera --role viewer", "user create ada --role admin"]);
+
+    assert!(!console.offers_passwords(&[]));
+    console.with_password("short").fails("user passwd vera", "12 to 256 characters");
+    console.with_password(FIRST).all_ok(&["user passwd vera", "user passwd ada"]);
+    assert!(console.offers_passwords(&[]));
+
+    check_refusals(&console);
+    check_sessions(&console);
+    check_limits(&console);
+}
+
+fn check_refusals(console: &Console) {
+    let body = |reply: Reply| (reply.status, reply.text.split_once("\r\n\r\n").unwrap().1.to_owned());
+    let wrong = body(console.sign_in("vera", WRONG, &[]));
+    assert_eq!(wrong.0, 401);
+    assert_eq!(body(console.sign_in("nobody", WRONG, &[])), wrong);
+    assert_eq!(body(console.sign_in("a%00b", WRONG, &[])), wrong);
+
+    for header in ["Origin: http://other.example", "Host: proxy.example"] {
+        assert_eq!(console.sign_in("vera", FIRST, &["-H", header]).status, 401, "{header}");
+    }
+    assert!(!console.offers_passwords(&["-H", "Host: proxy.example"]));
+
+    let audited = || {
+        let log = console.cli.run_json("audit").text();
+        if log.contains("password of vera") { Ok(log) } else { Err(log) }
+    };
+    let log = wait_for("the failure to be audited", DEADLINE, audited).unwrap();
+    assert!(log.contains("user.passwd") && !log.contains("nobody") && !log.contains(FIRST), "{log}");
+}
+
+fn check_sessions(console: &Console) {
+    let cookie = console.session("vera", FIRST);
+    let other = console.session("vera", FIRST);
+    assert_eq!(console.status_of("/audit", &cookie), 200);
+    assert_eq!(console.status_of("/files", &cookie), 403, "a viewer reads no files");
+
+    let csrf = console.request("/account", &["-b", &cookie]).between("name=\"csrf\" value=\"", '"');
+    let change = |current: &str, confirmation: &str| {
+        let form = format!("csrf={csrf}&current={current}&new={SECOND}&confirmation={confirmation}");
+        console.request("/account", &["-b", &cookie, "-d", &form]).status
+    };
+    assert_eq!([change(WRONG, SECOND), change(FIRST, WRONG), change(FIRST, SECOND)], [403, 400, 200]);
+    assert_eq!(console.status_of("/audit", &other), 401, "a change ends the other sessions");
+    assert_eq!(console.sign_in("vera", FIRST, &[]).status, 401);
+
+    for ending in ["user passwd vera --remove", "user revoke vera"] {
+        let cookie = console.session("vera", SECOND);
+        console.cli.ok(ending);
+        assert_eq!(console.status_of("/audit", &cookie), 401, "{ending}");
+        assert_eq!(console.sign_in("vera", SECOND, &[]).status, 401, "{ending}");
+        if ending.ends_with("--remove") {
+            console.with_password(SECOND).ok("user passwd vera");
+        }
+    }
+    console.cli.all_ok(&["user create vera --role admin --output DIR/vera"]);
+    assert_eq!(console.sign_in_from(9, "vera", SECOND), 401, "a successor does not inherit the password");
+}
+
+fn check_limits(console: &Console) {
+    let guess = |host: u8| (0..10).for_each(|_| assert_eq!(console.sign_in_from(host, "ada", WRONG), 401));
+    guess(2);
+    assert_eq!(console.sign_in_from(2, "ada", FIRST), 429);
+    assert_eq!(console.sign_in_from(3, "ada", FIRST), 303, "one address cannot lock a user out");
+    guess(3);
+    guess(4);
+    assert_eq!(console.sign_in_from(5, "ada", FIRST), 429);
+
+    let link = console.cli.ok("console");
+    let (_, path) = link.trim().split_once("proxy.example").unwrap();
+    assert_eq!(console.request(path, &["--interface", "127.0.0.2"]).status, 303, "links are not limited");
+}
