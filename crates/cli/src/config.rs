@@ -101,6 +101,9 @@ impl ClusterOptions {
         }
         let file = self.file()?;
         let configuration = Configuration::read(&file)?;
+        if self.context.is_none() {
+            configuration.check_current_is_unambiguous()?;
+        }
         match self.context.as_ref().or(configuration.current.as_ref()) {
             Some(name) => configuration.endpoints(&file, name),
             None => {
@@ -404,26 +407,55 @@ impl Configuration {
         let endpoint = |address: &String| Endpoint::Tcp { address: address.clone(), tls: tls.clone() };
         Ok(context.endpoints.iter().map(endpoint).collect())
     }
+
+    /// Fails if the user has started a node of another cluster than the current context's, since either may be meant.
+    fn check_current_is_unambiguous(&self) -> Result<(), CliError> {
+        let Some((name, context)) = self.current.as_ref().and_then(|name| self.contexts.get_key_value(name)) else {
+            return Ok(());
+        };
+        let is_other = |node: &LocalNode| node.cluster.is_some_and(|cluster| cluster.to_string() != context.cluster);
+        let Some(node) = running_nodes().into_iter().find(is_other) else { return Ok(()) };
+        Err(CliError::usage(format!(
+            "the current context is for another cluster than the node that you run on this machine: select one with \
+             --context {name} or --socket {}",
+            node.socket.display()
+        )))
+    }
 }
 
-/// Returns the admin socket of a node on this machine: the packaged service's, else that of a node that this user runs.
+/// Returns whether commands without a context reach a node on this machine.
+pub fn has_local_node() -> bool {
+    is_listening(Path::new(DEFAULT_SOCKET)) || !running_nodes().is_empty()
+}
+
+fn is_listening(socket: &Path) -> bool {
+    UnixStream::connect(socket).is_ok()
+}
+
+/// Returns the nodes that this user runs, members first.
+fn running_nodes() -> Vec<LocalNode> {
+    let mut running = LocalNodes::of_user(Files::real()).list();
+    running.retain(|node| is_listening(&node.socket));
+    running.sort_by_key(|node| (node.cluster.is_none(), node.instance));
+    running
+}
+
+/// Returns the admin socket of a node on this machine: one that this user runs, or the packaged service.
 ///
 /// # Errors
-/// The user runs several nodes, and the first one cannot stand for another according to `stands_for`.
+/// There are both, or the user runs several nodes and the first cannot stand for another according to `stands_for`.
 fn local_socket(stands_for: impl Fn(&LocalNode, &LocalNode) -> bool) -> Result<Option<PathBuf>, CliError> {
     let default = Path::new(DEFAULT_SOCKET);
-    if UnixStream::connect(default).is_ok() {
-        return Ok(Some(default.to_owned()));
-    }
-    let mut running = LocalNodes::of_user(Files::real()).list();
-    running.retain(|node| UnixStream::connect(&node.socket).is_ok());
-    running.sort_by_key(|node| (node.cluster.is_none(), node.instance));
+    let running = running_nodes();
     // A socket that refuses connections explains more than having none.
     let Some((first, others)) = running.split_first() else { return Ok(default.exists().then(|| default.to_owned())) };
-    if others.iter().all(|other| stands_for(first, other)) {
+    let mut sockets: Vec<&Path> = running.iter().map(|node| node.socket.as_path()).collect();
+    if !sockets.contains(&default) && is_listening(default) {
+        sockets.push(default);
+    } else if others.iter().all(|other| stands_for(first, other)) {
         return Ok(Some(first.socket.clone()));
     }
-    let sockets: Vec<_> = running.iter().map(|node| node.socket.display().to_string()).collect();
+    let sockets: Vec<_> = sockets.iter().map(|socket| socket.display().to_string()).collect();
     Err(CliError::usage(format!(
         "several nodes run on this machine: select one with --socket {}",
         sockets.join(" or ")

@@ -123,6 +123,34 @@ fn check_protect_again(shell: &mut Shell) {
     shell.run("holdfast protect / file://$PWD/second --kit second.kit");
     assert!(shell.run("holdfast repo kit --verify second.kit").contains("has 1 backup"));
     assert_eq!(shell.run("cksum nas.kit"), kit);
+
+    shell.run("rm second.kit; holdfast protect / file://$PWD/second --kit second.kit && test ! -e second.kit");
+    shell.run("holdfast policy pause daily-2");
+    shell.fails("holdfast protect / file://$PWD/second --kit second.kit", 2, "is paused or has no schedule");
+}
+
+fn check_protect_into_the_mount(shell: &mut Shell) {
+    shell.run("holdfast mount nas &");
+    shell.run("until mountpoint -q nas; do sleep 0.1; done; mkdir third");
+    shell.fails("holdfast protect / file://$PWD/third --kit nas/third.kit", 2, "is in a Holdfast mount");
+    shell.fails("holdfast protect / file://$PWD/nas/new --kit third.kit", 2, "is in a Holdfast mount");
+    shell.run("kill $! && wait $!");
+}
+
+/// Commands must not guess which of two clusters is meant.
+fn check_other_clusters(shell: &mut Shell) {
+    let context = r"current = 'work'\n[contexts.work]\ncluster = 'other'\nendpoints = ['127.0.0.1:1']\n";
+    shell.run(&format!("printf \"{context}\" > work.toml"));
+    shell.fails("holdfast --config work.toml fs mkdir /stray", 2, "select one with --context work or --socket");
+
+    shell.fails("holdfastd --data-dir other/data --bootstrap", 78, "start that with --config");
+    shell.run("echo 'volumes = [\"disk\"]' > volumes.toml");
+    shell.fails("holdfastd --config volumes.toml --data-dir unused --bootstrap", 78, "leave out the option");
+
+    // As if the packaged service were running too.
+    shell.run("mount -t tmpfs run /run && mkdir /run/holdfast");
+    shell.run("ln -s $PWD/new-1/holdfastd.sock /run/holdfast/holdfastd.sock");
+    shell.fails("holdfast fs mkdir /stray", 2, "several nodes run on this machine");
 }
 
 /// Leaves the founder as the last background job.
@@ -141,6 +169,8 @@ fn check_wiped_founder(shell: &mut Shell) {
     shell.run("kill -9 $!; wait $!; rm -r node-1");
     let founder = "holdfastd --data-dir node-1 --bootstrap";
     shell.fails(founder, 64, "held a node of cluster");
+    shell.run("echo damaged > $(grep -l /node-1/ ~/.local/state/holdfast/nodes/*)");
+    shell.fails(founder, 64, "is unreadable");
     // As if the whole machine had been reinstalled.
     let reinstalled = format!("env XDG_STATE_HOME=$PWD/reinstalled {founder}");
     shell.fails(&reinstalled, 64, "expects a member of its cluster");
@@ -178,7 +208,9 @@ fn guides_run_as_written() {
     check_wiped_founder(&mut shell);
     follow(&mut shell, RESTORE);
     follow(&mut shell, DISASTER_RECOVERY);
+    check_protect_into_the_mount(&mut shell);
     check_ordinary_user(&mut shell);
+    check_other_clusters(&mut shell);
 
     let trial = home.join("holdfast-trial");
     for restored in ["restored/photos/one", "older/one", "recovered/one"] {

@@ -85,9 +85,11 @@ fn import(file: &Path, invocation: &Invocation) -> Result<String, CliError> {
         addresses: endpoints,
         former_clusters: Vec::new(),
     };
-    let is_first = invocation.cluster.contexts()?.is_empty();
+    // An admin who reaches a local node without a context must not lose that to a client's credentials.
+    let is_admin_session = invocation.cluster.config.is_none() && crate::config::has_local_node();
+    let make_current = invocation.cluster.contexts()?.is_empty() && !is_admin_session;
     invocation.cluster.prepare_for_user(&user)?;
-    invocation.cluster.save_user(&user, &issued, &key, None, is_first)?;
+    invocation.cluster.save_user(&user, &issued, &key, None, make_current)?;
     Ok(user)
 }
 

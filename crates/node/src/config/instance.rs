@@ -34,9 +34,16 @@ impl Instance {
     /// Reads the number in `dir`, or chooses and stores one. Creates the directory if needed.
     ///
     /// # Errors
-    /// The directory is not writable, or all sets of ports are in use.
+    /// The directory is not writable or holds the metadata of a node, or all sets of ports are in use.
     pub fn open(files: &Files, dir: &Path) -> Result<Self, NodeError> {
         let dir = super::absolute(dir);
+        if dir.join("identity.toml").exists() {
+            let reason = format!(
+                "{} is the `data_dir` of a node with a configuration file: start that with --config",
+                dir.display()
+            );
+            return Err(super::overrides::invalid_data_dir(reason).into());
+        }
         let path = dir.join("instance");
         if let Some(number) = read_number(files, &path) {
             return Ok(Self { dir, number, _claim: claim(number) });

@@ -48,6 +48,11 @@ impl Overrides {
         let mut table: Table = toml::from_str(&text).map_err(syntax)?;
         self.apply(&mut table);
         if let Some(instance) = instance {
+            // Replacing them would start an empty node beside the data.
+            if table.contains_key("data_dir") || table.contains_key("volumes") {
+                let reason = format!("{} sets `data_dir` or `volumes`: leave out the option", path.display());
+                return Err(invalid_data_dir(reason));
+            }
             apply_instance(instance, &mut table);
         }
         let mut config: Config = Value::Table(table).try_into().map_err(syntax)?;
@@ -72,7 +77,11 @@ impl Overrides {
     }
 }
 
-/// Replaces the directories, and supplies the listeners that are not set.
+pub(super) fn invalid_data_dir(reason: String) -> ConfigError {
+    ConfigError::Value { path: COMMAND_LINE.into(), key: "--data-dir", reason }
+}
+
+/// Sets the directories, and supplies the listeners that are not set.
 fn apply_instance(instance: &Instance, table: &mut Table) {
     let path = |path: &Path| Value::String(path.to_string_lossy().into_owned());
     table.insert("data_dir".to_owned(), path(&instance.dir.join("data")));

@@ -3,7 +3,7 @@
 //! The node's record outside its data directory gets the cluster's ID after the identity file does. If a crash
 //! separates the two, the next start completes the record.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,13 +94,18 @@ async fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {
     let nodes = LocalNodes::of_user(daemon.platform.files.clone());
     let data_dir = absolute(&daemon.config.data_dir);
     blocking(move || {
-        let Some(cluster) = nodes.get(&data_dir).and_then(|node| node.cluster) else { return Ok(()) };
-        Err(NodeError::CannotBootstrap {
-            evidence: format!("{} held a node of cluster {cluster}, and no longer does", data_dir.display()),
-            remedy: format!("delete {}", nodes.path(&data_dir).display()),
-        })
+        let evidence = match nodes.get(&data_dir).and_then(|node| node.cluster) {
+            Some(cluster) => format!("{} held a node of cluster {cluster}, and no longer does", data_dir.display()),
+            None if is_unreadable(&nodes, &data_dir) => format!("the record of {} is unreadable", data_dir.display()),
+            None => return Ok(()),
+        };
+        Err(NodeError::CannotBootstrap { evidence, remedy: format!("delete {}", nodes.path(&data_dir).display()) })
     })
     .await
+}
+
+fn is_unreadable(nodes: &LocalNodes, data_dir: &Path) -> bool {
+    nodes.path(data_dir).exists() && nodes.get(data_dir).is_none()
 }
 
 async fn refuse_if_answered(daemon: &Daemon, peers: &[String]) -> Result<(), NodeError> {
@@ -137,6 +142,10 @@ pub async fn record(daemon: &Daemon, instance: Option<u16>) {
     let socket = absolute(&daemon.config.admin.socket);
     let current = daemon.started_member().map(|member| member.identity.cluster);
     let recorded = blocking(move || {
+        // It may name the cluster that an empty node belonged to.
+        if current.is_none() && is_unreadable(&nodes, &data_dir) {
+            return Ok(());
+        }
         let cluster = current.or_else(|| nodes.get(&data_dir)?.cluster);
         nodes.put(&LocalNode { data_dir, socket, instance, cluster })
     });

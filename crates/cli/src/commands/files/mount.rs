@@ -176,3 +176,13 @@ fn timeout(input: &str) -> Result<Duration, String> {
     let range = Duration::from_secs(1)..=Duration::from_hours(24);
     duration.filter(|duration| range.contains(duration)).ok_or_else(|| "expected a duration from 1s to 24h".to_owned())
 }
+
+/// Returns whether a path, or its nearest ancestor that exists, is in a Holdfast mount.
+pub fn is_in_mount(path: &std::path::Path) -> bool {
+    let Some(status) = path.ancestors().find_map(|ancestor| rustix::fs::stat(ancestor).ok()) else { return false };
+    let device = format!("{}:{}", rustix::fs::major(status.st_dev), rustix::fs::minor(status.st_dev));
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    // See proc_pid_mountinfo(5).
+    let is_match = |line: &str| line.split(' ').nth(2) == Some(device.as_str()) && line.contains(" - fuse.holdfast ");
+    String::from_utf8_lossy(&mounts).lines().any(is_match)
+}

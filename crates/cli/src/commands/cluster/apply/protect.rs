@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use client::Client;
 use policy::RootPath;
-use types::Site;
+use types::{Site, SiteId};
 use wire::JobName;
 
 use super::diff::Action;
 use super::file::Source;
 use super::{execute, plan};
 use crate::commands::cluster::job;
+use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::check_root;
 use crate::commands::protection::site::SiteOptions;
@@ -58,7 +59,11 @@ struct Missing {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let url = arguments.url.parse::<site::Location>()?.to_string();
+    let location = arguments.url.parse::<site::Location>()?;
+    let url = location.to_string();
+    if matches!(&location, site::Location::File(dir) if is_in_mount(dir)) {
+        return Err(CliError::usage(format!("{url} is in a Holdfast mount: back up to a bucket, or to another disk")));
+    }
     let client = invocation.connect().await?;
     check_root(&client, &arguments.path.0).await?;
     let sites = client.sites().await?;
@@ -71,17 +76,17 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         // Planning repeats these checks, but would report positions in a file that the user has not written.
         kit::check_kit_path(&arguments.kit)?;
         arguments.options.resolve(&url)?;
-        arguments.options.credentials(&url.parse()?)?;
+        arguments.options.credentials(&location)?;
     }
     let missing = find_missing(&arguments.path.0, &url, &sites, &client).await?;
     Box::pin(create(&missing, &arguments, &client, invocation)).await?;
     let advice = "Schedules are in UTC. `holdfast policy update` and `holdfast snapshot schedule update` change them.";
     invocation.output.line(advice)?;
     flush(invocation)?;
-    Box::pin(back_up(missing.policy, &client, invocation)).await
+    Box::pin(back_up(missing.policy, existing.map(|site| site.id), &client, invocation)).await
 }
 
-/// Leaves a verified kit of an existing site in `file`.
+/// Verifies the kit of an existing site in `file`, or writes it there if the site has none yet.
 async fn ensure_kit(
     site: &Site,
     file: &Path,
@@ -89,7 +94,11 @@ async fn ensure_kit(
     client: &Client,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
+    if !file.exists() && site.state.kit_exported {
+        return invocation.output.line("= kit: written earlier; `holdfast repo kit` writes another");
+    }
     if !file.exists() {
+        flush(invocation)?;
         let passphrase = passphrase.remembered(Prompt::Once).await?;
         return kit::export(&site.name, file, &passphrase, invocation).await;
     }
@@ -116,6 +125,13 @@ async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) ->
         has_site && spec.definition.paths.iter().any(|root| root == path)
     });
     if let Some(spec) = covering {
+        if spec.schedule.paused || spec.schedule.expression.is_none() {
+            return Err(CliError::usage(format!(
+                "policy {} backs up {path} to this site, but is paused or has no schedule: run `holdfast policy resume` or \
+                 `holdfast policy update --schedule`",
+                spec.name
+            )));
+        }
         return Ok(Missing { tables, policy: spec.name.clone() });
     }
     let name = unused_name(POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
@@ -175,8 +191,14 @@ async fn create(
 }
 
 /// Waits for the backup that an interrupted run has started, or starts one.
-async fn back_up(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
-    let running = client.policy(&name).await?.targets.iter().find_map(|target| target.open_job);
+async fn back_up(
+    name: String,
+    existing: Option<SiteId>,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let policy = client.policy(&name).await?;
+    let running = existing.and_then(|site| policy.target(site)?.open_job);
     if let Some(id) = running {
         return Box::pin(job::wait(&JobName::backup(id), client, &mut invocation.output)).await;
     }

@@ -8,6 +8,7 @@ use runtime::Files;
 use serde_json::json;
 
 use super::open::{open_site, read_kit, warn_about_damage};
+use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::site::AccessOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -45,13 +46,21 @@ impl Arguments {
     }
 }
 
-/// Fails unless `path` names a new file in an existing directory.
+/// Fails unless `path` names a new file in an existing directory, outside any Holdfast mount.
 pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
     if path.exists() {
         let advice = "choose another file; a kit is never overwritten";
         return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
     }
-    path.with_file_name(".").metadata().map(drop).map_err(|source| CliError::local("write", path, source))
+    let dir = path.with_file_name(".");
+    dir.metadata().map_err(|source| CliError::local("write", path, source))?;
+    if is_in_mount(&dir) {
+        return Err(CliError::usage(format!(
+            "{} is in a Holdfast mount, where the kit would be exposed to the nodes and lost with them: choose a local file",
+            path.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Writes the recovery kit. The site is marked as exported only after the written file has opened the repository.
