@@ -178,7 +178,7 @@ fn timeout(input: &str) -> Result<Duration, String> {
 }
 
 /// Returns whether a path, or its nearest ancestor that exists, is in a Holdfast mount.
-pub fn is_in_mount(path: &std::path::Path) -> bool {
+pub fn is_in_mount(path: &Path) -> bool {
     let Some(status) = path.ancestors().find_map(|ancestor| rustix::fs::stat(ancestor).ok()) else { return false };
     let device = format!("{}:{}", rustix::fs::major(status.st_dev), rustix::fs::minor(status.st_dev));
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
