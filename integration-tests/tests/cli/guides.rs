@@ -183,6 +183,7 @@ fn check_ordinary_user(shell: &mut Shell) {
     shell.run("unshare --map-user=1234 holdfastd --data-dir other --bootstrap > other.log 2>&1 &");
     eventually("the first start", || shell.attempt("grep 'Founded cluster' other.log").0 == 0);
     assert!(shell.run("holdfast fs stat /").contains("1234:"));
+    shell.run("grep -qz ^MALLOC_ARENA_MAX= /proc/$!/environ");
 }
 
 #[test]

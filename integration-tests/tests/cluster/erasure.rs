@@ -154,8 +154,8 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     }
     cli.ok("backup run p --full");
     assert!(fs::read(cli.download("restore --kit DIR/kit").join("tree/saved")).unwrap() == saved);
-    // This reads no data, so `unsaved` still waits.
-    cli.ok("repo verify cloud");
+    cli.ok("repo verify cloud --read-data");
+    wait_until_coded(&cli, "/tree/unsaved", "2+1");
 
     cli.ok("pool set default --erasure-after 1h");
     [2000, 160_000].into_iter().for_each(|offset| corrupt(&cluster, &saved[offset..offset + 32]));
@@ -181,17 +181,13 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
 
 /// Starts with `saved` replicated, and a file in `/inbox` that is older than the verified backup.
 fn moved_directory_waits_for_its_own_verification(cli: &Cli) {
-    cli.all_ok(&["fs mv /inbox /tree", "backup run p", "pool set default --erasure-after 0s"]);
-    // If the others qualified, they would be converted in the same batch.
+    // This verification reads no data, so it does not count.
+    cli.all_ok(&["fs mv /inbox /tree", "backup run p", "repo verify cloud", "pool set default --erasure-after 0s"]);
+    // If both files qualified, they would be converted in one batch.
     wait_until_coded(cli, "/tree/saved", "2+1");
-    let waiting = ["/tree/inbox/moved", "/tree/unsaved"];
-    for path in waiting {
-        assert_eq!(coded_bytes(&cli.json(&format!("fs stat {path}")), "2+1"), 0, "{path}");
-    }
+    assert_eq!(coded_bytes(&cli.json("fs stat /tree/inbox/moved"), "2+1"), 0);
     cli.ok("repo verify cloud --read-data");
-    for path in waiting {
-        wait_until_coded(cli, path, "2+1");
-    }
+    wait_until_coded(cli, "/tree/inbox/moved", "2+1");
 }
 
 fn scrub_finds_a_corrupt_shard_that_makes_the_others_essential(cluster: &mut Cluster, saved: &[u8]) {

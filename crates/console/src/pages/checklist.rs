@@ -46,7 +46,7 @@ fn item(step: &Step) -> Markup {
             @if step.is_done {
                 (step.title) " " (ui::badge(Tone::Good, "done"))
             } @else {
-                a href=(step.path) { (step.title) } " " span.muted { (step.reason) }
+                a href=(step.path) { (step.title) } ". " span.muted { (step.reason) }
             }
         }
     }

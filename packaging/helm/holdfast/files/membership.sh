@@ -8,6 +8,7 @@
 # token. Every step can be repeated after a crash.
 set -euo pipefail
 
+readonly SECRET=${SECRET:?the chart sets the name of the Secret}
 readonly ACCOUNT=/var/run/secrets/kubernetes.io/serviceaccount
 readonly VOLUME=/var/lib/holdfast
 readonly TOKEN_FILE=/run/holdfast/join-token
