@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use client::{Client, Options};
 use fuse::{Mount, MountOptions};
-use runtime::{Clock, OnError};
+use runtime::{Clock, Files, OnError};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use types::LeaseMode;
@@ -181,7 +181,7 @@ fn timeout(input: &str) -> Result<Duration, String> {
 pub fn is_in_mount(path: &Path) -> bool {
     let Some(status) = path.ancestors().find_map(|ancestor| rustix::fs::stat(ancestor).ok()) else { return false };
     let device = format!("{}:{}", rustix::fs::major(status.st_dev), rustix::fs::minor(status.st_dev));
-    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = Files::real().read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
     // See proc_pid_mountinfo(5).
     let is_match = |line: &str| line.split(' ').nth(2) == Some(device.as_str()) && line.contains(" - fuse.holdfast ");
     String::from_utf8_lossy(&mounts).lines().any(is_match)
