@@ -34,6 +34,16 @@ clusterDomain: cluster.local
 # How long a restarted node has to fetch the replicas that it missed, before an update restarts the next one.
 minReadySeconds: 30
 
+# Each probe starts a process in the pod, so raise both values on slow machines. A node is restarted after four failed
+# liveness probes, which run every third period.
+probes:
+  periodSeconds: 10
+  timeoutSeconds: 10
+
+membership:
+  # How often the pods check for join tokens and for requests for them.
+  intervalSeconds: 10
+
 resources:
   requests:
     cpu: 500m

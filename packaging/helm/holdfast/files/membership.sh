@@ -12,7 +12,7 @@ readonly SECRET=${SECRET:?the chart sets the name of the Secret}
 readonly ACCOUNT=/var/run/secrets/kubernetes.io/serviceaccount
 readonly VOLUME=/var/lib/holdfast
 readonly TOKEN_FILE=/run/holdfast/join-token
-readonly INTERVAL_SECONDS=10
+readonly INTERVAL_SECONDS=${INTERVAL_SECONDS:?the chart sets the interval}
 
 log() {
   echo "membership: $*" >&2
@@ -20,7 +20,7 @@ log() {
 
 # A signal interrupts `wait`, but not a command in the foreground.
 pause() {
-  sleep $INTERVAL_SECONDS &
+  sleep "$INTERVAL_SECONDS" &
   wait $!
 }
 

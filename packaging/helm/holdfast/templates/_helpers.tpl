@@ -41,7 +41,6 @@ volumeMounts:
 {{- define "holdfast.probe" -}}
 exec:
   command: [curl, --silent, --show-error, --fail-with-body, --noproxy, "*", "http://127.0.0.1:7401/{{ . }}"]
-timeoutSeconds: 10
 {{- end }}
 
 {{- define "holdfast.config" -}}

@@ -52,6 +52,7 @@ spec:
           command: [bash, /etc/holdfast/membership.sh, start]
           env:
             - {name: SECRET, value: {{ $name }}-membership}
+            - {name: INTERVAL_SECONDS, value: {{ quote .Values.membership.intervalSeconds }}}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ADVERTISE, value: "$(POD).{{ include "holdfast.domain" . }}:7400"}
             {{- with .Values.env }}
@@ -64,19 +65,25 @@ spec:
           # An empty node may wait long for its token. A member is live at once, even while it rebuilds an index.
           startupProbe:
             {{- include "holdfast.probe" "livez" | nindent 12 }}
+            periodSeconds: {{ .Values.probes.periodSeconds }}
+            timeoutSeconds: {{ .Values.probes.timeoutSeconds }}
             failureThreshold: 360
           livenessProbe:
             {{- include "holdfast.probe" "livez" | nindent 12 }}
-            periodSeconds: 30
+            periodSeconds: {{ mul 3 .Values.probes.periodSeconds }}
+            timeoutSeconds: {{ .Values.probes.timeoutSeconds }}
             failureThreshold: 4
           readinessProbe:
             {{- include "holdfast.probe" "readyz" | nindent 12 }}
+            periodSeconds: {{ .Values.probes.periodSeconds }}
+            timeoutSeconds: {{ .Values.probes.timeoutSeconds }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
         - name: inviter
           {{- include "holdfast.container" . | nindent 10 }}
           command: [bash, /etc/holdfast/membership.sh, invite]
           env:
             - {name: SECRET, value: {{ $name }}-membership}
+            - {name: INTERVAL_SECONDS, value: {{ quote .Values.membership.intervalSeconds }}}
           resources:
             requests: {cpu: 10m, memory: 32Mi}
       volumes:
