@@ -2,7 +2,7 @@
 //!
 //! A node that is started with `--data-dir` takes the lowest free instance number, and keeps it in that directory.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ const PORT_STEP: u16 = 100;
 const NETWORK_PORT: u16 = 7400;
 const METRICS_PORT: u16 = 7401;
 const CONSOLE_PORT: u16 = 7480;
+const NFS_PORT: u16 = 2049;
 const NUMBER_MODE: u32 = 0o600;
 
 /// The directory that `--data-dir` names, and the set of default ports of its node.
@@ -61,6 +62,13 @@ impl Instance {
     /// Returns the default `listen` address of each table of the configuration.
     pub fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
         listeners(self.number)
+    }
+
+    /// Returns the NFS address of a node without a configuration file. Only the first instance has one, and it gives way to
+    /// another NFS server.
+    pub fn nfs_listener(&self, host: IpAddr) -> Option<SocketAddr> {
+        let address = SocketAddr::new(host, NFS_PORT);
+        (self.number == 0 && TcpListener::bind(address).is_ok()).then_some(address)
     }
 
     /// Returns the default admin socket. The standard one needs a directory that a service manager or an image provides.

@@ -8,7 +8,7 @@ use runtime::Files;
 use toml::{Table, Value};
 
 use super::instance::{Instance, reachable_host};
-use super::{Config, ConfigError, read_text};
+use super::{Config, ConfigError, NfsConfig, read_text};
 
 /// Stands for the file in errors if there is none.
 const COMMAND_LINE: &str = "the command line";
@@ -18,7 +18,8 @@ const COMMAND_LINE: &str = "the command line";
 pub struct Overrides {
     /// Keep everything in this directory: metadata in DIR/data, and blocks in DIR/volume-1
     ///
-    /// No configuration file is needed then. Further nodes on one host choose other ports, and keep them.
+    /// No configuration file is needed then. Further nodes on one host choose other ports, and keep them. Without
+    /// a file, the first one serves NFS if port 2049 is free.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Name the node [default: the host name]
@@ -59,6 +60,10 @@ impl Overrides {
         let listen = config.network.listen;
         if instance.is_some() && config.network.advertise.is_empty() && listen.ip().is_unspecified() {
             config.network.advertise = format!("{}:{}", reachable_host(), listen.port());
+        }
+        if file.is_none() {
+            let address = instance.and_then(|instance| instance.nfs_listener(listen.ip()));
+            config.nfs = address.map(|listen| NfsConfig { listen, manage_gids: false });
         }
         config.completed(path)
     }
