@@ -60,7 +60,7 @@ fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus]) -> Markup {
     html! {
         tr {
             td { @if let Some(at) = record.at { (ui::time(at.seconds)) } }
-            td { (ui::name(record.principal_name(|uid| uid.to_string(), node_name).as_bytes())) }
+            td.principal { (ui::name(record.principal_name(|uid| uid.to_string(), node_name).as_bytes())) }
             td.mono { (record.action) }
             td { (ui::name(record.resource.as_bytes())) }
             td.nowrap { (node_name(record.node)) }
