@@ -106,6 +106,13 @@ fn wait_for_three_replicas(shell: &mut Shell) {
     eventually("the last node's first start", || shell.attempt("grep 'Joined cluster' node-3.log").0 == 0);
 }
 
+fn check_nfs_without_configuration(shell: &mut Shell) {
+    shell.run("holdfast export create photos /photos --nfs --no-root-squash --clients 127.0.0.1");
+    let read = "nfs-cat 'nfs://127.0.0.1/photos/one?nfsport=2049&mountport=2049' | cmp - ~/photos/one";
+    shell.run(read);
+    shell.run("holdfast export delete photos");
+}
+
 fn check_protect_again(shell: &mut Shell) {
     let kit = shell.run("cksum nas.kit");
     shell.run("holdfast policy update daily --keep-last 99");
@@ -124,7 +131,9 @@ fn check_protect_again(shell: &mut Shell) {
     assert!(shell.run("holdfast repo kit --verify second.kit").contains("has 1 backup"));
     assert_eq!(shell.run("cksum nas.kit"), kit);
 
-    shell.run("rm second.kit; holdfast protect / file://$PWD/second --kit second.kit && test ! -e second.kit");
+    shell.run("rm second.kit");
+    let printed = shell.run("holdfast protect / file://$PWD/second --kit second.kit && test ! -e second.kit");
+    assert!(printed.contains("second.kit: NOT written"), "{printed}");
     shell.run("holdfast policy pause daily-2");
     shell.fails("holdfast protect / file://$PWD/second --kit second.kit", 2, "is paused or has no schedule");
 }
@@ -134,6 +143,9 @@ fn check_protect_into_the_mount(shell: &mut Shell) {
     shell.run("until mountpoint -q nas; do sleep 0.1; done; mkdir third");
     shell.fails("holdfast protect / file://$PWD/third --kit nas/third.kit", 2, "is in a Holdfast mount");
     shell.fails("holdfast protect / file://$PWD/nas/new --kit third.kit", 2, "is in a Holdfast mount");
+    shell.fails("holdfast protect $PWD/nas file://$PWD/third --kit third.kit", 2, "without the mount point");
+    shell.run("cp nas.kit nas/copy.kit");
+    shell.fails("holdfast protect / file://$PWD/bucket --kit nas/copy.kit", 2, "is in a Holdfast mount");
     shell.run("kill $! && wait $!");
 }
 
@@ -204,6 +216,7 @@ fn guides_run_as_written() {
     shell.run("holdfast fs cat /photos/one | cmp - ~/photos/one");
     shell.fails("holdfast mount missing", 3, "mkdir -p missing");
     wait_for_three_replicas(&mut shell);
+    check_nfs_without_configuration(&mut shell);
     check_protect_again(&mut shell);
     check_restarts(&mut shell);
     check_wiped_founder(&mut shell);

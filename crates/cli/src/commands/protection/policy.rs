@@ -6,10 +6,11 @@ use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink};
 use policy::{Name, Pattern, PolicyPatch};
 use serde_json::{Value, json};
-use types::{Policy, PolicySpec, Site, SiteId};
+use types::{ErrorKind, Policy, PolicySpec, Site, SiteId};
 
 use crate::commands::cluster::status;
 use crate::commands::examples;
+use crate::commands::files::mount::is_in_mount;
 use crate::commands::protection::settings;
 use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::error::CliError;
@@ -145,8 +146,13 @@ impl Flags {
 
 /// Catches a mistyped path now rather than at the first backup.
 pub async fn check_root(client: &Client, path: &str) -> Result<(), CliError> {
-    client.resolve(&FilePath::new(path.to_owned())?, LastLink::Keep, None).await?;
-    Ok(())
+    let Err(error) = client.resolve(&FilePath::new(path.to_owned())?, LastLink::Keep, None).await else {
+        return Ok(());
+    };
+    if error.kind() == ErrorKind::NotFound && is_in_mount(Path::new(path)) {
+        return Err(CliError::usage(format!("{error}; give the path in the cluster, without the mount point")));
+    }
+    Err(error.into())
 }
 
 fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {

@@ -95,7 +95,11 @@ async fn ensure_kit(
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
     if !file.exists() && site.state.kit_exported {
-        return invocation.output.line("= kit: written earlier; `holdfast repo kit` writes another");
+        // The kit should have been moved to a safe place, and another run must not leave a second copy of the key here.
+        let (file, name) = (file.display(), &site.name);
+        return invocation.output.line(format!(
+            "= kit {file}: NOT written, because the site has one; if that is lost, run `holdfast repo kit {name} --output {file}`"
+        ));
     }
     if !file.exists() {
         flush(invocation)?;

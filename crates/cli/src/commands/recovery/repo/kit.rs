@@ -52,9 +52,12 @@ pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
         let advice = "choose another file; a kit is never overwritten";
         return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
     }
-    let dir = path.with_file_name(".");
-    dir.metadata().map_err(|source| CliError::local("write", path, source))?;
-    if is_in_mount(&dir) {
+    path.with_file_name(".").metadata().map_err(|source| CliError::local("write", path, source))?;
+    check_outside_mounts(path)
+}
+
+fn check_outside_mounts(path: &Path) -> Result<(), CliError> {
+    if is_in_mount(path) || is_in_mount(&path.with_file_name(".")) {
         return Err(CliError::usage(format!(
             "{} is in a Holdfast mount, where the kit would be exposed to the nodes and lost with them: choose a local file",
             path.display()
@@ -89,6 +92,7 @@ pub async fn export(
 
 /// Checks that an existing file is the kit of a site, and marks the site as exported, which an interrupted [`export`] has not.
 pub async fn confirm(site: &types::Site, file: &Path, client: &client::Client) -> Result<(), CliError> {
+    check_outside_mounts(file)?;
     if read_kit(file)?.repository != site.repository {
         let advice = "it is the kit of another repository, and is never overwritten; choose another file";
         return Err(CliError::Exists { what: "file", name: file.display().to_string(), advice });
