@@ -97,7 +97,9 @@ fn advance(tx: &mut Transaction<'_>, pg: PgId, budget: &mut usize) -> Result<(),
     for node in usage.former_members(&group) {
         forget_repairs(tx, pg, node, budget)?;
     }
-    for (node, backfill) in usage.backfills {
+    for node in usage.backfills.into_keys() {
+        // An activation removes the source of its move, which may have had a backfill of its own.
+        let Some(backfill) = tx.group_usage(pg)?.backfills.remove(&node) else { continue };
         queue_missing(tx, pg, node, backfill, budget)?;
         activate_if_complete(tx, &mut group, node)?;
     }

@@ -118,6 +118,23 @@ fn move_keeps_its_source_until_backfill_ends() {
 }
 
 #[test]
+fn move_ends_the_backfill_of_its_source() {
+    let (mut fixture, _, new) = with_files();
+    let source = fixture.add_node(10);
+    let to = fixture.volume(source);
+    change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to }).unwrap();
+    change_group(&mut fixture, PG, ReplicaChange::Add { to: new, replaces: Some(source) }).unwrap();
+    backfill(&mut fixture);
+    backfill(&mut fixture);
+    assert_eq!(missing(&fixture, source).len(), 2, "the scan for the source is unfinished");
+
+    repair_all(&mut fixture, new);
+    backfill_all(&mut fixture);
+    assert_eq!((state(&fixture, new.node), state(&fixture, source)), (Some(ReplicaState::Active), None));
+    assert_eq!(fixture.view().backlogs().unwrap(), []);
+}
+
+#[test]
 fn rebuilding_replica_counts_for_writes_but_not_for_old_blocks() {
     let (mut fixture, session, new) = with_files();
     change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to: new }).unwrap();
