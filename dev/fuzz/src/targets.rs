@@ -321,6 +321,9 @@ fn texts(bytes: &[u8]) {
     if let Some(acl) = types::Acl::decode(bytes) {
         assert_eq!(types::Acl::decode(&acl.encode()), Some(acl));
     }
+    if let Ok(file) = auth::CredentialsFile::decode(bytes) {
+        assert!(file.encode().is_ok_and(|text| auth::CredentialsFile::decode(text.as_bytes()).is_ok()));
+    }
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(name) = text.parse::<repo::names::Name>() {
         assert_eq!(name.to_string(), text, "object names are canonical");
@@ -365,6 +368,7 @@ fn text_examples() -> Vec<Vec<u8>> {
         "file:///srv/backup".to_owned(),
         "s3://bucket/prefix".to_owned(),
         kit.to_text(),
+        "user='a'\nexports=['b']\ncluster='c'\nendpoints=['d:1']\nauthority='e'\ncertificate='f'\nkey='g'".to_owned(),
         "8:1".to_owned(),
         "6BA7B8109DAD11D180B400C04FD430C8".to_owned(),
     ];

@@ -35,7 +35,10 @@ def export(b):
     b.shot("exports-error")
     fill(b, clients="127.0.0.0/8, ::1")
     rejected(b, "Create export", "does not exist", status=404)
-    fill(b, create=True)
+    fill(b, name="a/b", create=True)
+    rejected(b, "Create export", "invalid export name")
+    assert b.run("fs", "stat", "/team").returncode != 0, "a refused export leaves no directory"
+    fill(b, name="team")
     b.press("Create export")
     b.expect("holdfast mount /mnt/team --export team", "#exports")
     created = b.json("export", "show", "team")

@@ -5,7 +5,7 @@ use axum::extract::{Form, Path};
 use axum::routing::{get, post};
 use client::{Client, FilePath, LastLink, MountCommands};
 use maud::{Markup, html};
-use types::{Change, Create, ErrorKind, FileKind, Lin, Network, NewInode};
+use types::{Change, Create, ErrorKind, FileKind, Lin, Network, NewInode, Removal};
 use wire::v1;
 
 use crate::form::{Fields, Frame};
@@ -45,9 +45,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
     }
     let path = FilePath::new(fields.text("path").to_owned()).map_err(PageError::invalid)?.absolute();
     let client = page.client().await?;
-    if fields.is_checked("create") {
-        Box::pin(create_directory(&client, &path)).await?;
-    }
+    let undo = if fields.is_checked("create") { Box::pin(create_directory(&client, &path)).await? } else { None };
     let request = v1::CreateExportRequest {
         name: fields.text("name").to_owned(),
         root: directory(&client, &path).await?.get(),
@@ -59,7 +57,14 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
         insecure: false,
         smb_address: fields.text("smb_address").to_owned(),
     };
-    Ok(client.create_export(request).await?)
+    let created = client.create_export(request).await;
+    // After these errors, the export may exist.
+    let is_refusal = |kind| !matches!(kind, ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::Internal);
+    if let Some(undo) = undo.filter(|_| created.as_ref().is_err_and(|error| is_refusal(error.kind()))) {
+        // The refusal is the error to report.
+        let _ = Box::pin(execute(&client, "remove the directory", undo)).await;
+    }
+    Ok(created?)
 }
 
 /// Parses networks that are separated by commas or spaces.
@@ -77,20 +82,25 @@ pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin, PageErro
     Ok(found.lin)
 }
 
-/// Creates the last directory of `path` unless it exists.
-async fn create_directory(client: &Client, path: &FilePath) -> Result<(), PageError> {
+/// Creates the last directory of `path` unless it exists, and returns the change that undoes this.
+async fn create_directory(client: &Client, path: &FilePath) -> Result<Option<Change>, PageError> {
     match client.resolve(path, LastLink::Follow, None).await {
-        Ok(_) => return Ok(()),
+        Ok(_) => return Ok(None),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error.into()),
     }
     let (parent, name) = client.resolve_parent(path).await?;
-    let create = Create::new(parent.lin, name, NewInode::new(FileKind::Directory, SHARED_DIRECTORY_MODE));
+    let create = Create::new(parent.lin, name.clone(), NewInode::new(FileKind::Directory, SHARED_DIRECTORY_MODE));
+    execute(client, "create the directory", Change::Create(create)).await?;
+    Ok(Some(Change::Remove { parent: parent.lin, name, expect: Removal::Directory }))
+}
+
+async fn execute(client: &Client, action: &'static str, change: Change) -> Result<(), PageError> {
     let session = client.open_session("console").await?;
-    let created = session.execute_one("create the directory", Change::Create(create)).await;
+    let outcome = session.execute_one(action, change).await;
     // A session that is not closed expires.
     let _ = session.close().await;
-    created?;
+    outcome?;
     Ok(())
 }
 
