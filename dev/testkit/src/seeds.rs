@@ -1,10 +1,13 @@
 //! Seeds and iteration counts for randomized tests.
 
+use std::time::Instant;
+
 use runtime::Seed;
 
 const VARIABLE: &str = "HOLDFAST_SEED";
 const ROUNDS: &str = "HOLDFAST_ROUNDS";
 const HISTORIES: &str = "HOLDFAST_HISTORIES";
+const HISTORY_SECONDS: &str = "HOLDFAST_HISTORY_SECONDS";
 /// Length multiplier for histories when `HOLDFAST_HISTORIES` is set.
 const LONG_HISTORY_FACTOR: u64 = 10;
 
@@ -19,18 +22,26 @@ pub fn seed() -> Seed {
 /// Returns seeds for a test that runs several histories: `fixed` constant seeds and one random seed.
 ///
 /// `HOLDFAST_HISTORIES` requests that many random seeds instead, and `HOLDFAST_SEED` a single given one. Each seed is
-/// printed as it is used, so the last one printed is the failing one.
+/// printed as it is used, so the last one printed is the failing one. No further seed is returned once
+/// `HOLDFAST_HISTORY_SECONDS` have passed, because the cost of a history differs a thousandfold between tests.
 ///
 /// # Panics
 /// A variable is not a number.
-pub fn seeds(fixed: u64) -> impl ExactSizeIterator<Item = Seed> {
+pub fn seeds(fixed: u64) -> impl Iterator<Item = Seed> {
     let new = || Seed::from_os().u64();
     let numbers: Vec<u64> = match (from_env(VARIABLE), from_env(HISTORIES)) {
         (Some(number), _) => vec![number],
         (None, Some(histories)) => (0..histories).map(|_| new()).collect(),
         (None, None) => (0..fixed).chain([new()]).collect(),
     };
-    numbers.into_iter().map(print_seed)
+    let start = Instant::now();
+    let seconds = number(HISTORY_SECONDS, u64::MAX);
+    numbers.into_iter().take_while(move |_| start.elapsed().as_secs() <= seconds).map(print_seed)
+}
+
+/// Returns whether [`seeds`] includes the constant seeds. Only then can a test expect to reach particular states.
+pub fn uses_fixed_seeds() -> bool {
+    [VARIABLE, HISTORIES, HISTORY_SECONDS].into_iter().all(|variable| from_env(variable).is_none())
 }
 
 /// Returns the length of a random history: `default`, or ten times that if `HOLDFAST_HISTORIES` is set. To replay a

@@ -31,11 +31,9 @@ const REQUESTS_MAX: u64 = 5;
 
 #[test]
 fn random_histories_match_model() {
-    let seeds = testkit::seeds(SEEDS);
-    let is_replay = seeds.len() == 1;
     let mut unlinked = 0;
     let mut removed = 0;
-    for seed in seeds {
+    for seed in testkit::seeds(SEEDS) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
         history.end();
@@ -43,7 +41,7 @@ fn random_histories_match_model() {
         removed += history.removed;
     }
     println!("unlinked but open: {unlinked} files, {removed} directories");
-    assert!((unlinked > 0 && removed > 0) || is_replay, "no unlinked inode was kept open");
+    assert!((unlinked > 0 && removed > 0) || !testkit::uses_fixed_seeds(), "no unlinked inode was kept open");
 }
 
 /// A store and a model that receive the same requests.

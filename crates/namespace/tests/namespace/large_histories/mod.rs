@@ -48,10 +48,8 @@ const STOPPED_EARLY: &str = "budget exhausted";
 
 #[test]
 fn random_large_file_histories_match_model() {
-    let seeds = testkit::seeds(SEEDS);
-    let is_replay = seeds.len() == 1;
     let mut coverage: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in seeds {
+    for seed in testkit::seeds(SEEDS) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
         history.end();
@@ -61,7 +59,7 @@ fn random_large_file_histories_match_model() {
     }
     println!("coverage: {coverage:?}");
     assert!(
-        [DEFERRED, STOPPED_EARLY].iter().all(|what| coverage.contains_key(what)) || is_replay,
+        [DEFERRED, STOPPED_EARLY].iter().all(|what| coverage.contains_key(what)) || !testkit::uses_fixed_seeds(),
         "missing coverage: {coverage:?}"
     );
 }

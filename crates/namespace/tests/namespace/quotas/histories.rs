@@ -23,10 +23,8 @@ const STEPS: u64 = 400;
 
 #[test]
 fn random_quota_histories_match_model() {
-    let seeds = testkit::seeds(SEEDS);
-    let is_replay = seeds.len() == 1;
     let mut rejected = BTreeMap::new();
-    for seed in seeds {
+    for seed in testkit::seeds(SEEDS) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|_| history.step());
         history.end();
@@ -35,7 +33,7 @@ fn random_quota_histories_match_model() {
         }
     }
     println!("rejections: {rejected:?}");
-    if !is_replay {
+    if testkit::uses_fixed_seeds() {
         for what in ["bytes", "inodes", "crosses", "group"] {
             assert!(
                 rejected.get(what).is_some_and(|times| *times > 20),

@@ -21,17 +21,15 @@ const SPARE_NODES: u128 = 2;
 
 #[test]
 fn state_never_counts_a_missing_replica() {
-    let seeds = testkit::seeds(SEEDS);
-    let is_replay = seeds.len() == 1;
     let mut reassigned = 0;
-    for seed in seeds {
+    for seed in testkit::seeds(SEEDS) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|_| history.step());
         history.end();
         reassigned += history.reassigned;
     }
     println!("reassigned replicas: {reassigned}");
-    assert!(reassigned > 0 || is_replay, "no replica was reassigned");
+    assert!(reassigned > 0 || !testkit::uses_fixed_seeds(), "no replica was reassigned");
 }
 
 struct History {
