@@ -138,6 +138,26 @@ fn check_protect_again(shell: &mut Shell) {
     shell.fails("holdfast protect / file://$PWD/second --kit second.kit", 2, "is paused or has no schedule");
 }
 
+/// A running backup to another of the policy's sites does not count as the backup to this one.
+fn check_protect_beside_another_site(shell: &mut Shell) {
+    shell.run("mkdir spare && holdfast site add spare file://$PWD/spare && holdfast repo kit spare --output spare.kit");
+    shell.run("mkdir slow && head -c 1M /dev/urandom > slow/one && holdfast fs put -r slow /slow");
+    let options = "--site second --site spare --copies 1 --schedule @yearly --bandwidth-limit 1KiB/s";
+    shell.run(&format!("holdfast policy create both /slow {options}"));
+    shell.run("holdfast backup run both --detach");
+    shell.fails("holdfast protect /slow file://$PWD/spare --kit spare.kit", 4, "cannot start the backup");
+    shell.run("holdfast policy update both --clear bandwidth-limit");
+    eventually("the slow backup", || shell.attempt("holdfast job list --subject both | grep succeeded").0 == 0);
+}
+
+/// An admin who uses the local node without a context keeps that access.
+fn check_import_beside_a_local_node(shell: &mut Shell) {
+    let names = r"user = 'laptop'\nexports = []\ncluster = 'other'\nendpoints = ['127.0.0.1:1']\n";
+    shell.run(&format!(r#"printf "{names}authority = ''\ncertificate = ''\nkey = ''\n" > laptop.holdfast"#));
+    shell.run("XDG_CONFIG_HOME=$PWD/imported holdfast context import laptop.holdfast");
+    shell.run("XDG_CONFIG_HOME=$PWD/imported holdfast user list");
+}
+
 fn check_protect_into_the_mount(shell: &mut Shell) {
     shell.run("holdfast mount nas &");
     shell.run("until mountpoint -q nas; do sleep 0.1; done; mkdir third");
@@ -218,6 +238,8 @@ fn guides_run_as_written() {
     wait_for_three_replicas(&mut shell);
     check_nfs_without_configuration(&mut shell);
     check_protect_again(&mut shell);
+    check_protect_beside_another_site(&mut shell);
+    check_import_beside_a_local_node(&mut shell);
     check_restarts(&mut shell);
     check_wiped_founder(&mut shell);
     follow(&mut shell, RESTORE);
