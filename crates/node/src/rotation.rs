@@ -66,7 +66,7 @@ impl JobKind for Rotation {
         progress.begin("retiring the old root");
         let retired = roots.clone().without_overlap();
         replace_roots(member, &roots, &retired, None).await?;
-        Ok(wait_for_certificates(member, &retired).await?)
+        wait_for_certificates(member, &retired).await
     }
 }
 
@@ -99,28 +99,43 @@ async fn prepare(member: &Arc<Member>, roots: &Roots) -> Result<NextRoot, JobErr
         let authority = this.keystore.authority(this.identity.cluster)?.filter(|(_, own)| *own == current);
         let Some((authority, _)) = authority else { return Ok(None) };
         let (successor, next) = authority.successor(current.rotations() + 1, this.platform.wall())?;
-        this.keystore.put_next_authority_key(&current, &successor.key_pem())?;
-        let key = KeyFingerprint::of_chain(&next.certificate)?;
-        Ok::<_, NodeError>(Some((next, key)))
+        Ok::<_, NodeError>(Some((next, successor.key_pem())))
     });
     let lacks_key = || JobError::Interrupted("this node lacks the CA key".to_owned());
-    let (next, key) = created.await.map_err(Failure::from)?.ok_or_else(lacks_key)?;
+    let (next, key_pem) = created.await.map_err(Failure::from)?.ok_or_else(lacks_key)?;
     let announcement = RecordUpdate::default().put(Roots::NAME, &next, Condition::Any);
     member.shared_state().propose(announcement).await.map_err(Failure::from)?;
+    // Not before the announcement: until then, this node would fetch the key of an earlier attempt over this one.
+    let keystore = member.keystore.clone();
+    let current = roots.clone();
+    let stored = blocking(move || keystore.put_next_authority_key(&current, &key_pem)).await;
+    stored.map_err(NodeError::from).map_err(Failure::from)?;
+    wait_for_key(member, &next).await?;
+    Ok(next)
+}
+
+/// Waits until a majority of the voters has the key of `next`, and all that are online.
+async fn wait_for_key(member: &Member, next: &NextRoot) -> Result<(), JobError> {
+    let key = &KeyFingerprint::of_chain(&next.certificate).map_err(NodeError::from).map_err(Failure::from)?;
+    let has_key = move |report: &ListKeysResponse| report.next_authority_key == key.as_str();
     // The voters fetch the key. Sending it would trust the certificate of the receiver, which the old key can forge.
-    let key = &key;
     let laggards = move || async move {
+        // A late announcement or key of an earlier attempt would leave the voters nothing to fetch.
+        let announced = member.shared_state().read(|view| view.record::<NextRoot>(Roots::NAME)).await;
+        let is_announced = announced.map_err(Failure::from)?.is_some_and(|stored| stored.value == *next);
+        if !is_announced || !has_key(&report(member).await.map_err(Failure::from)?) {
+            return Err(JobError::Interrupted("another attempt has replaced the new key".to_owned()));
+        }
         let mut voters = member.peers.registry.nodes();
         voters.retain(|node| member.keyring.is_voter(node.id));
         let count = voters.len();
-        let mut lacking = failing(member, voters, |report| report.next_authority_key == key.as_str()).await;
+        let mut lacking = failing(member, voters, has_key).await;
         if lacking.len() * 2 < count {
             lacking.retain(|node| member.peers.is_online(node.id));
         }
-        lacking
+        Ok(lacking)
     };
-    wait(member, "fetched the new key", laggards).await?;
-    Ok(next)
+    wait(member, "fetched the new key", laggards).await
 }
 
 /// Changes the replicated roots from `old` to `new`, and deletes the record of `next`, unless another attempt has changed either.
@@ -144,29 +159,29 @@ async fn replace_roots(member: &Member, old: &Roots, new: &Roots, next: Option<&
 }
 
 /// Waits until every online node trusts `roots`, and has a certificate of the current one.
-async fn wait_for_certificates(member: &Member, roots: &Roots) -> Result<(), Failure> {
+async fn wait_for_certificates(member: &Member, roots: &Roots) -> Result<(), JobError> {
     let trusted = &roots.trusted_pem();
-    let laggards = move || {
+    let laggards = move || async move {
         let online = member.peers.registry.nodes().into_iter().filter(|node| member.peers.is_online(node.id)).collect();
-        failing(member, online, move |report| report.authority_pem == *trusted)
+        Ok(failing(member, online, |report| report.authority_pem == *trusted).await)
     };
     wait(member, "adopted the root", laggards).await
 }
 
-async fn wait<F>(member: &Member, goal: &str, laggards: impl Fn() -> F) -> Result<(), Failure>
+async fn wait<F>(member: &Member, goal: &str, laggards: impl Fn() -> F) -> Result<(), JobError>
 where
-    F: Future<Output = Vec<Node>>,
+    F: Future<Output = Result<Vec<Node>, JobError>>,
 {
     let clock = &member.platform.clock;
     let deadline = clock.now() + WAIT_TIMEOUT;
     loop {
-        let names: Vec<_> = laggards().await.into_iter().map(|node| node.name).collect();
+        let names: Vec<_> = laggards().await?.into_iter().map(|node| node.name).collect();
         if names.is_empty() {
             return Ok(());
         }
         if clock.now() >= deadline {
             let message = format!("these nodes have not {goal}: {}; see their logs", names.join(", "));
-            return Err(Failure::new(ErrorKind::Unavailable, "no_answer", message));
+            return Err(Failure::new(ErrorKind::Unavailable, "no_answer", message).into());
         }
         clock.sleep(POLL_INTERVAL).await;
     }

@@ -431,6 +431,29 @@ fn ca_rotates_without_a_failed_request_from_a_mount() {
     assert!(matches!(thief.runtime.block_on(impostor.connect()), Err(ConnectError::Untrusted { .. })));
 }
 
+/// After a takeover, the job's node can receive the key of the earlier attempt while it holds the only copy of its own.
+#[test]
+fn rotation_starts_over_when_its_new_key_is_overwritten() {
+    let cluster = Cluster::formed(3).unwrap();
+    eventually("three voters with the CA key", || {
+        (1..=3).all(|node| keystore(&cluster, node).join("authority.key").exists())
+    });
+    let original = read(keystore(&cluster, 1).join("authority.crt"));
+    let next_key = |node| keystore(&cluster, node).join("next-authority.key");
+    // A directory in place of the temporary file keeps the other voters from storing the key.
+    let obstacles = [2, 3].map(|node| next_key(node).with_extension("key.new"));
+    obstacles.iter().try_for_each(fs::create_dir).unwrap();
+    let job = cluster.cli(1).json("cluster rotate-ca --detach")["job"].as_str().unwrap().to_owned();
+    eventually("the new key", || next_key(1).exists());
+
+    let stale_key = cluster.path("stale.key");
+    fs::copy(keystore(&cluster, 1).join("authority.key"), &stale_key).unwrap();
+    fs::rename(stale_key, next_key(1)).unwrap();
+    obstacles.iter().try_for_each(fs::remove_dir).unwrap();
+    new_root(&cluster, &original);
+    cluster.cli(1).ok(&format!("job wait {job}"));
+}
+
 #[test]
 fn joins_and_recovery_work_after_a_rotation() {
     let mut lost = cluster_and_candidate();
