@@ -195,7 +195,7 @@ fn apply_declares_exports_users_quotas_and_notifications() {
     laptop("fs ls /").assert_code(0);
     assert_eq!(cli.json("quota show /home")["bytes_limit"], 1 << 30);
     assert_eq!(cli.json("quota show --user 1000")["inodes_limit"], 7);
-    assert_eq!(webhook.accepted().len(), 1);
+    assert_eq!(webhook.test_messages(), 1);
     let audit = cli.rows("audit");
     assert_eq!(apply(ACCESS, &[]), ["unchanged"; 5]);
     assert_eq!(cli.rows("audit"), audit);

@@ -168,9 +168,9 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
     assert_eq!(listings(&new), expected);
     assert_eq!(new.json("billing invoice")["invoices"], invoices);
     assert!(download(&link).ends_with("the note"));
-    let sent = webhook.accepted().len();
+    let sent = webhook.test_messages();
     new.ok("notify test hook");
-    assert!(webhook.accepted().len() > sent);
+    assert_eq!(webhook.test_messages(), sent + 1);
 
     let refusals = ["erase it and join it again", &cluster_id(&new).to_string()];
     for (node, refusal) in node_credentials(&dir.join("n1/data/keystore"), cluster_id(&new)).iter().zip(refusals) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use testkit::cluster::{Cli, wait_for};
 
 const NO_ANSWER: u16 = 0;
@@ -83,6 +83,12 @@ impl Webhook {
 
     pub fn accepted(&self) -> Vec<Value> {
         self.accepted.lock().unwrap().clone()
+    }
+
+    /// Counts the messages without alerts. The total depends on the host, whose disk may be nearly full.
+    pub fn test_messages(&self) -> usize {
+        let has_no_alerts = |body: &&Value| ["firing", "resolved"].iter().all(|state| body[state] == json!([]));
+        self.accepted().iter().filter(has_no_alerts).count()
     }
 
     /// Returns each report of the alert with this code and subject as `firing` or `resolved`.
