@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -84,8 +85,18 @@ impl Mount {
     /// A process still has files open on it.
     pub fn unmount(self) -> Result<(), MountError> {
         let Self { session, path, .. } = self;
-        session.umount_and_join().map_err(|source| MountError { action: "unmount", path, source })
+        match session.umount_and_join() {
+            // A copy of the mount in another mount namespace keeps the connection open, but is out of the test's reach.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && is_detached(&path) => Ok(()),
+            result => result.map_err(|source| MountError { action: "unmount", path, source }),
+        }
     }
+}
+
+/// Returns whether a directory is on the same file system as its parent.
+fn is_detached(dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    device(dir).is_some_and(|own| Some(own) == device(&dir.join("..")))
 }
 
 /// The FUSE request handler.

@@ -143,3 +143,17 @@ fn deleting_during_readdir_skips_nothing() {
     assert_eq!((seen, fs::read_dir(dir.path()).unwrap().count()), (2000, 0));
     mounted.unmount().unwrap();
 }
+
+/// Tests that run at the same time create mount namespaces, each with a copy of every mount.
+#[test]
+fn unmount_succeeds_while_another_namespace_has_a_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
+    fs::write(dir.path().join("file"), "").unwrap();
+    let other = tempfile::tempdir().unwrap();
+    let Some(_namespace) = testkit::SmallDisk::mount(other.path(), 1) else {
+        return testkit::skip("cannot create a mount namespace");
+    };
+    mounted.unmount().unwrap();
+    assert!(listed(dir.path()).is_empty());
+}
