@@ -14,7 +14,7 @@ const DEPENDENCIES: [&str; 3] = ["dependencies", "dev-dependencies", "build-depe
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.files() {
-        let (["crates" | "dev", dir, "Cargo.toml"] | [dir, "Cargo.toml"]) =
+        let (["crates", _, dir, "Cargo.toml"] | ["dev", dir, "Cargo.toml"] | [dir, "Cargo.toml"]) =
             file.path.split('/').collect::<Vec<_>>()[..]
         else {
             continue;
@@ -90,23 +90,22 @@ mod tests {
 
     #[test]
     fn inheriting_manifest_passes() {
-        assert_eq!(found("crates/site/Cargo.toml", GOOD), [""; 0]);
+        assert_eq!(found("crates/protection/site/Cargo.toml", GOOD), [""; 0]);
         assert_eq!(found("Cargo.toml", "[workspace]\n"), [""; 0]);
     }
 
     #[test]
     fn finds_wrong_name_and_local_version() {
-        assert_eq!(found("crates/cloud/Cargo.toml", GOOD).len(), 1);
+        assert_eq!(found("crates/protection/cloud/Cargo.toml", GOOD).len(), 1);
         let own = GOOD.replace("bytes.workspace = true", "bytes = \"1\"");
-        let expected =
-            "crates/site/Cargo.toml: `bytes` in [dependencies] is not inherited from [workspace.dependencies]";
-        assert_eq!(found("crates/site/Cargo.toml", &own), [expected]);
+        let expected = "crates/protection/site/Cargo.toml: `bytes` in [dependencies] is not inherited from [workspace.dependencies]";
+        assert_eq!(found("crates/protection/site/Cargo.toml", &own), [expected]);
     }
 
     #[test]
     fn finds_unused_workspace_dependency() {
         let root = "[workspace.dependencies]\nbytes = \"1\"\nturmoil = \"0.7\"\n";
-        let tree = Tree::of(&[("Cargo.toml", root), ("crates/site/Cargo.toml", GOOD)]);
+        let tree = Tree::of(&[("Cargo.toml", root), ("crates/protection/site/Cargo.toml", GOOD)]);
         let found: Vec<String> = check(&tree).iter().map(ToString::to_string).collect();
         assert_eq!(found, ["Cargo.toml: no package uses `turmoil`: remove it"]);
     }
@@ -114,7 +113,7 @@ mod tests {
     #[test]
     fn finds_missing_lints_and_invalid_manifest() {
         let lax = GOOD.replace("[lints]\nworkspace = true\n", "");
-        assert_eq!(found("crates/site/Cargo.toml", &lax).len(), 1);
-        assert_eq!(found("crates/site/Cargo.toml", "[package").len(), 1);
+        assert_eq!(found("crates/protection/site/Cargo.toml", &lax).len(), 1);
+        assert_eq!(found("crates/protection/site/Cargo.toml", "[package").len(), 1);
     }
 }

@@ -6,7 +6,7 @@ use crate::Finding;
 use crate::tree::Tree;
 
 /// The crates that are checked.
-const CRATES: [&str; 1] = ["backup"];
+const CRATES: [&str; 1] = ["protection/backup"];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     CRATES.iter().filter_map(|name| check_crate(tree, &format!("crates/{name}/src/"))).collect()
@@ -48,9 +48,9 @@ mod tests {
     #[test]
     fn finds_a_cycle_through_a_re_export() {
         let findings = |text| {
-            let root = ("crates/backup/src/lib.rs", "pub use run::{Other, Run};");
-            let run = ("crates/backup/src/run/mod.rs", "use crate::sites::Site;");
-            check(&Tree::of(&[root, run, ("crates/backup/src/sites.rs", text)])).len()
+            let root = ("crates/protection/backup/src/lib.rs", "pub use run::{Other, Run};");
+            let run = ("crates/protection/backup/src/run/mod.rs", "use crate::sites::Site;");
+            check(&Tree::of(&[root, run, ("crates/protection/backup/src/sites.rs", text)])).len()
         };
         assert_eq!(findings("/// See [`crate::Run`]."), 0);
         assert_eq!(findings("use crate::{Run};"), 1);

@@ -1,0 +1,365 @@
+//! The reasons why the state machine rejects an operation.
+//!
+//! An [`OperationError`] is replicated state: sessions cache it for retries and the audit log records it. It therefore
+//! holds only names, numbers and codes. Messages are formatted when it is displayed, so releases that word an error
+//! differently still have identical state.
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::detail::or_none;
+use crate::{
+    Account, BlockId, CloneFault, CommitPart, ConditionFault, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep,
+    LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId,
+    UseKind,
+};
+
+/// The reason why the state machine rejected an operation.
+///
+/// Variants are stored by index: add new ones at the end, and to `crates/storage/namespace/FORMAT.md`. See
+/// [`OperationError::errno`] for the POSIX equivalents.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
+pub enum OperationError {
+    /// The inode does not exist (`ESTALE`).
+    #[error("inode {lin} does not exist")]
+    NoInode { lin: Lin },
+    /// The directory entry does not exist (`ENOENT`).
+    #[error("{name:?} does not exist in directory {parent}")]
+    NoEntry {
+        /// The directory.
+        parent: Lin,
+        /// The name, with non-printable bytes escaped.
+        name: String,
+    },
+    /// The directory entry already exists (`EEXIST`).
+    #[error("{name:?} already exists in directory {parent}")]
+    EntryExists {
+        /// The directory.
+        parent: Lin,
+        /// The name, with non-printable bytes escaped.
+        name: String,
+    },
+    /// The inode is not a directory (`ENOTDIR`).
+    #[error("inode {lin} is not a directory")]
+    NotDirectory { lin: Lin },
+    /// The inode is a directory (`EISDIR`).
+    #[error("inode {lin} is a directory")]
+    IsDirectory { lin: Lin },
+    /// The directory is not empty (`ENOTEMPTY`).
+    #[error("directory {lin} is not empty")]
+    NotEmpty { lin: Lin },
+    /// The operation does not apply to this file type (`EINVAL`).
+    #[error("inode {lin} is a {kind}, which does not support this operation")]
+    WrongKind { lin: Lin, kind: FileKind },
+    /// A directory would become its own descendant (`EINVAL`).
+    #[error("cannot move directory {lin} into itself or one of its subdirectories")]
+    Cycle { lin: Lin },
+    /// The inode has the maximum number of hard links (`EMLINK`).
+    #[error("inode {lin} has too many hard links")]
+    TooManyLinks { lin: Lin },
+    /// The file name is invalid (`EINVAL`, `ENOENT` or `ENAMETOOLONG`).
+    #[error("{0}")]
+    Name(#[from] NameError),
+    /// A value is out of range (`EINVAL`, `EFBIG` and others).
+    #[error("{what} is {value}, but the limit is {limit}: {}", what.advice())]
+    OutOfRange {
+        /// The quantity that is out of range.
+        what: Quantity,
+        value: u64,
+        limit: u64,
+    },
+    /// No such extended attribute (`ENODATA`).
+    #[error("inode {lin} has no extended attribute {name:?}")]
+    NoXattr {
+        lin: Lin,
+        /// The attribute's name, with non-printable bytes escaped.
+        name: String,
+    },
+    /// The extended attribute already exists (`EEXIST`).
+    #[error("inode {lin} already has extended attribute {name:?}")]
+    XattrExists {
+        lin: Lin,
+        /// The attribute's name, with non-printable bytes escaped.
+        name: String,
+    },
+    /// The extents of a write are unsorted, overlap, or exceed their blocks.
+    #[error("invalid extent at offset {offset}: {reason}")]
+    MalformedExtents {
+        /// The file offset of the first invalid extent.
+        offset: u64,
+        /// What is wrong with it.
+        reason: ExtentFault,
+    },
+    /// The session has expired or never existed.
+    #[error("session {session} has expired: open a new one")]
+    NoSession { session: SessionId },
+    /// The sequence number is too far ahead, or its result is no longer cached.
+    #[error("request {sequence} is outside the retry window of session {session}")]
+    OutsideWindow { session: SessionId, sequence: u64 },
+    /// The block may have been garbage collected: its session has ended, or it is below the session's block mark
+    /// (docs/protocols.md#orphans).
+    #[error("block {block} can no longer be published: write it again in an active session")]
+    StaleBlock { block: BlockId },
+    /// The placement group's membership changed after the block was stored.
+    #[error("placement group {pg} changed from version {given} to {current}: refresh the placement map and retry")]
+    StalePlacement {
+        pg: PgId,
+        /// The version in the request.
+        given: PgVersion,
+        /// The current version.
+        current: PgVersion,
+    },
+    /// The block is not on a quorum of active replicas, which publishing requires (docs/protocols.md#write-quorum).
+    #[error("block {block} has no write quorum: {acknowledged} of {needed} required replicas acknowledged it")]
+    TooFewReplicas {
+        block: BlockId,
+        /// The number of active replicas that acknowledged it.
+        acknowledged: u16,
+        /// The quorum size.
+        needed: u16,
+    },
+    /// No resource of this kind has that name or ID.
+    #[error("{what} {name:?} does not exist")]
+    NoRecord {
+        /// The kind of resource.
+        what: RecordKind,
+        /// Its name or ID.
+        name: String,
+    },
+    /// A resource of this kind already has that name.
+    #[error("{what} {name:?} already exists")]
+    RecordExists {
+        /// The kind of resource.
+        what: RecordKind,
+        name: String,
+    },
+    /// The resource is in use.
+    #[error("{what} {name:?} is in use: {}", by.by(user))]
+    InUse {
+        /// The kind of resource.
+        what: RecordKind,
+        name: String,
+        /// How it is used.
+        by: UseKind,
+        /// The name or ID of the user, if there is one.
+        user: String,
+    },
+    /// Another coordinator has taken over the job.
+    #[error("job {job} has a new coordinator: fencing token {given} was superseded by {current}")]
+    Fenced {
+        job: JobId,
+        /// The fencing token in the request.
+        given: Fence,
+        /// The current fencing token.
+        current: Fence,
+    },
+    /// The job's phase does not allow the step.
+    #[error("job {job} cannot {step}: {reason}")]
+    WrongPhase { job: JobId, step: JobStep, reason: PhaseFault },
+    /// Backups to the site would be unrecoverable without its recovery kit (docs/protocols.md#write-only-nodes).
+    #[error(
+        "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
+    )]
+    NoRecoveryKit { site: String },
+    /// The node is not registered.
+    #[error("node {node} does not exist")]
+    NoNode { node: NodeId },
+    /// The session has published too many blocks out of order.
+    #[error("session {session} has {gaps} gaps in its published blocks: publish or abandon older blocks, then retry")]
+    SessionFull { session: SessionId, gaps: u64 },
+    /// The directory is nested too deeply to contain another (`ENAMETOOLONG`).
+    #[error("directory {lin} is more than {limit} levels deep and cannot contain subdirectories")]
+    TooDeep { lin: Lin, limit: u64 },
+    /// The leader's clock is far from the time that the administrator gave.
+    #[error(
+        "the leader's clock (Unix time {seconds}) is far from the given time: check `holdfast cluster status` \
+         and the clocks"
+    )]
+    TimeNotAccepted {
+        /// The leader's clock, in seconds since the Unix epoch.
+        seconds: i64,
+    },
+    /// The range cannot be cloned (`EINVAL`).
+    #[error("cannot clone the range of inode {lin}: {reason}")]
+    NotCloneable { lin: Lin, reason: CloneFault },
+    /// A quota would be exceeded (`EDQUOT`).
+    #[error("quota exceeded for {account}: {used} of {limit} {resource} used, {needed} more needed")]
+    OverQuota {
+        /// The account whose quota would be exceeded.
+        account: Account,
+        /// The exhausted resource.
+        resource: Resource,
+        /// The usage before the operation.
+        used: u64,
+        /// The additional amount needed.
+        needed: u64,
+        limit: u64,
+    },
+    /// An inode with contents or several links would move between directory quotas (`EXDEV`).
+    #[error("cannot move inode {lin} across a directory quota boundary: copy it and remove the original")]
+    CrossesQuota { lin: Lin },
+    /// The session has the maximum number of open handles (`ENFILE`).
+    #[error("session {session} has reached the limit of {limit} open files: close some first")]
+    TooManyOpenHandles { session: SessionId, limit: u64 },
+    /// The file's tail must be flushed to blocks before another small append. If there is no tail, the append itself
+    /// must be written as a block.
+    #[error("the tail of inode {lin} is full: flush it to blocks from offset {from}, then append again")]
+    TailFull {
+        /// The file.
+        lin: Lin,
+        /// The offset of the first byte to flush.
+        from: u64,
+    },
+    /// The range changed after it was read for a rewrite.
+    #[error("inode {lin} changed at offset {offset} during a rewrite: read it again")]
+    RangeChanged {
+        /// The file.
+        lin: Lin,
+        /// The start of the range.
+        offset: u64,
+    },
+    /// A conflicting lock is held (`EAGAIN`).
+    #[error("inode {lin} is locked: {held}")]
+    Locked {
+        /// The file.
+        lin: Lin,
+        /// The conflicting lock, as `F_GETLK` would report it.
+        held: HeldLock,
+    },
+    /// The file has the maximum number of locks of one type (`ENOLCK`).
+    #[error("inode {lin} has reached the limit of {limit} locks")]
+    TooManyLocks { lin: Lin, limit: u64 },
+    /// The session has the maximum number of locks (`ENOLCK`).
+    #[error("session {session} has reached the limit of {limit} locks: release some first")]
+    TooManyLocksOfSession { session: SessionId, limit: u64 },
+    /// A session has pinned the snapshot (`EBUSY`).
+    #[error(
+        "snapshot {name:?} is in use by {label:?} (session {session}): wait for it to finish, then delete it again"
+    )]
+    SnapshotPinned {
+        /// The snapshot's name.
+        name: String,
+        /// The session that pins it.
+        session: SessionId,
+        /// The reason that the session gave for the pin.
+        label: String,
+    },
+    /// Too few other replicas have all blocks of the placement group.
+    #[error("placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair")]
+    LastActiveReplica {
+        pg: PgId,
+        /// The node that has the replica.
+        node: NodeId,
+    },
+    /// The session has pinned the maximum number of snapshots (`ENFILE`).
+    #[error("session {session} has reached the limit of {limit} pinned snapshots: unpin some first")]
+    TooManyPins { session: SessionId, limit: u64 },
+    /// The data to be cloned is still in the file's tail.
+    #[error("cannot clone inode {lin} at offset {offset}: the data is not in a block yet, so copy it instead")]
+    NotInBlocks {
+        /// The file.
+        lin: Lin,
+        /// The offset of the first such byte.
+        offset: u64,
+    },
+    /// The cluster has the maximum number of sessions.
+    #[error(
+        "the cluster has reached the limit of {limit} sessions: close some clients, or wait for abandoned sessions \
+         to expire"
+    )]
+    TooManySessions { limit: u64 },
+    /// An unlinked inode cannot gain links or entries (`ENOENT`).
+    #[error("inode {lin} has been removed and cannot gain links or entries")]
+    Unlinked { lin: Lin },
+    /// The link target or content does not suit the type of the new file (`EINVAL`).
+    #[error("the link target or content is not valid for a new {kind}")]
+    WrongContent { kind: FileKind },
+    /// The node has no replica in the placement group.
+    #[error("node {node} has no replica in placement group {pg}")]
+    NoReplica { pg: PgId, node: NodeId },
+    /// The node already has a replica in the placement group.
+    #[error("node {node} already has a replica in placement group {pg}")]
+    HasReplica { pg: PgId, node: NodeId },
+    /// The account has no quota.
+    #[error("{account} has no quota")]
+    NoQuota { account: Account },
+    /// The commit does not extend the current head of its set and site (docs/protocols.md#linear-history and
+    /// docs/protocols.md#commit-protocol).
+    #[error("job {job} cannot prepare its commit: {part} is {}, expected {}", or_none(*given), or_none(*current))]
+    WrongCommit {
+        job: JobId,
+        /// The field that does not match.
+        part: CommitPart,
+        /// The value in the request.
+        given: Option<u64>,
+        /// The expected value.
+        current: Option<u64>,
+    },
+    /// A directory quota would be nested too deeply. Depth is limited because every write updates all enclosing quotas.
+    #[error(
+        "directory {lin} would have or contain a quota more than {limit} levels deep: set quotas on directories \
+         closer to the root"
+    )]
+    QuotaTooDeep {
+        /// The directory being moved or given a quota.
+        lin: Lin,
+        limit: u64,
+    },
+    /// Directories cannot be hard-linked (`EPERM`).
+    #[error("cannot create a hard link to directory {lin}")]
+    DirectoryLink { lin: Lin },
+    /// A replicated record does not satisfy the condition of an update.
+    #[error("{kind} {name:?} {fault}")]
+    ConditionFailed {
+        /// The record's kind.
+        kind: String,
+        name: String,
+        /// How it violates the condition.
+        fault: ConditionFault,
+    },
+    /// The mode bits or the ACL of the inode, or of a directory above it, deny the access (`EACCES`).
+    #[error("permission denied for inode {lin}")]
+    AccessDenied { lin: Lin },
+    /// The operation is reserved for the owner or the superuser (`EPERM`).
+    #[error("operation not permitted on inode {lin}")]
+    NotPermitted { lin: Lin },
+    /// The export rejects changes (`EROFS`).
+    #[error("the export is read-only")]
+    ReadOnlyExport,
+    /// A new block is outside the pool that the placement rule requires (docs/protocols.md#pool-assignment).
+    #[error("the placement rule of inode {lin} excludes placement group {pg}: refresh the placement map and retry")]
+    WrongPool {
+        /// The file, or the directory of a new file.
+        lin: Lin,
+        /// The block's placement group.
+        pg: PgId,
+    },
+    /// Another session has a conflicting lease. Not cached: the node recalls the lease and proposes the request again.
+    #[error("another client has not yet returned its lease on a directory: see `holdfast fs leases`, and retry")]
+    Leased(LeaseConflict),
+    /// The request directly follows one that has to wait for a lease. Not cached: the node proposes it again.
+    #[error("an earlier change is waiting for another client's lease: retry")]
+    Deferred,
+    /// The session's leases were revoked, so the rest of its change log is void.
+    #[error("session {session} has lost its leases: epoch {given} of its change log was superseded by {current}")]
+    LogFenced {
+        session: SessionId,
+        /// The epoch of the change.
+        given: u64,
+        /// The current epoch.
+        current: u64,
+    },
+    /// An earlier change in the session's log has not been applied.
+    #[error("change {given} in the log of session {session} is out of order: send change {next} first")]
+    LogGap {
+        session: SessionId,
+        /// The index of the change.
+        given: u64,
+        /// The expected index.
+        next: u64,
+    },
+    /// The session has not reserved the LIN, or has already used it or a higher one.
+    #[error("inode number {lin} is not reserved: reserve more, and use them in ascending order")]
+    LinNotReserved { lin: Lin },
+}

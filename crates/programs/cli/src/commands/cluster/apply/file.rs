@@ -1,0 +1,261 @@
+//! The TOML file of `holdfast apply`; `cluster-config/backup.toml` documents it.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use policy::{Name, Period, PolicyPatch, RootPath, SchedulePatch, Size};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue, Deserializer};
+use types::{Network, Rank, UserRole};
+
+use crate::commands::protection::site::SiteOptions;
+use crate::error::CliError;
+
+/// The text of a file, kept to report positions in it.
+pub struct Source {
+    path: PathBuf,
+    text: String,
+}
+
+/// Everything that a file declares, by name.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Declarations {
+    pub site: BTreeMap<Name, SiteEntry>,
+    pub policy: BTreeMap<Name, PolicyEntry>,
+    pub snapshot_schedule: BTreeMap<Name, Spanned<SchedulePatch>>,
+    pub export: BTreeMap<String, Spanned<ExportEntry>>,
+    /// By the address with its prefix length.
+    pub address: BTreeMap<String, Spanned<AddressEntry>>,
+    pub pool: BTreeMap<String, Spanned<PoolEntry>>,
+    /// By the path of the directory.
+    pub placement: BTreeMap<RootPath, Spanned<PlacementEntry>>,
+    pub user: BTreeMap<String, Spanned<UserEntry>>,
+    /// By the path of the directory.
+    pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
+    /// By name or UID.
+    pub user_quota: BTreeMap<String, Spanned<QuotaEntry>>,
+    /// By name or GID.
+    pub group_quota: BTreeMap<String, Spanned<QuotaEntry>>,
+    pub notification: BTreeMap<String, Spanned<NotificationEntry>>,
+}
+
+/// `[export.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportEntry {
+    pub path: RootPath,
+    #[serde(default)]
+    pub clients: Vec<Network>,
+    #[serde(default)]
+    pub read_only: bool,
+    #[serde(default)]
+    pub no_root_squash: bool,
+    #[serde(default)]
+    pub nfs: bool,
+    #[serde(default)]
+    pub insecure: bool,
+    #[serde(default)]
+    pub smb: bool,
+    pub address: Option<std::net::IpAddr>,
+}
+
+/// `[address."ADDRESS/LENGTH"]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddressEntry {
+    pub interface: String,
+}
+
+/// `[pool.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PoolEntry {
+    pub erasure: String,
+    pub erasure_after: Option<Period>,
+    #[serde(default)]
+    pub erasure_without_backup: bool,
+}
+
+/// `[placement."PATH"]`
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PlacementEntry {
+    pub rank: Option<Rank>,
+    pub locations: Vec<String>,
+    pub organizations: Vec<String>,
+    pub max_distance: Option<Period>,
+    pub best_effort: bool,
+}
+
+/// `[user.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UserEntry {
+    pub role: UserRole,
+    #[serde(default)]
+    pub exports: Vec<String>,
+    pub run_as: Option<String>,
+    pub certificate_lifetime: Option<Period>,
+    pub expires: Option<String>,
+    pub output: Option<PathBuf>,
+}
+
+/// `[quota."PATH"]`, `[user_quota.USER]` or `[group_quota.GROUP]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuotaEntry {
+    pub bytes: Option<Size>,
+    pub inodes: Option<u64>,
+}
+
+/// `[notification.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NotificationEntry {
+    #[serde(default)]
+    pub email: Vec<String>,
+    pub smtp: Option<String>,
+    pub from: Option<String>,
+    pub smtp_user: Option<String>,
+    pub smtp_password_file: Option<PathBuf>,
+    pub webhook_file: Option<PathBuf>,
+    pub heartbeat_file: Option<PathBuf>,
+}
+
+/// `[site.NAME]`
+#[derive(Deserialize)]
+pub struct SiteEntry {
+    pub url: Spanned<String>,
+    pub passphrase_file: Option<PathBuf>,
+    pub kit: Option<PathBuf>,
+    /// All other keys. They are parsed in a second pass, because `serde(flatten)` discards positions.
+    #[serde(skip)]
+    pub options: SiteOptions,
+}
+
+/// `[policy.NAME]`
+#[derive(Deserialize)]
+pub struct PolicyEntry {
+    #[serde(alias = "sites")]
+    pub site: Spanned<SiteNames>,
+    /// The position of the paths, which are part of `patch`.
+    pub paths: Option<Spanned<IgnoredAny>>,
+    /// All keys but the sites, from the second pass.
+    #[serde(skip)]
+    pub patch: PolicyPatch,
+}
+
+/// The sites of a policy.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected the name of a site, or a list of names")]
+pub enum SiteNames {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl SiteNames {
+    pub fn as_slice(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Several(names) => names,
+        }
+    }
+}
+
+impl Source {
+    /// Reads a file, or standard input for `-`.
+    pub fn read(path: PathBuf) -> Result<Self, CliError> {
+        let text = if path == Path::new("-") {
+            std::io::read_to_string(std::io::stdin())
+        } else {
+            std::fs::read_to_string(&path)
+        };
+        Ok(Self { text: text.map_err(|source| CliError::local("read", &path, source))?, path })
+    }
+
+    /// Wraps text that a command has generated. `name` stands for the file in errors.
+    pub fn generated(name: &str, text: String) -> Self {
+        Self { path: name.into(), text }
+    }
+
+    /// Parses the file. Local paths in it are relative to its directory.
+    pub fn parse(&self) -> Result<Declarations, CliError> {
+        let mut file =
+            parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
+        let mut paths = Vec::new();
+        for SiteEntry { passphrase_file, kit, options, .. } in file.site.values_mut() {
+            paths.extend([passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file]);
+        }
+        paths.extend(file.user.values_mut().map(|user| &mut user.get_mut().output));
+        for entry in file.notification.values_mut().map(Spanned::get_mut) {
+            paths.extend([&mut entry.smtp_password_file, &mut entry.webhook_file, &mut entry.heartbeat_file]);
+        }
+        for path in paths.into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
+            *path = self.path.parent().unwrap_or(&self.path).join(&path);
+        }
+        Ok(file)
+    }
+
+    /// Returns an error that names the entry `[kind.name]`.
+    pub fn entry_error<T>(&self, kind: &str, name: &str, entry: &Spanned<T>, reason: impl Display) -> CliError {
+        self.error(entry.span(), format!("{kind} {name}: {reason}"))
+    }
+
+    /// Formats an error as `FILE:LINE:COLUMN: reason`. The line is not quoted, because it may contain a secret.
+    pub fn error(&self, span: Range<usize>, reason: impl Display) -> CliError {
+        let lines = self.text.get(..span.start).unwrap_or(&self.text).split('\n');
+        let (line, column) = lines.fold((0, 0), |(line, _), text| (line + 1, text.chars().count() + 1));
+        CliError::usage(format!("{}:{line}:{column}: {reason}", self.path.display()))
+    }
+}
+
+fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
+    let root = DeTable::parse(text)?;
+    let mut file = Declarations::deserialize(Deserializer::from(root.clone()))?;
+    let root = root.get_ref();
+    for (name, site) in &mut file.site {
+        site.options = other_keys(root, "site", name, &["url", "passphrase_file", "kit"])?;
+    }
+    for (name, policy) in &mut file.policy {
+        policy.patch = other_keys(root, "policy", name, &["site", "sites"])?;
+    }
+    Ok(file)
+}
+
+/// Parses the table `[kind.name]` without the keys that the first pass has `consumed`.
+fn other_keys<T: DeserializeOwned + Default>(
+    root: &DeTable<'_>,
+    kind: &str,
+    name: &Name,
+    consumed: &[&str],
+) -> Result<T, toml::de::Error> {
+    let Some(entry) = root.get(kind).and_then(|entries| entries.get_ref().get(name.0.as_str())) else {
+        return Ok(T::default());
+    };
+    let DeValue::Table(mut table) = entry.get_ref().clone() else { return Ok(T::default()) };
+    for key in consumed {
+        table.remove(*key);
+    }
+    T::deserialize(Deserializer::from(Spanned::new(entry.span(), table)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn example_file_parses_with_and_without_optional_settings() {
+        let example = include_str!("../../../../../../../cluster-config/backup.toml");
+        let is_toml = |rest: &&str| rest.contains(" = ") || rest.starts_with('[');
+        let uncommented = example.lines().map(|line| line.strip_prefix("# ").filter(is_toml).unwrap_or(line));
+        for text in [example.to_owned(), uncommented.collect::<Vec<_>>().join("\n")] {
+            let file = Source { path: "/etc/holdfast/backup.toml".into(), text }.parse().unwrap();
+            assert_eq!(file.site.into_values().next().unwrap().kit.unwrap(), Path::new("/etc/holdfast/cloud.kit"));
+        }
+    }
+}

@@ -1,0 +1,1 @@
+"""Starts the clusters, guests and networks that the programs in benches/ and scripts/ run against."""

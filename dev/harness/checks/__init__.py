@@ -1,0 +1,1 @@
+"""The correctness checks of scripts/chaos and scripts/conformance."""

@@ -1,0 +1,176 @@
+"""The checks of `scripts/conformance --smb`, on one node in network and mount namespaces of their own."""
+
+import ctypes
+import json
+import re
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from harness.cluster import Cluster, run, wait_until
+
+SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls"]
+ADDRESS = "192.0.2.51"
+CONTROLLER = "192.0.2.10"
+REALM = "AD.EXAMPLE.ORG"
+PASSWORD = "Pass word%1"
+FIRST_DOMAIN_ID = 100_000_000
+
+
+def isolate(work):
+    clone_newnet, clone_newns = 0x40000000, 0x20000
+    if ctypes.CDLL(None).unshare(clone_newnet | clone_newns) != 0:
+        raise SystemExit("conformance: cannot create namespaces")
+    (work / "resolv.conf").write_text(f"nameserver {CONTROLLER}\n")
+    for line in [
+        "mount --make-rprivate /",
+        f"mount --bind {work}/resolv.conf /etc/resolv.conf",
+        "ip link set lo up",
+        "ip link add eth0 up type veth peer name far",
+        "ip link set far up",
+        "ip address add 192.0.2.1/24 dev eth0",
+        f"ip address add {CONTROLLER}/24 dev eth0",
+    ]:
+        run(line.split())
+
+
+def server_pid(cluster):
+    """Returns a process in the namespaces of the node's SMB server."""
+    return run(["pgrep", "--parent", str(cluster.daemons[0].pid), "--exact", "unshare"]).strip()
+
+
+def torture(work, share, suite):
+    """Returns the outcome of each case."""
+    command = ["smbtorture", "--configfile=/dev/null", f"--basedir={work}", "-U", f"tester%{PASSWORD}", f"//{ADDRESS}/{share}"]
+    output = subprocess.run([*command, f"smb2.{suite}"], capture_output=True, timeout=1800).stdout.decode(errors="replace")
+    return {case: outcome for outcome, case in re.findall(r"^(success|failure|error|skip): (\S+)", output, re.MULTILINE)}
+
+
+def compare_with_local_share(cluster, work, suites):
+    """Every case that passes on a local directory, under the same smbd and settings, must pass on Holdfast."""
+    cluster.cli("smb", "user", "create", "tester")
+    for share in "cluster", "local":
+        cluster.cli("fs", "mkdir", "-m", "777", f"/{share}")
+        created = cluster.cli("--json", "export", "create", share, f"/{share}", "--smb", "--address", ADDRESS)
+        wait_until(lambda share=share: smbclient(f"tester%{PASSWORD}", share, "ls"), "the share")
+    (work / "local").mkdir()
+    (work / "local").chmod(0o777)
+    mount_point = f"/run/samba/shares/{json.loads(created)['id']}"
+    run(["nsenter", "--target", server_pid(cluster), "--mount", "mount", "--bind", work / "local", mount_point])
+    passed = True
+    for suite in suites:
+        local = torture(work, "local", suite)
+        ours = torture(work, "cluster", suite)
+        expected = [case for case, outcome in local.items() if outcome == "success"]
+        worse = [case for case in expected if ours.get(case) != "success"]
+        count = list(ours.values()).count("success")
+        print(f"smb2.{suite}: {count} of {len(ours)} pass, {len(expected)} on a local share", *worse, sep="\n  fails: ", flush=True)
+        passed &= bool(expected) and not worse
+    return passed
+
+
+def smbclient(login, share, commands, *options, host=ADDRESS, environment=None):
+    command = ["smbclient", "--configfile=/dev/null", "-U", login, *options, f"//{host}/{share}", "-c", commands]
+    result = subprocess.run(command, capture_output=True, text=True, env=environment)
+    return result.returncode == 0 and "NT_STATUS_" not in result.stdout + result.stderr
+
+
+def start_controller(work):
+    """Returns the process of a new domain's controller, and the RID of its user carol."""
+    directory = work / "controller"
+    directory.mkdir()
+    configuration = f"--configfile={directory}/etc/smb.conf"
+    options = [f"interfaces={CONTROLLER}/24", "bind interfaces only=yes", f"log file={directory}/log", "disable netbios=yes"]
+    provision = ["samba-tool", "domain", "provision", f"--targetdir={directory}", configuration, f"--realm={REALM}", "--domain=OFFICE"]
+    (directory / "etc").mkdir()
+    (directory / "etc/smb.conf").touch()
+    run([*provision, "--host-name=dc", f"--host-ip={CONTROLLER}", f"--adminpass={PASSWORD}", *(f"--option={text}" for text in options)])
+    run(["samba-tool", "user", "create", "carol", PASSWORD, configuration])
+    rid = re.search(r"objectSid: S-.*-(\d+)", run(["samba-tool", "user", "show", "carol", configuration]))[1]
+    script = "for path in /run /var/lib/samba /var/log/samba; do mount -t tmpfs tmpfs $path; done; mkdir /run/samba; exec \"$@\""
+    samba = ["samba", configuration, "--foreground", "--model=single", "--option=server services=-dnsupdate -kcc -drepl -ntp_signd"]
+    command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script, "sh", *samba]
+    return subprocess.Popen(command, stdin=subprocess.DEVNULL), int(rid)
+
+
+def serve_domain_user(cluster, work):
+    controller, rid = start_controller(work)
+    try:
+        carol = f"OFFICE\\carol%{PASSWORD}"
+        wait_until(lambda: smbclient(carol, "netlogon", "ls", host=CONTROLLER), "the domain controller", interval=1)
+        cluster.cli("smb", "user", "create", "ann")
+        cluster.cli("fs", "mkdir", "-m", "777", "/office")
+        cluster.cli("export", "create", "office", "/office", "--smb", "--address", ADDRESS, "--no-root-squash")
+        join = ["smb", "join", REALM.lower(), "--user", "Administrator", "--computer", "nas"]
+        wrong = subprocess.run(cluster.command(*join), env=dict(cluster.environment, HOLDFAST_SMB_PASSWORD="wrong"))
+        assert wrong.returncode != 0
+        print(cluster.cli(*join), end="", flush=True)
+
+        def creates(name, login, uid, *options, **keywords):
+            wait_until(lambda: smbclient(login, "office", "ls", *options, **keywords), f"the login for {name}", 40, interval=1)
+            assert smbclient(login, "office", f"mkdir {name}", *options, **keywords), name
+            owner = json.loads(cluster.cli("--json", "fs", "stat", f"/office/{name}"))["uid"]
+            assert uid in (None, owner), f"{name} belongs to {owner}, not to {uid}"
+            print(f"domain: {name} belongs to {owner}", flush=True)
+
+        creates("ntlm", carol, FIRST_DOMAIN_ID + rid)
+        creates("local-user", f"NAS\\ann%{PASSWORD}", None)
+        cluster.cli("fs", "mkdir", "/office/private")
+        creates("private/domain-admin", f"OFFICE\\Administrator%{PASSWORD}", None)
+        assert not smbclient(carol, "office", "mkdir private/carol")
+        cluster.cli("fs", "mkdir", "-m", "777", "/squashed")
+        cluster.cli("export", "create", "squashed", "/squashed", "--smb", "--address", ADDRESS)
+        admin = f"OFFICE\\Administrator%{PASSWORD}"
+        wait_until(lambda: smbclient(admin, "squashed", "ls"), "the share that squashes root", 40, interval=1)
+        assert smbclient(carol, "squashed", "mkdir own")
+        smbcacls = ["smbcacls", "--configfile=/dev/null", f"//{ADDRESS}/squashed", "own", "-U"]
+        run([*smbcacls, carol, "--set", "ACL:OFFICE\\carol:ALLOWED/0/FULL"])
+        subprocess.run([*smbcacls, admin, "--chown", "OFFICE\\Administrator"])
+        owner = json.loads(cluster.cli("--json", "fs", "stat", "/squashed/own"))["uid"]
+        assert owner == FIRST_DOMAIN_ID + rid, "a domain admin has taken a file in spite of root squashing"
+        assert not smbclient("OFFICE\\carol%wrong", "office", "ls")
+        # The new server has nothing but the replicated state, like one on another node.
+        cluster.daemons[0].kill()
+        cluster.daemons[0].wait()
+        cluster.daemons[0] = cluster.launch(1)
+        creates("after-a-crash", carol, FIRST_DOMAIN_ID + rid)
+        (work / "krb5.conf").write_text(f"[libdefaults]\ndefault_realm = {REALM}\n[realms]\n{REALM} = {{\nkdc = {CONTROLLER}\n}}\n")
+        options = ["--use-kerberos=required", f"--ip-address={ADDRESS}"]
+        environment = dict(cluster.environment, KRB5_CONFIG=str(work / "krb5.conf"))
+        creates("kerberos", f"carol@{REALM}%{PASSWORD}", FIRST_DOMAIN_ID + rid, *options, host=f"nas.{REALM}", environment=environment)
+        print(cluster.cli("smb", "leave"), end="", flush=True)
+        creates("after-leaving", f"ann%{PASSWORD}", None)
+        assert not smbclient(carol, "office", "ls")
+        print(cluster.cli(*join), end="", flush=True)
+        creates("after-joining-again", carol, FIRST_DOMAIN_ID + rid)
+    finally:
+        controller.kill()
+        controller.wait()
+
+
+def check(selection):
+    """Runs the selected suites of smbtorture and, if `domain` is among them, the domain member. Returns whether they pass."""
+    selection = selection or [*SUITES, "domain"]
+    if not all(map(shutil.which, ["smbd", "smbtorture", "winbindd", "samba-tool"])):
+        raise SystemExit("conformance: Samba is missing: run scripts/setup --smb")
+    work = Path(tempfile.mkdtemp(prefix="holdfast-conformance-"))
+    work.chmod(0o755)
+    isolate(work)
+    cluster = Cluster(work, settings='[nfs]\nlisten = "0.0.0.0:2049"\n')
+    cluster.nodes = 1
+    cluster.environment["HOLDFAST_SMB_PASSWORD"] = PASSWORD
+    try:
+        cluster.bootstrap()
+        cluster.cli("address", "create", f"{ADDRESS}/24", "--interface", "eth0")
+        suites = [suite for suite in selection if suite != "domain"]
+        passed = not suites or compare_with_local_share(cluster, work, suites)
+        if "domain" in selection:
+            serve_domain_user(cluster, work)
+        return passed
+    except BaseException:
+        print(*(cluster.node(1) / "log").read_text(errors="replace").splitlines()[-30:], sep="\n")
+        raise
+    finally:
+        cluster.stop()
+        shutil.rmtree(work)

@@ -1,0 +1,220 @@
+"""Clustered file systems with three replicas on this machine, in their default configurations.
+
+Each system is a context manager that starts the servers in a directory, and yields the command of a FUSE client that stays in
+the foreground, without its mount point. The NFS servers yield a URL for libnfs instead. All but Holdfast need private network,
+mount and process namespaces.
+"""
+
+import re
+import signal
+import socket
+import subprocess
+import uuid
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness.cluster import Cluster, programs, run, stop, wait_until
+
+# GlusterFS rejects loopback addresses for bricks. This one exists only in the benchmark's own network namespace.
+ADDRESS = "192.0.2.1"
+CEPH_CONFIG = """[global]
+fsid = {fsid}
+mon host = {address}
+public addr = {address}
+auth cluster required = none
+auth service required = none
+auth client required = none
+osd pool default size = 3
+osd crush chooseleaf type = 0
+bluestore block size = 10G
+run dir = {work}
+crash dir = {work}
+log file = {work}/$name.log
+mon cluster log file = {work}/cluster.log
+mon data = {work}/$name
+osd data = {work}/$name
+mds data = {work}/$name
+"""
+GANESHA_CONFIG = """
+NFS_CORE_PARAM {{ Protocols = 3; Enable_NLM = false; Enable_RQUOTA = false; }}
+NFSv4 {{ Graceless = true; RecoveryRoot = "{work}"; }}
+EXPORT {{ Export_Id = 1; Path = "{path}"; Protocols = 3; Access_Type = RW; Squash = None; FSAL {{ {backend} }} }}
+"""
+
+
+def prepare_namespaces():
+    run(["ip", "link", "set", "lo", "up"])
+    run(["ip", "address", "add", f"{ADDRESS}/32", "dev", "lo"])
+    run(["mount", "-t", "tmpfs", "tmpfs", "/run"])
+
+
+def drop_page_cache():
+    run(["sync"])
+    Path("/proc/sys/vm/drop_caches").write_text("3")
+
+
+@contextmanager
+def holdfast(work, role="admin"):
+    cluster = Cluster(work)
+    try:
+        cluster.bootstrap()
+        program = ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+        if role == "client":
+            cluster.cli("export", "create", "bench", "/", "--no-root-squash")
+            cluster.cli("user", "create", "bench", "--role", "client", "--export", "bench", "--output", str(work / "bench"))
+            program += ["--config", work / "bench/config.toml"]
+        yield [*program, "mount"]
+    finally:
+        cluster.stop()
+
+
+def holdfast_client(work):
+    """Mounts in the client role, whose blocks and permissions the nodes verify."""
+    return holdfast(work, role="client")
+
+
+@contextmanager
+def glusterfs(work):
+    for private in "/var/lib/glusterd", "/var/log/glusterfs":
+        run(["mount", "-t", "tmpfs", "tmpfs", private])
+    daemon = subprocess.Popen(["glusterd", "--no-daemon"])
+    gluster = ["gluster", "--mode=script", "volume"]
+    try:
+        wait_until(lambda: subprocess.run([*gluster, "list"], capture_output=True).returncode == 0, "glusterd")
+        run([*gluster, "create", "bench", "replica", "3", *(f"{ADDRESS}:{work}/brick{n}" for n in range(3)), "force"])
+        run([*gluster, "start", "bench"])
+        yield ["glusterfs", "--no-daemon", "--volfile-server", ADDRESS, "--volfile-id", "bench"]
+    finally:
+        subprocess.run([*gluster, "stop", "bench"], capture_output=True)
+        stop([daemon])
+
+
+@contextmanager
+def cephfs(work):
+    config = work / "ceph.conf"
+    config.write_text(CEPH_CONFIG.format(fsid=uuid.uuid4(), address=ADDRESS, work=work))
+    daemons = []
+
+    def ceph(*arguments):
+        return run(["ceph", "-c", config, *arguments])
+
+    def start(kind, name, *mkfs):
+        (work / f"{kind}.{name}").mkdir()
+        command = [f"ceph-{kind}", "-c", config, "-i", name]
+        if mkfs:
+            run([*command, *mkfs])
+        daemons.append(subprocess.Popen([*command, "-f"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+
+    try:
+        start("mon", "a", "--mkfs")
+        for _ in range(3):
+            identity = str(uuid.uuid4())
+            start("osd", ceph("osd", "new", identity).strip(), "--mkfs", "--osd-uuid", identity)
+        wait_until(lambda: "3 up" in ceph("osd", "stat"), "the OSDs")
+        for pool in "metadata", "data":
+            ceph("osd", "pool", "create", pool, "32")
+        ceph("fs", "new", "bench", "metadata", "data")
+        start("mds", "a")
+        wait_until(lambda: "up:active" in ceph("mds", "stat"), "the MDS")
+        yield ["ceph-fuse", "-c", config, "-f"]
+    finally:
+        for daemon in daemons:
+            daemon.kill()
+            daemon.wait()
+
+
+@contextmanager
+def holdfast_nfs(work):
+    cluster = Cluster(work, nfs=True)
+    try:
+        cluster.bootstrap()
+        cluster.cli("fs", "mkdir", "/bench")
+        cluster.cli("export", "create", "bench", "/bench", "--nfs", "--clients", "127.0.0.0/8", "--no-root-squash")
+        port = re.search(r"-o port=(\d+) ", cluster.cli("export", "show", "bench"))[1]
+        yield f"nfs://127.0.0.1/bench?nfsport={port}&mountport={port}"
+    finally:
+        cluster.stop()
+
+
+@contextmanager
+def ganesha(work, path, backend):
+    def is_listening(port):
+        with socket.socket() as probe:
+            return probe.connect_ex((ADDRESS, port)) == 0
+
+    config = work / "ganesha.conf"
+    config.write_text(GANESHA_CONFIG.format(work=work, path=path, backend=backend))
+    log = work / "ganesha.log"
+    log.touch()
+    # Ganesha serves version 3 only if it can register.
+    daemons = [subprocess.Popen(["rpcbind", "-f"])]
+    try:
+        wait_until(lambda: is_listening(111), "rpcbind")
+        daemons.append(subprocess.Popen(["ganesha.nfsd", "-F", "-f", config, "-L", log, "-p", work / "ganesha.pid"]))
+        wait_until(lambda: "NFS SERVER INITIALIZED" in log.read_text() or daemons[-1].poll() is not None, "Ganesha")
+        if not is_listening(2049):
+            raise SystemExit(f"Ganesha did not start:\n{log.read_text()}")
+        yield f"nfs://{ADDRESS}{path}"
+    finally:
+        for daemon in daemons:
+            daemon.kill()
+            daemon.wait()
+
+
+@contextmanager
+def ganesha_glusterfs(work):
+    run(["mount", "-t", "tmpfs", "tmpfs", "/var/log/ganesha"])
+    with glusterfs(work), ganesha(work, "/", f'Name = GLUSTER; Hostname = "{ADDRESS}"; Volume = bench;') as url:
+        yield url
+
+
+def ganesha_local(work):
+    """Exports a local directory, which has no replicas."""
+    (work / "export").mkdir()
+    return ganesha(work, work / "export", "Name = VFS;")
+
+
+class Mount:
+    """A FUSE client that can be restarted, which empties its caches."""
+
+    def __init__(self, command, path):
+        self.command = command
+        self.path = path
+        self.log = path.with_suffix(".log")
+        self.peak_mib = 0
+        path.mkdir()
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, error, *_):
+        if error is None:
+            self.unmount()
+        else:
+            self.client.kill()
+            subprocess.run(["umount", "--lazy", self.path])
+
+    def start(self):
+        with open(self.log, "ab") as log:
+            self.client = subprocess.Popen([*self.command, self.path], stdout=log, stderr=log)
+        wait_until(lambda: self.check_client() and self.path.is_mount(), "the mount")
+
+    def check_client(self):
+        # GlusterFS reacts to an unmount by sending itself SIGTERM, and exits with that number.
+        if self.client.poll() not in (None, 0, signal.SIGTERM):
+            raise SystemExit(f"the client exited with {self.client.returncode}:\n{self.log.read_text()}")
+        return True
+
+    def unmount(self):
+        status = Path(f"/proc/{self.client.pid}/status").read_text()
+        self.peak_mib = max(self.peak_mib, int(status.split("VmHWM:")[1].split()[0]) / 1024)
+        run(["umount", self.path])
+        self.client.wait(timeout=120)
+        self.check_client()
+
+    def drop_caches(self):
+        """Empties the caches of the client and the kernel. Servers keep their own."""
+        self.unmount()
+        drop_page_cache()
+        self.start()
