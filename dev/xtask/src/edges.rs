@@ -15,7 +15,8 @@ const TABLE: &str = "dev/xtask/edges.toml";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Table {
-    crates: BTreeMap<String, Crate>,
+    /// Lowest first.
+    layers: Vec<Layer>,
     #[serde(default)]
     named: Vec<Named>,
     forbidden: Vec<Forbidden>,
@@ -23,9 +24,10 @@ pub(crate) struct Table {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Crate {
-    level: u8,
-    uses: BTreeSet<String>,
+struct Layer {
+    name: String,
+    /// Each crate of the layer, with the workspace crates that it uses.
+    crates: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// External crates that only some workspace crates may depend on directly.
@@ -51,42 +53,53 @@ impl Table {
         let file = tree.file(TABLE).with_context(|| format!("find {TABLE}"))?;
         toml::from_str(&file.text).with_context(|| format!("parse {TABLE}"))
     }
+
+    fn rows(&self) -> BTreeMap<&str, &BTreeSet<String>> {
+        self.layers.iter().flat_map(|layer| &layer.crates).map(|(name, uses)| (name.as_str(), uses)).collect()
+    }
 }
 
-/// Finds undeclared edges, unused edges, and edges that do not point to a lower level.
+/// Finds undeclared and unused edges.
 pub(crate) fn check_edges(table: &Table, metadata: &Metadata) -> Vec<Finding> {
     let actual = metadata.edges();
-    let mut findings = check_levels(table);
-    for name in table.crates.keys().filter(|name| !actual.contains_key(name.as_str())) {
+    let rows = table.rows();
+    let mut findings = Vec::new();
+    for name in rows.keys().filter(|name| !actual.contains_key(*name)) {
         findings.push(Finding::at(TABLE, format!("`{name}` is in the table and not in the workspace")));
     }
     for (name, uses) in &actual {
-        let Some(row) = table.crates.get(*name) else {
+        let Some(allowed) = rows.get(name) else {
             findings.push(Finding::at(name.to_string(), format!("has no row in {TABLE}")));
             continue;
         };
-        for used in uses.iter().filter(|used| !row.uses.contains(**used)) {
+        for used in uses.iter().filter(|used| !allowed.contains(**used)) {
             findings.push(Finding::at(name.to_string(), format!("uses `{used}`, which {TABLE} does not allow")));
         }
-        for unused in row.uses.iter().filter(|allowed| !uses.contains(allowed.as_str())) {
+        for unused in allowed.iter().filter(|allowed| !uses.contains(allowed.as_str())) {
             findings.push(Finding::at(TABLE, format!("`{name}` does not use `{unused}`: remove the edge")));
         }
     }
     findings
 }
 
-fn check_levels(table: &Table) -> Vec<Finding> {
+/// Finds edges to a later layer, and crates whose directory is not that of their layer.
+pub(crate) fn check_layers(table: &Table, tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (name, row) in &table.crates {
-        for used in &row.uses {
-            let problem = match table.crates.get(used) {
-                None => format!("`{name}` uses `{used}`, which has no row"),
-                Some(other) if other.level >= row.level => {
-                    format!("`{name}` at level {} uses `{used}` at level {}", row.level, other.level)
-                }
-                Some(_) => continue,
-            };
-            findings.push(Finding::at(TABLE, problem));
+    let mut usable = BTreeSet::new();
+    for Layer { name: layer, crates } in &table.layers {
+        usable.extend(crates.keys());
+        for (name, uses) in crates {
+            for used in uses.iter().filter(|used| !usable.contains(used)) {
+                let message = format!("`{name}` uses `{used}`, which is not in `{layer}` or a layer before it");
+                findings.push(Finding::at(TABLE, message));
+            }
+        }
+    }
+    for file in tree.files() {
+        let ["crates", directory, name, "Cargo.toml"] = file.path.split('/').collect::<Vec<_>>()[..] else { continue };
+        if !table.layers.iter().any(|layer| layer.name == directory && layer.crates.contains_key(name)) {
+            findings
+                .push(Finding::at(&file.path, format!("{TABLE} does not list `{name}` in the layer `{directory}`")));
         }
     }
     findings
@@ -148,9 +161,11 @@ mod tests {
         ]}
     }"#;
 
-    fn table(rows: &str) -> Table {
+    /// Returns a table with the layers `low` and `high`, given their rows.
+    fn table(low: &str, high: &str) -> Table {
+        let layer = |name, rows| format!("[[layers]]\nname = \"{name}\"\ncrates = {{ {rows} }}\n");
         let forbidden = "[[forbidden]]\nfrom = \"*\"\ncrates = [\"openssl\"]\nreason = \"there is ring\"\n";
-        toml::from_str(&format!("[crates]\n{rows}\n{forbidden}")).unwrap()
+        toml::from_str(&format!("{}{}{forbidden}", layer("low", low), layer("high", high))).unwrap()
     }
 
     fn messages(findings: &[Finding]) -> String {
@@ -159,17 +174,15 @@ mod tests {
 
     #[test]
     fn accurate_table_passes() {
-        let table = table(
-            "fs = { level = 1, uses = [\"types\"] }\ntypes = { level = 0, uses = [] }\nkit = { level = 2, uses = [] }",
-        );
+        let table = table("types = []", "fs = ['types'], kit = []");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         assert_eq!(messages(&check_edges(&table, &metadata)), "");
+        assert_eq!(messages(&check_layers(&table, &Tree::of(&[("crates/high/fs/Cargo.toml", "")]))), "");
     }
 
     #[test]
     fn finds_undeclared_edge() {
-        let table =
-            table("fs = { level = 1, uses = [] }\ntypes = { level = 0, uses = [] }\nkit = { level = 2, uses = [] }");
+        let table = table("types = []", "fs = [], kit = []");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         assert_eq!(
             messages(&check_edges(&table, &metadata)),
@@ -178,21 +191,37 @@ mod tests {
     }
 
     #[test]
-    fn finds_upward_edge_unused_edge_and_missing_row() {
-        let table = table("fs = { level = 0, uses = [\"types\", \"kit\"] }\ntypes = { level = 0, uses = [] }");
+    fn finds_unused_edge_and_missing_row() {
+        let table = table("types = []", "fs = ['types', 'kit']");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         let found = messages(&check_edges(&table, &metadata));
-        assert!(found.contains("`fs` at level 0 uses `types` at level 0"), "{found}");
         assert!(found.contains("`fs` does not use `kit`: remove the edge"), "{found}");
         assert!(found.contains("kit: has no row"), "{found}");
     }
 
     #[test]
+    fn finds_edge_to_a_later_layer() {
+        let table = table("fs = ['kit', 'types'], kit = []", "types = []");
+        assert_eq!(
+            messages(&check_layers(&table, &Tree::of(&[]))),
+            format!("{TABLE}: `fs` uses `types`, which is not in `low` or a layer before it")
+        );
+    }
+
+    #[test]
+    fn finds_crate_in_the_directory_of_another_layer() {
+        let tree = Tree::of(&[("crates/low/fs/Cargo.toml", "")]);
+        assert_eq!(
+            messages(&check_layers(&table("", "fs = []"), &tree)),
+            format!("crates/low/fs/Cargo.toml: {TABLE} does not list `fs` in the layer `low`")
+        );
+    }
+
+    #[test]
     fn finds_restricted_dependency_and_unused_permission() {
         let rule = |by: &str| {
-            let rows = "types = { level = 0, uses = [] }";
             let named = format!("[[named]]\ncrates = [\"deep\"]\nby = [\"{by}\"]\nreason = \"it is wrapped\"\n");
-            let table: Table = toml::from_str(&format!("forbidden = []\n[crates]\n{rows}\n{named}")).unwrap();
+            let table: Table = toml::from_str(&format!("forbidden = []\nlayers = []\n{named}")).unwrap();
             messages(&check_named(&table, &Metadata::parse(METADATA.as_bytes()).unwrap()))
         };
         assert_eq!(rule("types"), "");
@@ -203,7 +232,7 @@ mod tests {
 
     #[test]
     fn finds_forbidden_crate_with_path() {
-        let table = table("");
+        let table = table("", "");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         let found = messages(&check_forbidden(&table, &metadata));
         let expected =

@@ -59,6 +59,7 @@ fn main() -> Result<ExitCode> {
         ("top-level directories", check_dirs(&tree)),
         ("manifests", manifests::check(&tree)),
         ("dependencies between crates", edges::check_edges(&table, &metadata)),
+        ("layers", edges::check_layers(&table, &tree)),
         ("cycles between modules", modules::check(&tree)),
         ("restricted dependencies", edges::check_named(&table, &metadata)),
         ("forbidden dependencies", edges::check_forbidden(&table, &metadata)),
