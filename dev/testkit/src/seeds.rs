@@ -1,4 +1,7 @@
 //! Seeds and iteration counts for randomized tests.
+//!
+//! The seeds are constant by default, so that every run of the tests does the same work and has the same result.
+//! `HOLDFAST_HISTORIES`, which `scripts/test --long` sets, makes them random.
 
 use std::time::Instant;
 
@@ -8,18 +11,21 @@ const VARIABLE: &str = "HOLDFAST_SEED";
 const ROUNDS: &str = "HOLDFAST_ROUNDS";
 const HISTORIES: &str = "HOLDFAST_HISTORIES";
 const HISTORY_SECONDS: &str = "HOLDFAST_HISTORY_SECONDS";
+const DEFAULT_SEED: u64 = 1;
 /// Length multiplier for histories when `HOLDFAST_HISTORIES` is set.
 const LONG_HISTORY_FACTOR: u64 = 10;
 
-/// Returns a seed from `HOLDFAST_SEED`, or a random one. Prints it, so that a failure can be replayed.
+/// Returns the seed in `HOLDFAST_SEED`, a random one if `HOLDFAST_HISTORIES` is set, and otherwise a constant one.
+/// Prints it, so that a failure can be replayed.
 ///
 /// # Panics
 /// The variable is not a number.
 pub fn seed() -> Seed {
-    print_seed(from_env(VARIABLE).unwrap_or_else(|| Seed::from_os().u64()))
+    let random = || from_env(HISTORIES).map(|_| Seed::from_os().u64());
+    print_seed(from_env(VARIABLE).or_else(random).unwrap_or(DEFAULT_SEED))
 }
 
-/// Returns seeds for a test that runs several histories: `fixed` constant seeds and one random seed.
+/// Returns seeds for a test that runs several histories: the constant seeds from 0 to `last`.
 ///
 /// `HOLDFAST_HISTORIES` requests that many random seeds instead, and `HOLDFAST_SEED` a single given one. Each seed is
 /// printed as it is used, so the last one printed is the failing one. No further seed is returned once
@@ -27,12 +33,11 @@ pub fn seed() -> Seed {
 ///
 /// # Panics
 /// A variable is not a number.
-pub fn seeds(fixed: u64) -> impl Iterator<Item = Seed> {
-    let new = || Seed::from_os().u64();
+pub fn seeds(last: u64) -> impl Iterator<Item = Seed> {
     let numbers: Vec<u64> = match (from_env(VARIABLE), from_env(HISTORIES)) {
         (Some(number), _) => vec![number],
-        (None, Some(histories)) => (0..histories).map(|_| new()).collect(),
-        (None, None) => (0..fixed).chain([new()]).collect(),
+        (None, Some(histories)) => (0..histories).map(|_| Seed::from_os().u64()).collect(),
+        (None, None) => (0..=last).collect(),
     };
     let start = Instant::now();
     let seconds = number(HISTORY_SECONDS, u64::MAX);

@@ -1,5 +1,6 @@
 //! The command line itself.
 
+mod demo;
 mod every_command;
 mod guides;
 mod node_names;

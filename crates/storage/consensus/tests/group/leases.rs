@@ -69,7 +69,7 @@ impl Register {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deposed_leader_never_serves_stale_lease_read() {
     let replayed = std::env::var("HOLDFAST_SEED").ok().and_then(|text| text.parse().ok());
-    let first = replayed.unwrap_or_else(|| Seed::from_os().u64() >> 16);
+    let first = replayed.unwrap_or_else(|| testkit::seed().u64() >> 16);
     for round in 0..testkit::rounds(1) {
         let seeds = if replayed.is_some() { first..first + 1 } else { first + 6 * round..first + 6 * (round + 1) };
         join_all(seeds.map(|seed| Box::pin(disturb_a_leader(seed)))).await;
