@@ -1,5 +1,5 @@
-//! Buckets that stop accepting uploads: resumed backups (docs/protocols.md#resumed-backups) and quotas
-//! (docs/protocols.md#full-sites).
+//! Buckets that stop accepting uploads: resumed backups (docs/protocols/protection-repository.md#resumed-backups) and
+//! quotas (docs/protocols/protection-repository.md#full-sites).
 
 use std::fs;
 use std::path::Path;

@@ -83,7 +83,7 @@ fn append(cluster: &Cluster, path: &str, bytes: &[u8]) {
 }
 
 /// A backup captures a file exactly as in its snapshot, whether appended bytes are still in the tail or have
-/// been flushed to blocks (docs/protocols.md#block-integrity).
+/// been flushed to blocks (docs/protocols/storage-data.md#block-integrity).
 #[test]
 fn appended_file_matches_each_snapshot_and_backup() {
     let mut fixture = Fixture::new();

@@ -1,4 +1,5 @@
-//! The space that snapshots hold, and base snapshots that give way (docs/protocols.md#base-snapshot).
+//! The space that snapshots hold, and base snapshots that give way
+//! (docs/protocols/protection-backups.md#base-snapshot).
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

@@ -1,5 +1,5 @@
 //! Chargeback on three nodes, through a change of the leader, of ranks, of capacity and of the month
-//! (docs/protocols.md#billing-intervals).
+//! (docs/protocols/management.md#billing-intervals).
 
 use std::fs;
 

@@ -1,5 +1,5 @@
 //! Wrong clocks and clock jumps. Cluster time follows the leader's clock only in bounded steps
-//! (docs/protocols.md#cluster-time).
+//! (docs/protocols/storage-cluster.md#cluster-time).
 
 use std::fs;
 use std::time::Duration;

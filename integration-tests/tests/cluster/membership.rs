@@ -1,5 +1,5 @@
 //! Growing and shrinking a cluster, failure detection, disks and certificate renewal
-//! (docs/protocols.md#failure-detection).
+//! (docs/protocols/storage-cluster.md#failure-detection).
 
 use std::fs;
 use std::process::Stdio;

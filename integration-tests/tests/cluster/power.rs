@@ -90,7 +90,7 @@ fn write_until_power_loss(cluster: &mut Cluster, disks: &mut [LossyDisk], round:
 }
 
 /// Writes until every node has purged its first log segment, so that those entries survive only in the state store.
-/// The log is purged only up to the flushed state (docs/protocols.md#write-ahead-log).
+/// The log is purged only up to the flushed state (docs/protocols/storage-cluster.md#write-ahead-log).
 fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
     let first_segment = |node| {
         let segments = fs::read_dir(cluster.node(node).dir().join("data/raft/log")).unwrap();
@@ -113,7 +113,7 @@ fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
 }
 
 /// Only the first definite answer counts, because a file that appears later means a stale read
-/// (docs/protocols.md#linearizable-reads).
+/// (docs/protocols/storage-cluster.md#linearizable-reads).
 fn check_files(cluster: &Cluster, acknowledged: &Acknowledged) {
     for (number, (path, length)) in acknowledged.iter().enumerate() {
         let cli = cluster.cli(number % NODES + 1);

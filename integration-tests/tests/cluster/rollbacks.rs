@@ -1,4 +1,4 @@
-//! Nodes whose disks are put back to an older copy (docs/protocols.md#rolled-back-nodes).
+//! Nodes whose disks are put back to an older copy (docs/protocols/storage-cluster.md#rolled-back-nodes).
 
 use std::collections::BTreeMap;
 use std::fs;

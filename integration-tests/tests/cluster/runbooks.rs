@@ -1,5 +1,5 @@
 //! Runs the commands of docs/runbooks.md, and checks the rule on a forced cluster
-//! (docs/protocols.md#forced-new-cluster).
+//! (docs/protocols/storage-cluster.md#forced-new-cluster).
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

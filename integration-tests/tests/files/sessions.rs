@@ -1,5 +1,5 @@
 //! The CLI closes its session on exit. Unpublished blocks are garbage collected once their session has ended
-//! (docs/protocols.md#orphans).
+//! (docs/protocols/storage-data.md#orphans).
 
 use std::fs;
 use std::io::Write;
@@ -56,7 +56,7 @@ fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
     assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
 }
 
-/// A pinned snapshot cannot be deleted (docs/protocols.md#deadlists).
+/// A pinned snapshot cannot be deleted (docs/protocols/storage-data.md#deadlists).
 #[test]
 fn clone_pins_its_snapshot_while_running() {
     let cluster = Cluster::formed(1).unwrap();

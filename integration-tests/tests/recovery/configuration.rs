@@ -1,4 +1,5 @@
-//! A recovery brings back everything configured, and existing certificates work (docs/protocols.md#former-clusters).
+//! A recovery brings back everything configured, and existing certificates work
+//! (docs/protocols/storage-cluster.md#former-clusters).
 
 use std::fs;
 use std::io::{Read as _, Write as _};

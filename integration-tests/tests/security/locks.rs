@@ -1,5 +1,5 @@
 //! Snapshot locks and minimum retention against an admin, and retention against an operator
-//! (docs/protocols.md#snapshot-locks, docs/protocols.md#minimum-retention).
+//! (docs/protocols/storage-data.md#snapshot-locks, docs/protocols/protection-backups.md#minimum-retention).
 
 use std::fs;
 

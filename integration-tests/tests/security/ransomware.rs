@@ -1,4 +1,5 @@
-//! Ransomware detection, with a client that works through a mount (docs/protocols.md#ransomware-detection).
+//! Ransomware detection, with a client that works through a mount
+//! (docs/protocols/protection-backups.md#ransomware-detection).
 
 use serde_json::Value;
 use testkit::cluster::{Cli, eventually};

@@ -1,4 +1,5 @@
-//! Floating addresses: IP addresses that the cluster keeps on exactly one node (docs/protocols.md#floating-addresses).
+//! Floating addresses: IP addresses that the cluster keeps on exactly one node
+//! (docs/protocols/access.md#floating-addresses).
 //!
 //! Each node has a replicated record, which lists the addresses that it holds and why it could not host others. Its [`Holder`]
 //! rewrites that record every second, which renews its lease, and only then extends the lifetime of the addresses in the kernel.

@@ -1,4 +1,4 @@
-//! The session in which a stateful client has its open handles and locks (docs/protocols.md#nfs-state).
+//! The session in which a stateful client has its open handles and locks (docs/protocols/access.md#nfs-state).
 //!
 //! Any node can resume such a session. It skips far ahead in the sequence numbers, so the state machine rejects whatever the
 //! previous node still proposes, including the end of the session.

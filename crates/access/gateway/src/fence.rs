@@ -1,4 +1,4 @@
-//! The gateway's part in moving a floating address (docs/protocols.md#floating-addresses).
+//! The gateway's part in moving a floating address (docs/protocols/access.md#floating-addresses).
 //!
 //! The move fences the sessions that the gateway has at that time. A call that has arrived at the address must not reach a later
 //! session either, so it runs in the scope of an [`AddressLease`], which is checked after the call has got its session.

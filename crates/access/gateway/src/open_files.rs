@@ -66,7 +66,7 @@ impl OpenFiles {
     }
 
     /// Opens a new file ahead of its first write, which can then be stored inline or next to its siblings
-    /// (docs/protocols.md#block-integrity).
+    /// (docs/protocols/storage-data.md#block-integrity).
     pub async fn open_created(&self, node: Node, directory: Node) {
         self.open(node, Some(directory)).await;
     }

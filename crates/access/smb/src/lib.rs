@@ -1,4 +1,4 @@
-//! SMB shares, served by Samba (docs/protocols.md#smb).
+//! SMB shares, served by Samba (docs/protocols/access.md#smb).
 //!
 //! The node that holds a floating address runs one server for the exports at that address. The server is a child process in
 //! mount and PID namespaces of its own, where it mounts those exports, generates all of Samba's files on a tmpfs, and runs `smbd`

@@ -1,8 +1,8 @@
 //! Access to the operating system: tasks, time, randomness, files, sockets, logging and metrics.
 //!
 //! All Holdfast code spawns tasks, reads clocks, draws random numbers and does I/O through this crate, so that tests
-//! can substitute a simulation (docs/protocols.md#nondeterminism). `clippy.toml` disallows the direct APIs and names
-//! their replacements. The exceptions are I/O inside RocksDB and `object_store`.
+//! can substitute a simulation (docs/protocols/base.md#nondeterminism). `clippy.toml` disallows the direct APIs and
+//! names their replacements. The exceptions are I/O inside RocksDB and `object_store`.
 //!
 //! This crate has no domain knowledge and depends on no other workspace crate.
 

@@ -71,7 +71,7 @@ impl FromStr for LogFormat {
 }
 
 /// Installs the global logger. Nothing is redacted: callers must keep secrets out of log fields
-/// (docs/protocols.md#secrets).
+/// (docs/protocols/storage-cluster.md#secrets).
 ///
 /// # Errors
 /// The filter is invalid, or logging is already initialized.

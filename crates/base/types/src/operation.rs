@@ -14,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The leader's wall clock when it proposed the batch. State time, the state machine's monotonic clock, follows it
-    /// in bounded steps (docs/protocols.md#cluster-time).
+    /// in bounded steps (docs/protocols/storage-cluster.md#cluster-time).
     pub proposed_at: Timestamp,
     /// The operations, in order.
     pub requests: Vec<Request>,
@@ -49,7 +49,8 @@ impl Operation {
     }
 }
 
-/// Identifies a request, so that a retry returns the original result (docs/protocols.md#idempotent-retries).
+/// Identifies a request, so that a retry returns the original result
+/// (docs/protocols/storage-cluster.md#idempotent-retries).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     /// The client's session.
@@ -75,7 +76,7 @@ pub enum Operation {
         session: SessionId,
     },
     /// Raises the session's block mark. Every block below the mark has been published or abandoned, so the unreferenced
-    /// ones can be garbage collected (docs/protocols.md#orphans).
+    /// ones can be garbage collected (docs/protocols/storage-data.md#orphans).
     RaiseBlockMark {
         /// The session.
         session: SessionId,
@@ -96,7 +97,7 @@ pub enum Operation {
         after: u64,
     },
     /// Accounts for elapsed monotonic time, which bounds how far state time may advance
-    /// (docs/protocols.md#cluster-time). Returns [`Outcome::Done`].
+    /// (docs/protocols/storage-cluster.md#cluster-time). Returns [`Outcome::Done`].
     CountTime {
         /// The state time accounted for so far. The operation is ignored if it has changed.
         after: Timestamp,
@@ -152,8 +153,8 @@ pub enum Operation {
         /// How often, and with what result.
         occurrences: Box<crate::Occurrences>,
     },
-    /// Keeps a snapshot from being deleted (docs/protocols.md#snapshot-locks). Rejected if its lock already lasts longer.
-    /// Returns [`Outcome::Done`].
+    /// Keeps a snapshot from being deleted (docs/protocols/storage-data.md#snapshot-locks). Rejected if its lock
+    /// already lasts longer. Returns [`Outcome::Done`].
     LockSnapshot {
         /// The snapshot.
         snapshot: crate::SnapshotId,
@@ -161,7 +162,8 @@ pub enum Operation {
         period: std::time::Duration,
     },
     /// Applies `update` and, unless that is rejected, fences sessions: their requests are rejected from now on, but they keep
-    /// their locks and open handles until they are closed (docs/protocols.md#floating-addresses). Returns [`Outcome::Done`].
+    /// their locks and open handles until they are closed (docs/protocols/access.md#floating-addresses). Returns
+    /// [`Outcome::Done`].
     FenceSessions {
         /// The sessions. Those that have ended are ignored.
         sessions: Vec<SessionId>,
@@ -290,9 +292,9 @@ pub enum JobOperation {
         /// The coordinator's fencing token.
         fence: Fence,
     },
-    /// Records the commit's name and bytes before it is uploaded (docs/protocols.md#commit-protocol). Rejected unless
-    /// the job's base is the policy's last backup, `parent` is the site's head, and the site has no other pending
-    /// commit. Returns [`Outcome::Job`].
+    /// Records the commit's name and bytes before it is uploaded
+    /// (docs/protocols/protection-repository.md#commit-protocol). Rejected unless the job's base is the policy's last
+    /// backup, `parent` is the site's head, and the site has no other pending commit. Returns [`Outcome::Job`].
     PrepareCommit {
         job: JobId,
         /// The coordinator's fencing token.
@@ -317,7 +319,7 @@ pub enum JobOperation {
         reason: String,
     },
     /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
-    /// ignore that commit (docs/protocols.md#repository-owner). Returns [`Outcome::Job`].
+    /// ignore that commit (docs/protocols/protection-repository.md#repository-owner). Returns [`Outcome::Job`].
     Abandon {
         job: JobId,
         /// The coordinator's fencing token.

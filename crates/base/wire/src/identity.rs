@@ -28,7 +28,7 @@ impl Authority {
 pub type KnownServers = Arc<dyn Fn(&str, &[u8]) -> Option<bool> + Send + Sync>;
 
 /// A certificate and its private key, both in PEM. Clones share them, and connect only to the cluster that they reached
-/// first (docs/protocols.md#former-clusters).
+/// first (docs/protocols/storage-cluster.md#former-clusters).
 #[derive(Clone, derive_more::Debug)]
 #[debug("Identity {{ .. }}")]
 pub struct Identity {

@@ -1,4 +1,4 @@
-//! All billing records together, and how they advance to a later time (docs/protocols.md#billing-intervals).
+//! All billing records together, and how they advance to a later time (docs/protocols/management.md#billing-intervals).
 //!
 //! The meter holds a time and the last sample. Advancing bills the interval since then at that sample and at the prices in
 //! force, and only then are the sample, the settings or the prices replaced. One conditional update writes the result, so

@@ -1,5 +1,5 @@
-//! Chargeback: metering, prices, invoices and payouts (docs/protocols.md#billing-intervals). `docs/billing.md` has the
-//! formulas.
+//! Chargeback: metering, prices, invoices and payouts (docs/protocols/management.md#billing-intervals).
+//! `docs/billing.md` has the formulas.
 //!
 //! | module | responsibility |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! The web console: server-rendered pages over the node's gRPC API (docs/protocols.md#console-rights).
+//! The web console: server-rendered pages over the node's gRPC API (docs/protocols/management.md#console-rights).
 //!
 //! The console has no privileges of its own. `holdfast console` asks the [`Console`] service for a one-time link, which
 //! a browser exchanges for a session. Pages then call the API in the same process as the user who asked for the link, so

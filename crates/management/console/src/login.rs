@@ -24,7 +24,7 @@ pub const PATH: &str = "/login";
 const FORM_LENGTH_MAX: usize = 4 << 10;
 const TITLE: &str = "Sign in";
 
-/// Checks the passwords of users (docs/protocols.md#console-passwords).
+/// Checks the passwords of users (docs/protocols/management.md#console-passwords).
 #[tonic::async_trait]
 pub trait PasswordSignIn: Send + Sync {
     /// Returns whether any user has a password.

@@ -1,5 +1,5 @@
 //! Share links: read-only web pages for files and directories, with access figures and sponsor slots
-//! (docs/protocols.md#share-link-checks).
+//! (docs/protocols/management.md#share-link-checks).
 //!
 //! A link is a replicated record that names an inode and holds the hash of a random token. [`Shares`] manages these records
 //! for the API. A [`Listener`] serves them to visitors: it checks the token, the link and the path on one linearizable view,

@@ -1,4 +1,5 @@
-//! Keeps a context and its connections up to date with the rotations of the CA (docs/protocols.md#ca-rotation).
+//! Keeps a context and its connections up to date with the rotations of the CA
+//! (docs/protocols/storage-cluster.md#ca-rotation).
 
 use auth::{NodeKey, SecretText};
 use client::Client;

@@ -1,4 +1,4 @@
-//! What a remote admin may make the nodes access (docs/protocols.md#confinement).
+//! What a remote admin may make the nodes access (docs/protocols/programs.md#confinement).
 //!
 //! The node that receives a request checks the directories and addresses that it names. An admin on the node's socket could access
 //! them without the node, and is not confined. Host names are checked whenever they are resolved, by [`runtime::net::resolve`].

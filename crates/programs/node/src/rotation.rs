@@ -1,4 +1,4 @@
-//! The job that replaces the CA's key and root (docs/protocols.md#ca-rotation).
+//! The job that replaces the CA's key and root (docs/protocols/storage-cluster.md#ca-rotation).
 //!
 //! It only changes replicated records and waits. Each node follows the records by itself, also one that was down.
 

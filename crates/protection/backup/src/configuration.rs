@@ -1,5 +1,5 @@
-//! The cluster configuration saved with each backup (docs/protocols.md#table-rebuild), from which a cluster is
-//! recovered. Nodes can read it, except for its secrets, which are encrypted to the data key.
+//! The cluster configuration saved with each backup (docs/protocols/protection-repository.md#table-rebuild), from which
+//! a cluster is recovered. Nodes can read it, except for its secrets, which are encrypted to the data key.
 //!
 //! Records and quotas that exceed their size limits are omitted and counted.
 

@@ -61,13 +61,14 @@ pub struct BlockReadError {
 /// Access to this node's keystore.
 pub trait Keys: Send + Sync + 'static {
     /// Returns a repository's write keys. A node without them gets no work for that repository
-    /// (docs/protocols.md#secrets).
+    /// (docs/protocols/storage-cluster.md#secrets).
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys>;
 
-    /// Returns a repository's private key, if an instant recovery needs it (docs/protocols.md#instant-recovery).
+    /// Returns a repository's private key, if an instant recovery needs it
+    /// (docs/protocols/protection-backups.md#instant-recovery).
     fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey>;
 
-    /// Returns one version of a tiering key (docs/protocols.md#tiering-keys).
+    /// Returns one version of a tiering key (docs/protocols/protection-backups.md#tiering-keys).
     fn tiering_key(&self, id: u64) -> Option<repo::PrivateKey>;
 }
 
@@ -114,7 +115,7 @@ impl BackupContext {
         Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
     }
 
-    /// Returns the wall clock time, which schedules use (docs/protocols.md#cluster-time).
+    /// Returns the wall clock time, which schedules use (docs/protocols/storage-cluster.md#cluster-time).
     pub(crate) fn now(&self) -> Timestamp {
         control::wall_time(&self.clock)
     }

@@ -1,5 +1,5 @@
 //! Tells whether a file is in a verified backup, so that it may be coded with a single parity shard
-//! (docs/protocols.md#erasure-coding).
+//! (docs/protocols/storage-data.md#erasure-coding).
 //!
 //! A verification usually covers an older backup than the newest, and only the newest still has its snapshot. A file of the
 //! newest backup was in the older one too if its content, its paths and the definition of the set have not changed since.

@@ -25,8 +25,8 @@ pub struct Options {
     /// Interval between progress updates, each of which is a Raft entry.
     pub progress: Duration,
     /// Percentage of its inodes that a set may lose between backups before the job requires confirmation
-    /// (docs/protocols.md#set-membership). The default exceeds a routine cleanup but catches accidental or malicious
-    /// mass deletion.
+    /// (docs/protocols/protection-backups.md#set-membership). The default exceeds a routine cleanup but catches
+    /// accidental or malicious mass deletion.
     pub shrunk_percent_max: u64,
     /// Sets with fewer inodes skip that check, since removing one directory could trip it.
     pub shrunk_lins_min: u64,
@@ -86,7 +86,7 @@ impl Options {
     }
 
     /// Returns the retry policy for a prepared commit. It retries any error, because the commit must never be abandoned
-    /// (docs/protocols.md#commit-protocol), but only briefly, because another node may succeed.
+    /// (docs/protocols/protection-repository.md#commit-protocol), but only briefly, because another node may succeed.
     pub(crate) fn commit_retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.commit_tries.saturating_sub(1), self.retry_first).after_any_error()
     }

@@ -117,7 +117,7 @@ fn newest_first<'a>(backups: &'a [BackupInfo], policy: &PolicyTarget) -> Vec<&'a
 }
 
 /// Returns the backups whose journals reach into the retention window, newest first. The window ends at the newest
-/// backup rather than now, so that nothing expires while backups fail (docs/protocols.md#cluster-time).
+/// backup rather than now, so that nothing expires while backups fail (docs/protocols/storage-cluster.md#cluster-time).
 fn anchors(policy: &PolicyTarget, all: &[&BackupInfo]) -> Vec<Epoch> {
     let Some(newest) = all.first() else { return Vec::new() };
     let window = policy.spec.keep_journal.unwrap_or(KEEP_JOURNAL_DEFAULT);

@@ -242,7 +242,7 @@ async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<(),
 }
 
 /// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is prepared
-/// (and so must complete, docs/protocols.md#commit-protocol), or another node can use the site.
+/// (and so must complete, docs/protocols/protection-repository.md#commit-protocol), or another node can use the site.
 async fn handle_start_failure(
     context: &BackupContext,
     job: &Job,

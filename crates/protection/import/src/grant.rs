@@ -1,4 +1,4 @@
-//! Grants: the secrets that a job may use until it ends (docs/protocols.md#write-only-nodes).
+//! Grants: the secrets that a job may use until it ends (docs/protocols/protection-repository.md#write-only-nodes).
 
 use std::time::Duration;
 

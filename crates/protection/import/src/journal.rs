@@ -1,4 +1,5 @@
-//! Extends the sources of a recovery to the ends of their journals (docs/protocols.md#continuous-backup).
+//! Extends the sources of a recovery to the ends of their journals
+//! (docs/protocols/protection-backups.md#continuous-backup).
 //!
 //! A recovery that adopts the repository *promotes* each end to a new backup, so that the later stages and the next
 //! backup treat it like any other. Otherwise each node replays the journal for itself. A journal with a gap is used up

@@ -1,5 +1,5 @@
 //! Restores from a repository into the cluster, as a job on all nodes: one path, or everything after a disaster
-//! (docs/protocols.md#repository-owner).
+//! (docs/protocols/protection-repository.md#repository-owner).
 //!
 //! A job is a replicated record ([`job`]) and has no coordinator. Each of its stages consists of work units, which
 //! nodes claim by updating that record. Every unit can be repeated, so any node takes over from one that is lost.
@@ -8,8 +8,9 @@
 //! 2. **Copy**, for each backup, newest first. Every node computes the same [`plan`] and runs a share of it ([`copy`]).
 //! 3. **Snapshot**, after each backup. It becomes the base of the policy's next backup.
 //! 4. **Configure** ([`configure`]). Add the site, policies, schedules, quotas and exports.
-//! 5. **Recall** ([`recall`]), only in an instant recovery (docs/protocols.md#instant-recovery). Its copy stage imports
-//!    blocks as tiered instead of downloading them, and this stage downloads them while the cluster is in use.
+//! 5. **Recall** ([`recall`]), only in an instant recovery (docs/protocols/protection-backups.md#instant-recovery). Its
+//!    copy stage imports blocks as tiered instead of downloading them, and this stage downloads them while the cluster
+//!    is in use.
 //!
 //! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
 //! Only [`copy`] and [`recall`] read file data.

@@ -1,5 +1,5 @@
 //! The last stages of an instant recovery, which give the imported blocks their replicas
-//! (docs/protocols.md#instant-recovery).
+//! (docs/protocols/protection-backups.md#instant-recovery).
 //!
 //! Files are recalled in the order of their LINs, which is roughly the order of their data in the repository. Recalling
 //! skips what has replicas, so a unit that is repeated downloads nothing twice. The files of a policy that tiers stay in

@@ -1,5 +1,5 @@
 //! Compaction: merges runs, so that the cost of a read does not depend on the number of backups
-//! (docs/protocols.md#read-cost).
+//! (docs/protocols/protection-repository.md#read-cost).
 //!
 //! The runs that one writer produced for a table have disjoint key ranges and count as one *sequence*. When a table has
 //! too many sequences, the smallest are merged, as in the universal compaction of RocksDB, until the next is much

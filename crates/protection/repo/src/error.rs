@@ -75,7 +75,7 @@ pub enum RepoError {
         /// The ID of its key object.
         id: String,
     },
-    /// Another cluster has adopted the repository (docs/protocols.md#repository-owner).
+    /// Another cluster has adopted the repository (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
          retire this cluster, take the repository back with `holdfast site adopt SITE --kit FILE`, or move the policies \
@@ -131,7 +131,7 @@ pub enum RepoError {
         reason: String,
     },
     /// An interval cannot be restored, because it or an earlier one is missing, damaged or out of order
-    /// (docs/protocols.md#continuous-backup).
+    /// (docs/protocols/protection-backups.md#continuous-backup).
     #[error(
         "the journal has a gap at {name}: {reason}; restore the last recovery point before it with --at @{}.{:09}",
         .intact.seconds,

@@ -1,4 +1,4 @@
-//! Reuse of the objects that failed jobs have uploaded (docs/protocols.md#resumed-backups).
+//! Reuse of the objects that failed jobs have uploaded (docs/protocols/protection-repository.md#resumed-backups).
 
 use std::collections::BTreeSet;
 

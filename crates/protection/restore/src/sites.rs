@@ -1,4 +1,5 @@
-//! Chooses among the sites that have copies of the same backups (docs/protocols.md#independent-copies).
+//! Chooses among the sites that have copies of the same backups
+//! (docs/protocols/protection-backups.md#independent-copies).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

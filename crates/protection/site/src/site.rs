@@ -123,7 +123,7 @@ impl Site {
     }
 
     /// Creates an object, or verifies that the existing one is identical. This makes a put safe to retry after a lost
-    /// response, as backup commits require (docs/protocols.md#commit-protocol).
+    /// response, as backup commits require (docs/protocols/protection-repository.md#commit-protocol).
     ///
     /// # Errors
     /// [`SiteError::Different`] if the object has other content, or the request failed.

@@ -1,4 +1,5 @@
-//! Creates tiering keys, and finds and stores the object keys that tiering needs (docs/protocols.md#tiering-keys).
+//! Creates tiering keys, and finds and stores the object keys that tiering needs
+//! (docs/protocols/protection-backups.md#tiering-keys).
 //!
 //! A version of a tiering key is stored on the nodes first, and takes effect when its record names it. Nodes delete one that
 //! a crash has left without a record.

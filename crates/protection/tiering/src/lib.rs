@@ -1,4 +1,4 @@
-//! Decides which files live only in the cloud, and brings them back (docs/protocols.md#block-locations).
+//! Decides which files live only in the cloud, and brings them back (docs/protocols/storage-data.md#block-locations).
 //!
 //! [`CloudTier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
 //! replicas again. This crate applies both to files: on request through [`jobs`], and by policy through the

@@ -1,5 +1,6 @@
 //! The identity file, which binds a data directory to a cluster, a node ID and a set of volumes (a node
-//! without its identity must join as a new node, and never votes with an old log; see docs/protocols.md#node-identity).
+//! without its identity must join as a new node, and never votes with an old log; see
+//! docs/protocols/storage-cluster.md#node-identity).
 //!
 //! The file is written twice: as [`MembershipState::Joining`] before any other membership state, and as
 //! [`MembershipState::Member`] after all of it. Nothing is acknowledged before the second write, so a directory found

@@ -1,5 +1,5 @@
 //! A node's on-disk secrets (secrets never enter Raft, logs, metrics or `--json` output; see
-//! docs/protocols.md#secrets).
+//! docs/protocols/storage-cluster.md#secrets).
 //!
 //! The keystore is a directory of mode 0700 with one atomically written file of mode 0600 per secret. Secrets travel
 //! only over mutual TLS, to nodes that need them. Raft stores fingerprints, so that a node can detect a missing or
@@ -75,12 +75,12 @@ impl KeystoreError {
 }
 
 /// The repository keys that nodes hold, as laid out by the `repo` crate: public data key, metadata key and digest key.
-/// They allow writing backups but not reading file data (docs/protocols.md#write-only-nodes and
-/// docs/protocols.md#position-binding).
+/// They allow writing backups but not reading file data (docs/protocols/protection-repository.md#write-only-nodes and
+/// docs/protocols/protection-repository.md#position-binding).
 pub type RepositoryKeys = Secret<96>;
 
 /// How a node that has joined and the members recognize each other while either lacks part of the Raft log
-/// (docs/protocols.md#registered-keys). The first node of a cluster needs none.
+/// (docs/protocols/storage-cluster.md#registered-keys). The first node of a cluster needs none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acquaintances {
@@ -311,7 +311,8 @@ impl Keystore {
         Ok(())
     }
 
-    /// Stores the private key of a repository that holds tiered blocks (docs/protocols.md#block-locations).
+    /// Stores the private key of a repository that holds tiered blocks
+    /// (docs/protocols/storage-data.md#block-locations).
     pub fn put_read_key(&self, repository: RepositoryId, key: &Secret<32>) -> Result<(), KeystoreError> {
         self.put_secret(&format!("{READ_KEY_PREFIX}{repository}"), key.expose())
     }

@@ -30,20 +30,21 @@ pub enum BlockStoreError {
     #[error("index {} has a malformed row: remove the directory to rebuild it", path.display())]
     IndexRow { path: PathBuf },
     /// The directory has segments but no identity file (volumes are identified by UUID; see
-    /// docs/protocols.md#node-identity).
+    /// docs/protocols/storage-cluster.md#node-identity).
     #[error("{} has segments but no volume identity file and cannot be used", dir.display())]
     NoIdentity { dir: PathBuf },
     /// The identity file is malformed.
     #[error("invalid volume identity file {}: {reason}", path.display())]
     BadIdentity { path: PathBuf, reason: &'static str },
     /// The directory does not contain the expected volume (volumes are identified by UUID; see
-    /// docs/protocols.md#node-identity).
+    /// docs/protocols/storage-cluster.md#node-identity).
     #[error("{} contains {found}, expected volume {expected}", dir.display())]
     VolumeMismatch { dir: PathBuf, expected: VolumeId, found: FoundVolume },
     /// A put supplied bytes that are not a valid encoded block.
     #[error("invalid block {id}")]
     BadBlock { id: BlockId, source: BlockError },
-    /// The ID is in use for different content (a block ID has one digest; see docs/protocols.md#group-versions).
+    /// The ID is in use for different content (a block ID has one digest; see
+    /// docs/protocols/storage-data.md#group-versions).
     #[error("block {id} already exists with digest {stored}; rejected a put with digest {given}")]
     DigestMismatch {
         id: BlockId,

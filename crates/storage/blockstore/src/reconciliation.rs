@@ -1,5 +1,5 @@
 //! Reconciliation state (check a volume for missing replicas after any possible loss; see
-//! docs/protocols.md#reconciliation).
+//! docs/protocols/storage-data.md#reconciliation).
 //!
 //! When an index or part of a segment is lost, the volume cannot name the missing blocks, and the cluster would keep
 //! counting them as replicas. The node must then compare the volume with the replicated state. A marker in the index

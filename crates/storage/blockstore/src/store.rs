@@ -243,7 +243,7 @@ impl BlockStore {
     }
 
     /// Durably removes blocks and reclaims their space, ignoring unknown IDs. The caller must ensure that they are
-    /// unreferenced (the replicated state decides what is freed; see docs/protocols.md#freed-blocks).
+    /// unreferenced (the replicated state decides what is freed; see docs/protocols/storage-data.md#freed-blocks).
     ///
     /// # Errors
     /// I/O failed. Some blocks may have been removed.

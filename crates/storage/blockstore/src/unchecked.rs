@@ -1,5 +1,5 @@
 //! Remembers which blocks may be garbage, so that orphan collection need not list the whole volume
-//! (docs/protocols.md#orphans).
+//! (docs/protocols/storage-data.md#orphans).
 //!
 //! A block is *unchecked* once it has been written, or its removal has failed. The set is in memory, so all blocks are
 //! unchecked after the volume is opened or recovered.

@@ -1,4 +1,4 @@
-//! Limits how fast a user who is no admin can fill the audit log (docs/protocols.md#audit-retention).
+//! Limits how fast a user who is no admin can fill the audit log (docs/protocols/storage-cluster.md#audit-retention).
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The cluster's format level, and raising it (docs/protocols.md#format-growth).
+//! The cluster's format level, and raising it (docs/protocols/base.md#format-growth).
 //!
 //! One record holds the level, and the level that each node has declared when it last joined or started. A declaration and
 //! a raise are conditional updates of that record, so one of them comes first: either the raise is refused, or the node is.

@@ -1,4 +1,5 @@
-//! Distributes shared secrets between nodes. Secrets never enter the Raft log (docs/protocols.md#secrets).
+//! Distributes shared secrets between nodes. Secrets never enter the Raft log
+//! (docs/protocols/storage-cluster.md#secrets).
 //!
 //! The replicated state lists the secrets that exist. A node that joined late, was offline or has become a voter
 //! fetches those it lacks from its peers, and verifies each against the recorded fingerprint or the CA certificate

@@ -86,7 +86,8 @@ pub enum ConsensusError {
     /// A message uses an unsupported protocol version.
     #[error("unsupported Raft message version {version}: the peer runs a different release")]
     UnknownVersion { version: u8 },
-    /// A member's log or vote is missing. It must not vote again under its old id (docs/protocols.md#node-identity).
+    /// A member's log or vote is missing. It must not vote again under its old id
+    /// (docs/protocols/storage-cluster.md#node-identity).
     #[error(
         "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
          data directory and volumes aside and join it as a new node with a new token",

@@ -21,7 +21,7 @@
 //! Proposals are batched into an entry, synced to the logs of a majority, and then applied on each node in one write
 //! batch. The state store has no WAL: a crash reverts it to its last flush, and later entries are replayed from the
 //! log. An entry is therefore purged only after a flush that began after it was applied has succeeded
-//! (docs/protocols.md#write-ahead-log).
+//! (docs/protocols/storage-cluster.md#write-ahead-log).
 //!
 //! A client that saw no result may retry a request with a key, and receives the original result if it was applied.
 //! [`Options`] bounds the queues, entry size, entries in flight and retained log.

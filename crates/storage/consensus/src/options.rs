@@ -15,7 +15,7 @@ pub struct Options {
     /// The directory of the log, vote and state store; created by [`create`](crate::create).
     pub dir: PathBuf,
     /// A file outside `dir` that records that this node has a log. Without it, a node that lost `dir` could vote twice
-    /// in one term (docs/protocols.md#node-identity).
+    /// in one term (docs/protocols/storage-cluster.md#node-identity).
     pub marker: PathBuf,
     /// Elections, heartbeats and deadlines.
     pub timing: Timing,

@@ -1,5 +1,5 @@
-//! The secrets that nodes share outside Raft (docs/protocols.md#secrets), and the interfaces between their transport
-//! and their users.
+//! The secrets that nodes share outside Raft (docs/protocols/storage-cluster.md#secrets), and the interfaces between
+//! their transport and their users.
 
 use std::str::FromStr;
 
@@ -45,8 +45,9 @@ pub enum SharedSecret {
     Server(ClusterId),
 }
 
-/// A cluster that this one was recovered from, and whose users it accepts (docs/protocols.md#former-clusters). The record
-/// has the cluster's ID as its name, and makes every node keep a [`SharedSecret::Server`].
+/// A cluster that this one was recovered from, and whose users it accepts
+/// (docs/protocols/storage-cluster.md#former-clusters). The record has the cluster's ID as its name, and makes every
+/// node keep a [`SharedSecret::Server`].
 #[derive(Serialize, Deserialize)]
 pub struct FormerCluster;
 

@@ -1,4 +1,5 @@
-//! The members of a placement group that its pool's constraint excludes (docs/protocols.md#pool-assignment).
+//! The members of a placement group that its pool's constraint excludes
+//! (docs/protocols/storage-data.md#pool-assignment).
 //!
 //! A member becomes excluded when labels or distances change. It keeps its blocks until a move replaces it, and receives none.
 

@@ -1,4 +1,4 @@
-//! Chooses the sites that receive the copies of a snapshot (docs/protocols.md#independent-copies).
+//! Chooses the sites that receive the copies of a snapshot (docs/protocols/protection-backups.md#independent-copies).
 
 use types::Distinct;
 

@@ -33,7 +33,8 @@ pub struct Volume {
     pub disposition: Disposition,
     /// Its size and use; `None` if it has failed or its node is unreachable.
     pub space: Option<Space>,
-    /// Whether it is known to have the blocks that the state expects on it (docs/protocols.md#reconciliation).
+    /// Whether it is known to have the blocks that the state expects on it
+    /// (docs/protocols/storage-data.md#reconciliation).
     pub is_reconciled: bool,
 }
 

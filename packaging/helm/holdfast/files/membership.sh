@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Forms the cluster through one Secret (docs/protocols.md#kubernetes).
+# Forms the cluster through one Secret (docs/protocols/programs.md#kubernetes).
 #
 #   membership.sh start     runs holdfastd; on an empty volume, it first decides whether to found or to join
 #   membership.sh invite    runs beside a node, and answers the other pods' requests for join tokens

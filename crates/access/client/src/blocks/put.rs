@@ -2,7 +2,8 @@
 //!
 //! A block gets a new ID for each placement group, and each group version, that it is sent to. Replicas left by a
 //! failed attempt therefore have IDs that are never published, so they can be collected as orphans
-//! (docs/protocols.md#orphans), and an ID never refers to two placements (docs/protocols.md#group-versions).
+//! (docs/protocols/storage-data.md#orphans), and an ID never refers to two placements
+//! (docs/protocols/storage-data.md#group-versions).
 
 use std::collections::BTreeMap;
 use std::mem;

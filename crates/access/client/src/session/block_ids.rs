@@ -2,8 +2,8 @@
 //!
 //! An ID is reserved before its block is stored, and the reservation lives until the block is published or abandoned.
 //! The block mark is the lowest reserved ID; the cluster may garbage collect unreferenced blocks below it
-//! (docs/protocols.md#orphans). Even a session with too many gaps accepts the block at the mark, so some writer always
-//! makes progress.
+//! (docs/protocols/storage-data.md#orphans). Even a session with too many gaps accepts the block at the mark, so some
+//! writer always makes progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

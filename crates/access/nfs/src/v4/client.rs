@@ -1,4 +1,4 @@
-//! One client, and the cluster session that has its opens and locks (docs/protocols.md#nfs-state).
+//! One client, and the cluster session that has its opens and locks (docs/protocols/access.md#nfs-state).
 //!
 //! The session is opened by the first `OPEN`, or resumed by the first reclaim. Its label is all that another node needs to find
 //! it. If the session is lost, so is the whole client, whose own recovery then tells programs which locks are gone.

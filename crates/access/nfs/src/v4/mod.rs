@@ -8,7 +8,7 @@
 //! | `operations` | the execution of a `COMPOUND` |
 //!
 //! A crash loses everything local. Clients then register again, with any node, and reclaim what the cluster has kept for them
-//! (docs/protocols.md#nfs-state).
+//! (docs/protocols/access.md#nfs-state).
 
 mod attributes;
 mod client;

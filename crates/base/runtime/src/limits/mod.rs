@@ -1,4 +1,4 @@
-//! Limits on what one peer may hold, shared by all listeners (docs/protocols.md#fair-shares).
+//! Limits on what one peer may hold, shared by all listeners (docs/protocols/base.md#fair-shares).
 //!
 //! [`Connections`] decides which connection gives way when a listener is full. A [`Ledger`] counts a resource, such as
 //! request memory, for each user, for each address and in total.

@@ -1,4 +1,5 @@
-//! Access control: users and their roles, exports, and POSIX permissions (docs/protocols.md#authorization).
+//! Access control: users and their roles, exports, and POSIX permissions
+//! (docs/protocols/storage-cluster.md#authorization).
 
 pub(crate) mod acl;
 pub(crate) mod credentials;

@@ -1,5 +1,5 @@
 //! Imports: the operations with which restore jobs write backed-up state into the cluster
-//! (docs/protocols.md#repository-owner).
+//! (docs/protocols/protection-repository.md#repository-owner).
 //!
 //! Unlike a [`Change`](crate::Change), an import chooses its LINs, keeps every timestamp, and can be repeated.
 

@@ -87,7 +87,7 @@ impl Job {
 }
 
 /// What a job does if its set has shrunk beyond a threshold since the previous backup
-/// (docs/protocols.md#set-membership).
+/// (docs/protocols/protection-backups.md#set-membership).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shrinkage {
     /// Fail before committing, in case the files were removed by mistake.
@@ -115,7 +115,7 @@ pub enum JobPhase {
 }
 
 /// A prepared commit. Its name and bytes are recorded in Raft before the upload, so that every coordinator writes the
-/// same object (docs/protocols.md#commit-protocol).
+/// same object (docs/protocols/protection-repository.md#commit-protocol).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitTicket {
     /// The commit's number and name.

@@ -1,5 +1,5 @@
 //! The maintenance lock of a site, under which commits other than backups are written
-//! (docs/protocols.md#mark-and-sweep).
+//! (docs/protocols/protection-repository.md#mark-and-sweep).
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,8 @@ pub struct Maintenance {
     pub fence: Fence,
     /// The last epoch assigned before the lock was taken. Jobs with later epochs wait until it is released.
     pub epoch: Epoch,
-    /// The commit that is prepared but not yet confirmed. It is never abandoned (docs/protocols.md#commit-protocol).
+    /// The commit that is prepared but not yet confirmed. It is never abandoned
+    /// (docs/protocols/protection-repository.md#commit-protocol).
     pub ticket: Option<CommitTicket>,
 }
 
@@ -53,7 +54,7 @@ pub enum MaintenanceStep {
         pruned: bool,
     },
     /// Assigns the site's next epoch to a backup that the holder copies from another site
-    /// (docs/protocols.md#independent-copies).
+    /// (docs/protocols/protection-backups.md#independent-copies).
     NextEpoch {
         /// The holder's fencing token.
         fence: Fence,
@@ -62,8 +63,8 @@ pub enum MaintenanceStep {
     DropBases,
     /// Records that the site has lost all its commits: ends its jobs, breaks its lock, and drops its head and bases.
     Reset,
-    /// Makes a site that [awaits adoption](crate::Site::awaits_adoption) usable (docs/protocols.md#repository-owner).
-    /// Needs no lock.
+    /// Makes a site that [awaits adoption](crate::Site::awaits_adoption) usable
+    /// (docs/protocols/protection-repository.md#repository-owner). Needs no lock.
     Adopt {
         /// The generation of this cluster's owner object.
         generation: Generation,
@@ -74,8 +75,9 @@ pub enum MaintenanceStep {
         /// Its newest commit.
         head: Option<CommitReference>,
     },
-    /// Continues a repository that this cluster has taken back from another (docs/protocols.md#repository-owner),
-    /// unless the site has reached the generation. Ends the site's jobs and breaks its lock.
+    /// Continues a repository that this cluster has taken back from another
+    /// (docs/protocols/protection-repository.md#repository-owner), unless the site has reached the generation. Ends the
+    /// site's jobs and breaks its lock.
     Readopt {
         /// The generation of this cluster's new owner object.
         generation: Generation,

@@ -82,7 +82,7 @@ pub struct Target {
     pub released: Option<ReleasedBase>,
 }
 
-/// A base snapshot that was deleted to free its space (docs/protocols.md#base-snapshot).
+/// A base snapshot that was deleted to free its space (docs/protocols/protection-backups.md#base-snapshot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasedBase {
     /// The ID that it had.
@@ -176,7 +176,8 @@ pub struct PolicySpec {
     pub tier_after: Option<Duration>,
     /// The percentage of the cluster's capacity in use above which backed-up data gives up its local replicas.
     pub tier_watermark: Option<u8>,
-    /// The minimum retention: how long a backup can neither expire nor be deleted (docs/protocols.md#minimum-retention).
+    /// The minimum retention: how long a backup can neither expire nor be deleted
+    /// (docs/protocols/protection-backups.md#minimum-retention).
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub keep_within: Option<Duration>,
     /// The zstd level at which backups compress file data again; `None` uploads blocks as they are stored.
@@ -215,7 +216,7 @@ impl PolicySpec {
     }
 }
 
-/// The requirements on the copies of a snapshot (docs/protocols.md#independent-copies).
+/// The requirements on the copies of a snapshot (docs/protocols/protection-backups.md#independent-copies).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
     /// The number of copies; `None` is one at each site.

@@ -90,7 +90,8 @@ pub struct Retention {
     pub yearly: u32,
 }
 
-/// How a backup or snapshot came about, as far as retention is concerned (docs/protocols.md#retention).
+/// How a backup or snapshot came about, as far as retention is concerned
+/// (docs/protocols/protection-backups.md#retention).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Circumstances {
     /// No schedule started it.

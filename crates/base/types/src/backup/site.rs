@@ -37,7 +37,7 @@ pub struct Site {
 
 impl Site {
     /// Returns whether the site comes from a recovery rehearsal, which must never write to it
-    /// (docs/protocols.md#repository-owner).
+    /// (docs/protocols/protection-repository.md#repository-owner).
     pub fn is_read_only(&self) -> bool {
         self.generation == Generation::READ_ONLY
     }
@@ -76,10 +76,10 @@ pub struct SiteState {
     /// The newest commit that is known to be in the repository.
     pub head: Option<CommitReference>,
     /// The job whose commit is prepared but not yet confirmed. A prepared commit is never abandoned
-    /// (docs/protocols.md#commit-protocol).
+    /// (docs/protocols/protection-repository.md#commit-protocol).
     pub pending: Option<JobId>,
     /// Whether the recovery kit has been exported. No backup may start until it has
-    /// (docs/protocols.md#write-only-nodes).
+    /// (docs/protocols/protection-repository.md#write-only-nodes).
     pub kit_exported: bool,
     /// The maintenance lock, while a node holds it. Not sent to clients.
     pub maintenance: Option<Box<Maintenance>>,
@@ -95,7 +95,7 @@ pub struct SiteState {
 
 impl SiteState {
     /// Returns whether the job with this epoch must wait for the maintenance lock to be released
-    /// (docs/protocols.md#mark-and-sweep).
+    /// (docs/protocols/protection-repository.md#mark-and-sweep).
     pub fn is_queued(&self, epoch: Epoch) -> bool {
         self.maintenance.as_ref().is_some_and(|lock| epoch > lock.epoch)
     }

@@ -1,4 +1,5 @@
-//! Erasure coding: schemes, the setting of a pool, and the IDs of shards (docs/protocols.md#erasure-coding).
+//! Erasure coding: schemes, the setting of a pool, and the IDs of shards
+//! (docs/protocols/storage-data.md#erasure-coding).
 
 use std::str::FromStr;
 

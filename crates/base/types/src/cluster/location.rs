@@ -1,4 +1,4 @@
-//! Where a block is stored, and the operation that moves it (docs/protocols.md#block-locations).
+//! Where a block is stored, and the operation that moves it (docs/protocols/storage-data.md#block-locations).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -74,11 +74,11 @@ pub enum NewLocation {
         /// The number of the commit whose tables list the copy.
         commit: u64,
     },
-    /// Shards that every counted member of a coded group has stored (docs/protocols.md#erasure-coding).
+    /// Shards that every counted member of a coded group has stored (docs/protocols/storage-data.md#erasure-coding).
     Shards(NewReplicas),
 }
 
-/// A block that a quorum of a placement group has stored (docs/protocols.md#write-quorum).
+/// A block that a quorum of a placement group has stored (docs/protocols/storage-data.md#write-quorum).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewReplicas {
     /// An unpublished ID of a live session.

@@ -167,7 +167,7 @@ pub struct GroupChange {
     pub change: ReplicaChange,
 }
 
-/// A change to the replicas of a placement group (docs/protocols.md#replica-moves).
+/// A change to the replicas of a placement group (docs/protocols/storage-data.md#replica-moves).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaChange {
     /// Adds a backfilling replica on a node outside the group.

@@ -1,4 +1,5 @@
-//! The placement rules of directories (docs/protocols.md#pool-assignment). Both records are named by a LIN.
+//! The placement rules of directories (docs/protocols/storage-data.md#pool-assignment). Both records are named by a
+//! LIN.
 
 use serde::{Deserialize, Serialize};
 

@@ -89,9 +89,9 @@ impl PlacementGroup {
         self.spare_members(nodes).is_some_and(|spare| spare + usize::from(pool.data_shards()) >= wanted)
     }
 
-    /// Returns how many replicas must acknowledge a write (docs/protocols.md#write-quorum): a majority of the pool's
-    /// replica count or, while the group is still growing towards that count, of the replicas that it has. A coded group
-    /// needs all members that count.
+    /// Returns how many replicas must acknowledge a write (docs/protocols/storage-data.md#write-quorum): a majority of
+    /// the pool's replica count or, while the group is still growing towards that count, of the replicas that it has. A
+    /// coded group needs all members that count.
     pub fn write_quorum(&self, pool: &Pool) -> u16 {
         let counted = self.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
         let counted = u16::try_from(counted).unwrap_or(u16::MAX);
@@ -99,7 +99,7 @@ impl PlacementGroup {
     }
 }
 
-/// The role of a replica in its placement group (docs/protocols.md#replica-moves).
+/// The role of a replica in its placement group (docs/protocols/storage-data.md#replica-moves).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
     /// Added to the group. It receives writes, but does not count until all older blocks have been copied to it.

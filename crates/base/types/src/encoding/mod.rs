@@ -1,5 +1,5 @@
 //! The binary encoding of stored rows, Raft messages and repository metadata, in which structs can gain fields
-//! (docs/protocols.md#format-growth).
+//! (docs/protocols/base.md#format-growth).
 //!
 //! It is [postcard](https://postcard.jamesmunns.com/wire-format) with one addition: each struct and each struct variant
 //! begins with a varint in which bit *n* says whether field *n* is present. A field is added at the end, like this:

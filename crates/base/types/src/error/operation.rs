@@ -98,7 +98,7 @@ pub enum OperationError {
     #[error("request {sequence} is outside the retry window of session {session}")]
     OutsideWindow { session: SessionId, sequence: u64 },
     /// The block may have been garbage collected: its session has ended, or it is below the session's block mark
-    /// (docs/protocols.md#orphans).
+    /// (docs/protocols/storage-data.md#orphans).
     #[error("block {block} can no longer be published: write it again in an active session")]
     StaleBlock { block: BlockId },
     /// The placement group's membership changed after the block was stored.
@@ -110,7 +110,8 @@ pub enum OperationError {
         /// The current version.
         current: PgVersion,
     },
-    /// The block is not on a quorum of active replicas, which publishing requires (docs/protocols.md#write-quorum).
+    /// The block is not on a quorum of active replicas, which publishing requires
+    /// (docs/protocols/storage-data.md#write-quorum).
     #[error("block {block} has no write quorum: {acknowledged} of {needed} required replicas acknowledged it")]
     TooFewReplicas {
         block: BlockId,
@@ -157,7 +158,8 @@ pub enum OperationError {
     /// The job's phase does not allow the step.
     #[error("job {job} cannot {step}: {reason}")]
     WrongPhase { job: JobId, step: JobStep, reason: PhaseFault },
-    /// Backups to the site would be unrecoverable without its recovery kit (docs/protocols.md#write-only-nodes).
+    /// Backups to the site would be unrecoverable without its recovery kit
+    /// (docs/protocols/protection-repository.md#write-only-nodes).
     #[error(
         "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
     )]
@@ -284,8 +286,9 @@ pub enum OperationError {
     /// The account has no quota.
     #[error("{account} has no quota")]
     NoQuota { account: Account },
-    /// The commit does not extend the current head of its set and site (docs/protocols.md#linear-history and
-    /// docs/protocols.md#commit-protocol).
+    /// The commit does not extend the current head of its set and site
+    /// (docs/protocols/protection-backups.md#linear-history and
+    /// docs/protocols/protection-repository.md#commit-protocol).
     #[error("job {job} cannot prepare its commit: {part} is {}, expected {}", or_none(*given), or_none(*current))]
     WrongCommit {
         job: JobId,
@@ -327,7 +330,8 @@ pub enum OperationError {
     /// The export rejects changes (`EROFS`).
     #[error("the export is read-only")]
     ReadOnlyExport,
-    /// A new block is outside the pool that the placement rule requires (docs/protocols.md#pool-assignment).
+    /// A new block is outside the pool that the placement rule requires
+    /// (docs/protocols/storage-data.md#pool-assignment).
     #[error("the placement rule of inode {lin} excludes placement group {pg}: refresh the placement map and retry")]
     WrongPool {
         /// The file, or the directory of a new file.

@@ -73,7 +73,7 @@ pub enum Change {
         rows_max: u32,
     },
     /// Records that a node has removed its replicas of freed blocks, which stay queued until then
-    /// (docs/protocols.md#freed-blocks). Returns [`crate::Outcome::Done`].
+    /// (docs/protocols/storage-data.md#freed-blocks). Returns [`crate::Outcome::Done`].
     AcknowledgeFreed {
         node: NodeId,
         /// The removed replicas.

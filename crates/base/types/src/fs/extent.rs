@@ -51,7 +51,8 @@ impl ReplicaSet {
     }
 }
 
-/// An extent to publish, with evidence that a quorum has stored its block (docs/protocols.md#write-quorum).
+/// An extent to publish, with evidence that a quorum has stored its block
+/// (docs/protocols/storage-data.md#write-quorum).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
     /// The extent.
@@ -76,7 +77,7 @@ pub struct PublishedExtent {
     /// The mapping.
     pub extent: Extent,
     /// The revision that first published the block, which alone determines the snapshots that reference it
-    /// (docs/protocols.md#birth-revisions).
+    /// (docs/protocols/storage-data.md#birth-revisions).
     pub block_born: Revision,
 }
 

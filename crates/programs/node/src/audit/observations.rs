@@ -1,4 +1,5 @@
-//! Coalesces denials, logins and other events, and commits them to the audit log (docs/protocols.md#audit-retention).
+//! Coalesces denials, logins and other events, and commits them to the audit log
+//! (docs/protocols/storage-cluster.md#audit-retention).
 //!
 //! A new kind of event is committed within about a second. Its repetitions are counted, and committed at intervals that double up
 //! to a minute. Kinds beyond the limits are counted together, for their origin or else for the node. So a flood costs a bounded

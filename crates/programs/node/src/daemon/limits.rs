@@ -1,4 +1,4 @@
-//! The limits of all listeners (docs/protocols.md#fair-shares).
+//! The limits of all listeners (docs/protocols/base.md#fair-shares).
 
 use std::time::Duration;
 

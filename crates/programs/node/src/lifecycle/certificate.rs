@@ -1,4 +1,5 @@
-//! Renews this node's certificate, keeping its key, and follows the rotations of the CA (docs/protocols.md#ca-rotation).
+//! Renews this node's certificate, keeping its key, and follows the rotations of the CA
+//! (docs/protocols/storage-cluster.md#ca-rotation).
 //!
 //! A node that has the CA key signs for itself, and any other asks its peers. Neither needs a valid certificate or a
 //! leader, so a node, or a whole cluster, can return after its certificates have expired.

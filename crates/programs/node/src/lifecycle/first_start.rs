@@ -1,4 +1,5 @@
-//! `--bootstrap` and `--join`: makes an empty node a member while it starts (docs/protocols.md#founding-a-cluster).
+//! `--bootstrap` and `--join`: makes an empty node a member while it starts
+//! (docs/protocols/programs.md#founding-a-cluster).
 //!
 //! The node's record outside its data directory gets the cluster's ID after the identity file does. If a crash
 //! separates the two, the next start completes the record.

@@ -1,4 +1,4 @@
-//! `holdfastd --force-new-cluster` (docs/protocols.md#forced-new-cluster).
+//! `holdfastd --force-new-cluster` (docs/protocols/storage-cluster.md#forced-new-cluster).
 //!
 //! The Raft log is changed first, then a marker file is written. While the marker exists the option is ignored, and a
 //! start without the option removes it. After a crash, Raft's vote shows whether the change had begun.

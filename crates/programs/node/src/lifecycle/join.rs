@@ -3,7 +3,7 @@
 //! The durable steps are: write the identity as *joining* and this node's key; enrol with the cluster; store the
 //! certificate and secrets; create the Raft log; write the identity as *member*. Raft starts only after that, because
 //! the node may be given a vote at any time. A member without a log has therefore lost it, and must not start with an
-//! empty one (docs/protocols.md#node-identity).
+//! empty one (docs/protocols/storage-cluster.md#node-identity).
 //!
 //! After a crash before the last step, a retry with the same token reuses the key and receives the same node ID.
 

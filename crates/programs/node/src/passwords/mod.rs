@@ -1,4 +1,4 @@
-//! The passwords with which users sign in to the console (docs/protocols.md#console-passwords).
+//! The passwords with which users sign in to the console (docs/protocols/management.md#console-passwords).
 
 mod hash;
 mod throttle;

@@ -1,4 +1,4 @@
-//! Charges the memory of requests and responses to their user (docs/protocols.md#fair-shares).
+//! Charges the memory of requests and responses to their user (docs/protocols/base.md#fair-shares).
 //!
 //! A message is charged by its length prefix, before it is buffered. A request that does not fit is refused, and its client
 //! repeats it later. Waiting instead would leave its bytes in the HTTP/2 window that the admitted requests need.

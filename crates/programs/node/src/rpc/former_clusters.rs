@@ -1,4 +1,5 @@
-//! Tells the TLS acceptor which clusters this one was recovered from (docs/protocols.md#former-clusters).
+//! Tells the TLS acceptor which clusters this one was recovered from
+//! (docs/protocols/storage-cluster.md#former-clusters).
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Continuous protection: between backups, the leader sends the changes of each set to its site
-//! (docs/protocols.md#continuous-backup).
+//! (docs/protocols/protection-backups.md#continuous-backup).
 //!
 //! A [`writer`] for each policy and site repeats these durable steps:
 //!
@@ -88,7 +88,7 @@ pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreErr
 }
 
 /// Returns the policies whose journal cannot go on without a backup, because their base was released before the journal
-/// had a snapshot of its own (docs/protocols.md#base-snapshot). Each comes with the ID of that base.
+/// had a snapshot of its own (docs/protocols/protection-backups.md#base-snapshot). Each comes with the ID of that base.
 pub(crate) fn stranded_policies(view: &View) -> Result<Vec<(PolicyId, SnapshotId)>, Failure> {
     let mut stranded = Vec::new();
     for policy in active_policies(view)? {

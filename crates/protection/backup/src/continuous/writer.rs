@@ -291,7 +291,7 @@ impl Writer {
     }
 
     /// Verifies that the site still holds the repository, and that no other cluster has adopted it
-    /// (docs/protocols.md#repository-owner).
+    /// (docs/protocols/protection-repository.md#repository-owner).
     async fn check(&self, OpenRepository { record, site, .. }: &OpenRepository) -> Result<(), JournalError> {
         let repositories = self.context.repositories(&self.options);
         let (identity, owner) = futures::join!(

@@ -8,8 +8,8 @@ use types::ErrorKind;
 /// An error while planning a job.
 #[derive(Debug, Error)]
 pub enum PlanError {
-    /// A root path does not resolve. The job fails (docs/protocols.md#set-membership), since a backup without it would
-    /// record its files as deleted.
+    /// A root path does not resolve. The job fails (docs/protocols/protection-backups.md#set-membership), since a
+    /// backup without it would record its files as deleted.
     #[error("cannot back up {path}: {reason}; restore the path, or change the policy with `holdfast policy update`")]
     MissingRoot {
         /// The path.

@@ -1,4 +1,4 @@
-//! Decides which inodes belong to a backup set (docs/protocols.md#set-membership).
+//! Decides which inodes belong to a backup set (docs/protocols/protection-backups.md#set-membership).
 //!
 //! A set is the file system tree pruned to the roots, their ancestors, and their descendants that are not excluded. The
 //! decision is made per name, and an inode is in the set if any of its names is. It depends only on the definition and

@@ -1,4 +1,4 @@
-//! Pruning a site that has no space for the prune's own objects (docs/protocols.md#full-sites).
+//! Pruning a site that has no space for the prune's own objects (docs/protocols/protection-repository.md#full-sites).
 //!
 //! The usual order is reversed: objects are deleted first, and the commit follows. The durable steps:
 //!

@@ -1,4 +1,5 @@
-//! Expires backups and reclaims their space (docs/protocols.md#mark-and-sweep). Healing is the same repacking.
+//! Expires backups and reclaims their space (docs/protocols/protection-repository.md#mark-and-sweep). Healing is the
+//! same repacking.
 //!
 //! Each operation holds the site's maintenance lock, and ends in one commit. After an interruption, the supervisor
 //! completes a commit that was already prepared, and releases the lock. A prune's job then runs it again from the start.

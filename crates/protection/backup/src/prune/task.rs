@@ -128,7 +128,7 @@ fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), St
 }
 
 /// Returns whether a prune would discard uploads that the next backup is likely to need, from a site that is not full
-/// (docs/protocols.md#resumed-backups).
+/// (docs/protocols/protection-repository.md#resumed-backups).
 fn awaits_resumption(view: &View, site: SiteId) -> Result<bool, StoreError> {
     let first_failure = view.resumable_jobs(site)?.first().and_then(|job| job.finished);
     let is_recent = first_failure.is_some_and(|time| view.state_time() < time.plus(RESUMPTION_WAIT));

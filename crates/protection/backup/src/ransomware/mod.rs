@@ -1,4 +1,5 @@
-//! Notices that files are being encrypted, and protects what precedes that (docs/protocols.md#ransomware-detection).
+//! Notices that files are being encrypted, and protects what precedes that
+//! (docs/protocols/protection-backups.md#ransomware-detection).
 //!
 //! The leader compares the head with recent snapshots. A backup compares its snapshot with its base before it commits,
 //! because that deletes the base. Either locks the last clean snapshot and then records an incident; after a crash in between,

@@ -1,5 +1,5 @@
 //! The job that rebuilds a site. The private keys of its sources stay in the memory of the node that was asked
-//! (docs/protocols.md#write-only-nodes), so no other node can continue it.
+//! (docs/protocols/protection-repository.md#write-only-nodes), so no other node can continue it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

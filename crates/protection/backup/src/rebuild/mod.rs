@@ -1,4 +1,4 @@
-//! Rebuilds a site from the others, history included (docs/protocols.md#independent-copies).
+//! Rebuilds a site from the others, history included (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! The durable steps, in order:
 //!

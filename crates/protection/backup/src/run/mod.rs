@@ -47,7 +47,7 @@ fn reported(view: &View, job: JobId) -> Result<Vec<ObjectReport>, StoreError> {
 }
 
 /// Returns what the target's failed and cancelled jobs have uploaded since its last backup, if anything
-/// (docs/protocols.md#resumed-backups).
+/// (docs/protocols/protection-repository.md#resumed-backups).
 async fn resumable<E: From<StateError> + From<RepoError>>(
     context: &BackupContext,
     job: &Job,

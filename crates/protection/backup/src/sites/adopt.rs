@@ -1,4 +1,4 @@
-//! Makes this cluster the owner of a repository (docs/protocols.md#repository-owner).
+//! Makes this cluster the owner of a repository (docs/protocols/protection-repository.md#repository-owner).
 //!
 //! The durable steps, in order: an owner object of a new generation fences the old owner, Raft records the generation
 //! and the head, and a commit of that generation fixes the head. A failed adoption can be repeated.
@@ -19,7 +19,8 @@ use super::SiteAdmin;
 use super::maintenance::{Maintainer, MaintenanceError};
 use crate::Sites;
 
-/// A site that the former members of a forced cluster can still write to (docs/protocols.md#forced-new-cluster).
+/// A site that the former members of a forced cluster can still write to
+/// (docs/protocols/storage-cluster.md#forced-new-cluster).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct UnfencedSite {
     site: SiteId,
@@ -177,8 +178,8 @@ impl Maintainer {
     }
 }
 
-/// Fences a repository's old owner (docs/protocols.md#repository-owner). Returns the new generation, and then the
-/// largest epoch and the head.
+/// Fences a repository's old owner (docs/protocols/protection-repository.md#repository-owner). Returns the new
+/// generation, and then the largest epoch and the head.
 async fn take_over(
     repository: Repository,
     cluster: ClusterId,

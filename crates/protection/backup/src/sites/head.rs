@@ -1,4 +1,4 @@
-//! Reads a site's newest commit, even if the site has lost it (docs/protocols.md#lost-head).
+//! Reads a site's newest commit, even if the site has lost it (docs/protocols/protection-repository.md#lost-head).
 //!
 //! Each commit is copied into a record, with its manifests, after it is uploaded and before it is confirmed. A loss is
 //! recorded before anything is rewritten, so that no crash hides it.

@@ -1,4 +1,5 @@
-//! What protects the history at a site, and what has been deleted from it (docs/protocols.md#soft-delete).
+//! What protects the history at a site, and what has been deleted from it
+//! (docs/protocols/protection-repository.md#soft-delete).
 //!
 //! Every node must compute the same alerts without a request to the site, so that knowledge is a record. It is updated
 //! before the commit that deletes, so that no crash or cancellation hides a deletion. It outlives the site, and no request

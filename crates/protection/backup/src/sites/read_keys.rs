@@ -1,8 +1,8 @@
 //! Read keys: the private keys of the repositories that an instant recovery reads from
-//! (docs/protocols.md#instant-recovery).
+//! (docs/protocols/protection-backups.md#instant-recovery).
 //!
 //! An administrator grants a key, as an exception to the rule that nodes cannot read backups
-//! (docs/protocols.md#write-only-nodes).
+//! (docs/protocols/protection-repository.md#write-only-nodes).
 //! A [`ReadKey`] record says that the nodes should hold
 //! it. Each node fetches the key while the record exists, and deletes it afterwards.
 

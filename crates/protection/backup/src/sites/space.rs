@@ -32,7 +32,8 @@ pub(crate) struct SiteSpace {
     used_percent: Option<u64>,
     /// Why the site refused a write, until a backup succeeds or a prune deletes something.
     refusal: Option<String>,
-    /// The backups that are still listed, although data was deleted ahead of their removal (docs/protocols.md#full-sites).
+    /// The backups that are still listed, although data was deleted ahead of their removal
+    /// (docs/protocols/protection-repository.md#full-sites).
     pub half_deleted: BTreeSet<Epoch>,
 }
 

@@ -1,5 +1,5 @@
 //! Recognizes a storage system that already holds the original or a copy, whatever its name
-//! (docs/protocols.md#independent-copies).
+//! (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! A storage system is a bucket, a network mount or a directory tree. URLs and endpoints have aliases, so a bucket is
 //! asked instead: if it has another site's bootstrap object under that site's prefix, the two are one. Only the site in

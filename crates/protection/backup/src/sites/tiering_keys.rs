@@ -1,4 +1,5 @@
-//! Tiering keys, with which nodes decrypt the objects that tiering needs and no others (docs/protocols.md#tiering-keys).
+//! Tiering keys, with which nodes decrypt the objects that tiering needs and no others
+//! (docs/protocols/protection-backups.md#tiering-keys).
 
 use control::{State, StateError};
 use namespace::{StoreError, View};

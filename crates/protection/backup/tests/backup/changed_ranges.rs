@@ -1,4 +1,4 @@
-//! Incremental backups of large files (docs/protocols.md#changed-ranges).
+//! Incremental backups of large files (docs/protocols/protection-backups.md#changed-ranges).
 
 use runtime::Seed;
 use types::{

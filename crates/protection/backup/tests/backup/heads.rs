@@ -138,7 +138,7 @@ async fn lost_head_is_not_rewritten_below_an_unknown_commit() {
 }
 
 /// A cluster that was lost while committing must not keep retrying once it is back
-/// (docs/protocols.md#repository-owner).
+/// (docs/protocols/protection-repository.md#repository-owner).
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_cluster_abandons_its_prepared_commit() {
     let (cluster, policy) = backed_up_once().await;

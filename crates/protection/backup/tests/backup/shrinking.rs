@@ -1,4 +1,5 @@
-//! A job fails if its set lost most of its inodes, unless an administrator confirms (docs/protocols.md#set-membership).
+//! A job fails if its set lost most of its inodes, unless an administrator confirms
+//! (docs/protocols/protection-backups.md#set-membership).
 
 use types::{Change, Job, Lin, Removal, Shrinkage};
 

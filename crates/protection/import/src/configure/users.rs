@@ -1,4 +1,5 @@
-//! Restores the users, and the trust in the certificates that they hold (docs/protocols.md#former-clusters).
+//! Restores the users, and the trust in the certificates that they hold
+//! (docs/protocols/storage-cluster.md#former-clusters).
 //!
 //! The users are written before the former clusters, whose records make the nodes accept connections.
 

@@ -25,7 +25,7 @@ use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
 use crate::{ImportContext, ImportError, overwrite};
 
-/// Smaller files use the placement group of their directory (docs/protocols.md#block-integrity).
+/// Smaller files use the placement group of their directory (docs/protocols/storage-data.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
 /// Extended attributes per operation: at most 1 MiB.
 pub const XATTRS_PER_STEP: usize = 16;

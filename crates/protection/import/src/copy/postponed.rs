@@ -1,5 +1,5 @@
-//! Data that a unit does not download: the tiered blocks of an instant recovery (docs/protocols.md#instant-recovery),
-//! and archived objects.
+//! Data that a unit does not download: the tiered blocks of an instant recovery
+//! (docs/protocols/protection-backups.md#instant-recovery), and archived objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -35,7 +35,7 @@ pub struct NewBlock {
 }
 
 /// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends
-/// (docs/protocols.md#orphans).
+/// (docs/protocols/storage-data.md#orphans).
 pub struct Publisher<'a> {
     context: &'a ImportContext,
     job: &'a Job,
@@ -125,7 +125,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Each attempt uses new block IDs, so that an ID never refers to two placements
-    /// (docs/protocols.md#group-versions).
+    /// (docs/protocols/storage-data.md#group-versions).
     async fn put_in(
         &self,
         group: &PlacementGroup,

@@ -32,7 +32,7 @@ pub struct Job {
     /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
     pub site: types::Site,
     /// The commit that adopts the repository. It is recorded here before it is uploaded
-    /// (docs/protocols.md#commit-protocol).
+    /// (docs/protocols/protection-repository.md#commit-protocol).
     pub adoption: Option<CommitTicket>,
     /// The backups to restore, in order.
     pub sources: Vec<Source>,

@@ -6,7 +6,7 @@ use types::{ErrorKind, FileKind, SetDefinition};
 
 use crate::ImportError;
 
-/// The paths that one backup's set selects (docs/protocols.md#set-membership).
+/// The paths that one backup's set selects (docs/protocols/protection-backups.md#set-membership).
 pub struct Coverage {
     /// Each has a slash before every name, so that `/` is empty.
     roots: Vec<Vec<u8>>,

@@ -29,7 +29,7 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
 }
 
 /// Like [`retained`], but neither an operator's run nor a wrong date displaces another item, nor any manual run under a
-/// calendar rule (docs/protocols.md#retention). Returns the names of the rules that keep each item.
+/// calendar rule (docs/protocols/protection-backups.md#retention). Returns the names of the rules that keep each item.
 pub fn keeping_rules(
     retention: Retention,
     zone: &TimeZone,

@@ -102,7 +102,7 @@ impl Repository<Listed> {
 }
 
 /// Verifies the checksums of every upload object at a site, committed or not, without any key
-/// (docs/protocols.md#keyless-checks).
+/// (docs/protocols/protection-repository.md#keyless-checks).
 pub async fn check_without_key(site: &site::Site) -> Result<CheckReport, RepoError> {
     let mut report = CheckReport::default();
     let log = DamageLog::default();

@@ -4,7 +4,7 @@
 //! only on that list, so a successor coordinator produces the same rows.
 //!
 //! An object of an earlier epoch is *resumed* from a failed job, and contributes only its blocks
-//! (docs/protocols.md#resumed-backups).
+//! (docs/protocols/protection-repository.md#resumed-backups).
 //!
 //! Memory use does not grow with the number of objects. If all objects can be open together they are merged directly,
 //! one table at a time, holding one page and a read-ahead buffer per footer, one row group and one encoded run.

@@ -1,4 +1,5 @@
-//! Copies a backup from other repositories, as `restic copy` does (docs/protocols.md#independent-copies).
+//! Copies a backup from other repositories, as `restic copy` does
+//! (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! The copy is an ordinary backup of the target: upload objects under the target's keys, and the runs merged from their
 //! footers. It holds what differs from the backup copied before it, and no block that the target already has. Every

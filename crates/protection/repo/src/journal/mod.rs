@@ -1,4 +1,4 @@
-//! Journals: the changes between backups (docs/protocols.md#continuous-backup).
+//! Journals: the changes between backups (docs/protocols/protection-backups.md#continuous-backup).
 //!
 //! A journal starts at a backup, its *anchor*, and has one [`entry`] for each interval in which the set changed. An entry
 //! lists ordinary upload objects, and holds the hash of its predecessor. Its name has its number and time, so a listing
@@ -114,8 +114,8 @@ impl Journals {
                 Some(journal.generation) >= generation && anchors.contains(&journal.anchor)
             })
         };
-        // Cluster time stands still while the wall clock is behind it (docs/protocols.md#cluster-time), so times may be
-        // equal.
+        // Cluster time stands still while the wall clock is behind it (docs/protocols/storage-cluster.md#cluster-time),
+        // so times may be equal.
         let is_in_range = |interval: &&Interval| {
             (interval.time > backup.snapshot_time || interval.journal.anchor == backup.epoch)
                 && until.is_none_or(|until| interval.time <= until)

@@ -26,7 +26,8 @@ pub(crate) fn derive(key: &Secret, salt: &[u8; 16], purpose: &str, name: &str) -
 }
 
 /// Derives a slot's nonce from the object key, slot number and content digest. Different content thus gets a different
-/// nonce even if the random number generator repeats an object key (docs/protocols.md#position-binding).
+/// nonce even if the random number generator repeats an object key
+/// (docs/protocols/protection-repository.md#position-binding).
 pub(crate) fn slot_nonce(object_key: &Secret, slot: u32, digest: &[u8; 32]) -> [u8; NONCE_LENGTH] {
     let key = blake3::derive_key("holdfast repository slot nonce v1", object_key.expose());
     let mut hasher = blake3::Hasher::new_keyed(&key);

@@ -5,7 +5,7 @@
 //! - The *metadata key* is symmetric. Tables, footers and commits are encrypted under keys derived from it. Nodes need
 //!   it to list and merge.
 //! - The *digest key* keys the block digests in tables, so that they reveal nothing about content
-//!   (docs/protocols.md#position-binding). It never changes.
+//!   (docs/protocols/protection-repository.md#position-binding). It never changes.
 //!
 //! The metadata and digest keys are derived one-way from the private key. The recovery kit is the private key on paper
 //! and so yields every key; a key object in `keys/` stores it encrypted under a passphrase (Argon2id).

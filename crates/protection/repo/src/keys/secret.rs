@@ -21,7 +21,8 @@ impl Secret {
         secret
     }
 
-    /// Returns the raw bytes. They must never reach a log, a message or the Raft log (docs/protocols.md#secrets).
+    /// Returns the raw bytes. They must never reach a log, a message or the Raft log
+    /// (docs/protocols/storage-cluster.md#secrets).
     pub const fn expose(&self) -> &[u8; 32] {
         &self.0
     }

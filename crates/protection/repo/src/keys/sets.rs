@@ -86,7 +86,7 @@ impl ReaderKeys {
 }
 
 /// A block digest keyed with the repository's digest key. Equal blocks have equal values, but without the key the value
-/// reveals nothing about the content (docs/protocols.md#position-binding).
+/// reveals nothing about the content (docs/protocols/protection-repository.md#position-binding).
 #[derive(
     Clone, Copy, derive_more::Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
 )]

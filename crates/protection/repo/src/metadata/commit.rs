@@ -1,5 +1,5 @@
 //! Commits. A change to a repository exists once its commit object does (commit in Raft first, then at the
-//! site; see docs/protocols.md#commit-protocol).
+//! site; see docs/protocols/protection-repository.md#commit-protocol).
 //!
 //! A commit references its [manifest](crate::Manifest) and its parent by hash, which makes the chain tamper-evident. It
 //! is sealed only once. Raft stores the bytes, and every coordinator of the job uploads exactly those.
@@ -55,9 +55,10 @@ pub enum CommitKind {
     Backup,
     /// Holds, releases, deletes or undeletes backups, or changes the soft-delete period.
     Catalog,
-    /// Removes unused rows and moves blocks. No backup was running (docs/protocols.md#mark-and-sweep).
+    /// Removes unused rows and moves blocks. No backup was running
+    /// (docs/protocols/protection-repository.md#mark-and-sweep).
     Prune,
-    /// Starts a new generation (docs/protocols.md#repository-owner).
+    /// Starts a new generation (docs/protocols/protection-repository.md#repository-owner).
     Adopt,
 }
 

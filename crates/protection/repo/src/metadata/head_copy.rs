@@ -1,4 +1,5 @@
-//! A third copy of a commit and its manifests, which the cluster that wrote them keeps (docs/protocols.md#lost-head).
+//! A third copy of a commit and its manifests, which the cluster that wrote them keeps
+//! (docs/protocols/protection-repository.md#lost-head).
 
 use std::collections::BTreeMap;
 

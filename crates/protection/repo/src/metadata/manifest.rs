@@ -31,7 +31,7 @@ pub struct Manifest {
     pub backups: Vec<BackupInfo>,
     /// The live runs.
     pub runs: Vec<RunReference>,
-    /// Voided backups, whose rows readers must ignore (docs/protocols.md#repository-owner).
+    /// Voided backups, whose rows readers must ignore (docs/protocols/protection-repository.md#repository-owner).
     pub voids: Vec<Epoch>,
     /// The number of the last prune commit. Rows are moved or removed only by such commits, and older commits may have
     /// been deleted.
@@ -40,7 +40,8 @@ pub struct Manifest {
     pub last_backup: Option<u64>,
     /// The largest number given to a repacked object, so that none is used twice.
     pub last_repacked: ObjectNumber,
-    /// By policy name, the oldest backup whose journals have not expired (docs/protocols.md#continuous-backup).
+    /// By policy name, the oldest backup whose journals have not expired
+    /// (docs/protocols/protection-backups.md#continuous-backup).
     pub journals_from: BTreeMap<String, Epoch>,
     /// What is deleted but still kept.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
@@ -56,7 +57,7 @@ pub struct BackupInfo {
     pub set: SetId,
     /// Name of the policy that created it.
     pub policy: String,
-    /// BLAKE3 of the set's definition (docs/protocols.md#set-membership).
+    /// BLAKE3 of the set's definition (docs/protocols/protection-backups.md#set-membership).
     pub definition_hash: [u8; 32],
     /// The name of the commit that added it, which prune may since have deleted.
     pub commit: String,
@@ -84,7 +85,7 @@ pub struct BackupInfo {
     pub circumstances: types::Circumstances,
 }
 
-/// The mark of a backup: the snapshot of which it is a copy (docs/protocols.md#independent-copies).
+/// The mark of a backup: the snapshot of which it is a copy (docs/protocols/protection-backups.md#independent-copies).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The UUID of the original, which all its copies share.

@@ -1,4 +1,5 @@
-//! Owner objects (`owner/`), which record the one cluster allowed to write (docs/protocols.md#repository-owner).
+//! Owner objects (`owner/`), which record the one cluster allowed to write
+//! (docs/protocols/protection-repository.md#repository-owner).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! Soft delete: a deleted backup stays in the manifest for a period that nothing shortens
-//! (docs/protocols.md#soft-delete).
+//! (docs/protocols/protection-repository.md#soft-delete).
 //!
 //! Because it is still listed, prune, verification and Object Lock treat it like any other.
 

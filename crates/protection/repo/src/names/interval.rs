@@ -7,7 +7,8 @@ use types::{Epoch, Fence, Generation, Incarnation, NodeId, Timestamp};
 
 use super::{Writer, number};
 
-/// Identifies a journal: a chain of entries that starts at a backup (docs/protocols.md#continuous-backup).
+/// Identifies a journal: a chain of entries that starts at a backup
+/// (docs/protocols/protection-backups.md#continuous-backup).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JournalId {
     /// Owner generation of the writing cluster.

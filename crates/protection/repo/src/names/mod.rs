@@ -2,7 +2,8 @@
 //!
 //! Names are write-once and use fixed-width hex, so they sort numerically. Where the newest should list first, the
 //! number is inverted (2⁶⁴ − 1 − n). A name includes its writer's generation, epoch, fencing token, node, incarnation
-//! and sequence number, so two writers never collide, even if one is a zombie (docs/protocols.md#repository-owner).
+//! and sequence number, so two writers never collide, even if one is a zombie
+//! (docs/protocols/protection-repository.md#repository-owner).
 
 mod interval;
 mod object_number;

@@ -1,5 +1,5 @@
 //! Self-contained block addresses, with which a cluster reads a tiered block in one request
-//! (docs/protocols.md#block-locations).
+//! (docs/protocols/storage-data.md#block-locations).
 
 use std::ops::Range;
 

@@ -1,9 +1,9 @@
 //! Copied slots: slots that hold parts of another object's slot, still encrypted under that object's key.
 //!
-//! Nodes cannot decrypt file data (docs/protocols.md#write-only-nodes), yet repacking must move blocks that only old
-//! backups still have. AES-GCM encrypts in counter mode, so the ciphertext of a member can be copied and decrypted on
-//! its own. The tag does not cover such a part; the block's keyed digest, which readers always verify, authenticates it
-//! instead.
+//! Nodes cannot decrypt file data (docs/protocols/protection-repository.md#write-only-nodes), yet repacking must move
+//! blocks that only old backups still have. AES-GCM encrypts in counter mode, so the ciphertext of a member can be
+//! copied and decrypted on its own. The tag does not cover such a part; the block's keyed digest, which readers always
+//! verify, authenticates it instead.
 
 use std::ops::Range;
 

@@ -49,7 +49,7 @@ impl ObjectKey {
 }
 
 /// Decrypts a slot of `object`. A copied slot has no tag and no binding to its position, so it is accepted only in an object
-/// that a prune wrote (docs/protocols.md#position-binding).
+/// that a prune wrote (docs/protocols/protection-repository.md#position-binding).
 pub(super) fn open_slot(
     object: &ObjectRow,
     repository: RepositoryId,

@@ -39,7 +39,7 @@ pub(super) struct SlotContext {
 
 impl SlotContext {
     /// Returns a slot's associated data. A slot moved to another position, object or repository fails authentication
-    /// (docs/protocols.md#position-binding).
+    /// (docs/protocols/protection-repository.md#position-binding).
     fn associated_data(&self, slot: u32, codec: SlotCodec, payload_length: usize, opened_length: u32) -> Vec<u8> {
         let payload_length = u32::try_from(payload_length).unwrap_or(u32::MAX);
         let mut context = vec![OBJECT_VERSION];

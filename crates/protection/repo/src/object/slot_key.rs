@@ -1,4 +1,5 @@
-//! The keys of slots in a form that can be wrapped to a second recipient (docs/protocols.md#tiering-keys).
+//! The keys of slots in a form that can be wrapped to a second recipient
+//! (docs/protocols/protection-backups.md#tiering-keys).
 
 use runtime::Seed;
 use serde::{Deserialize, Serialize};

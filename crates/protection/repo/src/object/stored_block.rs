@@ -18,7 +18,7 @@ pub struct BlockIdentity {
 
 impl<'a> StoredBlock<'a> {
     /// Wraps a block's stored bytes with the digest and length of its plaintext, which the caller must have verified:
-    /// other files will be deduplicated against this block (docs/protocols.md#deduplication).
+    /// other files will be deduplicated against this block (docs/protocols/protection-repository.md#deduplication).
     pub const fn new(digest: Digest, plain_length: u32, stored: &'a [u8]) -> Self {
         Self { identity: BlockIdentity { digest, plain_length }, stored }
     }

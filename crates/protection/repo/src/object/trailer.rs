@@ -1,5 +1,5 @@
 //! The cleartext check trailer, which lets anyone verify an object's bytes without a key
-//! (docs/protocols.md#keyless-checks).
+//! (docs/protocols/protection-repository.md#keyless-checks).
 //!
 //! | bytes | field |
 //! | --- | --- |

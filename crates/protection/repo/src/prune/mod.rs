@@ -1,4 +1,4 @@
-//! Prune: mark and sweep (docs/protocols.md#mark-and-sweep).
+//! Prune: mark and sweep (docs/protocols/protection-repository.md#mark-and-sweep).
 //!
 //! 1. [`mark`] finds the blocks that retained backups use, adds other [`roots`], and sees how much of each object they fill.
 //! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.

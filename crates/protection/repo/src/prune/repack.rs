@@ -35,8 +35,8 @@ pub enum LocalBlock {
     Stored(Bytes),
 }
 
-/// Someone who can decrypt some objects without the private key (docs/protocols.md#tiering-keys). Their blocks are repacked
-/// apart from the others, so that this recipient neither loses nor gains access.
+/// Someone who can decrypt some objects without the private key (docs/protocols/protection-backups.md#tiering-keys).
+/// Their blocks are repacked apart from the others, so that this recipient neither loses nor gains access.
 #[derive(Clone, Debug)]
 pub struct SecondRecipient {
     /// The public key.

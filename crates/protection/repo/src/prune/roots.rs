@@ -1,5 +1,5 @@
 //! Blocks that a prune must keep although no backup may use them: those that a cluster has tiered
-//! (docs/protocols.md#block-locations).
+//! (docs/protocols/storage-data.md#block-locations).
 
 use std::collections::BTreeSet;
 

@@ -161,8 +161,9 @@ impl Repository<Listed> {
 }
 
 impl Repository {
-    /// Deletes without a prune commit, for which a full site has no space (docs/protocols.md#full-sites): the `unused`
-    /// objects, upload objects that no commit has ever referenced, and what failed attempts of this prune have left.
+    /// Deletes without a prune commit, for which a full site has no space
+    /// (docs/protocols/protection-repository.md#full-sites): the `unused` objects, upload objects that no commit has
+    /// ever referenced, and what failed attempts of this prune have left.
     ///
     /// `heads` are the newest commit and then the prepared one, if they exist. `writer` is the prune's next name. No job
     /// that sorts before it may be running, except that of the prepared commit, and no later one may use those objects.

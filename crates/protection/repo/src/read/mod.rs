@@ -1,4 +1,5 @@
-//! Reads blocks from a repository, and those that it has lost from others (docs/protocols.md#independent-copies).
+//! Reads blocks from a repository, and those that it has lost from others
+//! (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! Reads are sorted by object and offset, and merged. Every block is verified against its digest. Damage affects only
 //! the blocks concerned; any other error ends the read.

@@ -1,4 +1,4 @@
-//! Changing and checking the repository's owner (docs/protocols.md#repository-owner).
+//! Changing and checking the repository's owner (docs/protocols/protection-repository.md#repository-owner).
 
 use site::Site;
 use types::{ClusterId, Generation, RepositoryId};

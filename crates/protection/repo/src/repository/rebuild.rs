@@ -1,9 +1,9 @@
 //! Rebuilding damaged runs from the footers of upload objects.
 //!
 //! A backup's runs are exactly its merged footers: tombstones are in the footers too, and object numbers follow from
-//! the sorted object names (docs/protocols.md#table-rebuild). Rebuilding therefore needs only the exact object list.
-//! That comes from the `objects` table or, if the table is damaged too, from a site listing whose count and total size
-//! match the commit. The rebuilt runs must have the row counts that the commit records.
+//! the sorted object names (docs/protocols/protection-repository.md#table-rebuild). Rebuilding therefore needs only the
+//! exact object list. That comes from the `objects` table or, if the table is damaged too, from a site listing whose
+//! count and total size match the commit. The rebuilt runs must have the row counts that the commit records.
 //!
 //! The repository is not modified. Rebuilt runs are read from a local directory.
 

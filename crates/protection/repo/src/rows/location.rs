@@ -11,7 +11,7 @@ pub(crate) const SLOT_LENGTH_MAX: usize = 8 << 20;
 /// Maximum size of a sealed slot. zstd expands its input by less than 1/128; header and tag take 33 bytes.
 const SEALED_LENGTH_MAX: usize = SLOT_LENGTH_MAX + SLOT_LENGTH_MAX / 128 + 64;
 
-/// Blocks of up to this many bytes are bundled (docs/protocols.md#bundles).
+/// Blocks of up to this many bytes are bundled (docs/protocols/protection-repository.md#bundles).
 pub(crate) const BUNDLED_LENGTH_MAX: usize = 128 << 10;
 
 /// Encoding of a slot member.

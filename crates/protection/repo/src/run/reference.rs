@@ -48,7 +48,7 @@ impl RunReference {
     }
 
     /// Derives the AES-256 key of the Parquet file from the metadata key and the run's name and salt. DuckDB and Arrow
-    /// need only this key to read the file (docs/protocols.md#write-only-nodes).
+    /// need only this key to read the file (docs/protocols/protection-repository.md#write-only-nodes).
     pub fn key(&self, keys: &WriterKeys) -> Secret {
         derive(&keys.metadata, &self.salt, "holdfast repository run v1", &self.name().to_string())
     }

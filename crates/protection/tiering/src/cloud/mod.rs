@@ -1,4 +1,4 @@
-//! The cloud tier: blocks whose only copy is in a repository (docs/protocols.md#block-locations).
+//! The cloud tier: blocks whose only copy is in a repository (docs/protocols/storage-data.md#block-locations).
 //!
 //! Tiering uploads nothing. [`CloudTier::tier`] finds a block that a backup has stored, downloads and verifies that
 //! copy, and only then frees the replicas. [`CloudTier::read`] gets it back in one request, through a cache.

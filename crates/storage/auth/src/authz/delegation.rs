@@ -1,5 +1,5 @@
 //! A user's authority, lent to a part of the node that calls the API on that user's behalf
-//! (docs/protocols.md#console-rights).
+//! (docs/protocols/management.md#console-rights).
 
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@
 //! joining node, is [`Caller::Anonymous`] and may call only public methods.
 //!
 //! A certificate alone grants nothing: its key must be in the record of its node or user
-//! (docs/protocols.md#registered-keys). Removing a node deletes the record, which revokes its access. A node that is
-//! newer than the local state could be the leader that delivers that state, so it is admitted if a registered node has
-//! introduced it.
+//! (docs/protocols/storage-cluster.md#registered-keys). Removing a node deletes the record, which revokes its access. A
+//! node that is newer than the local state could be the leader that delivers that state, so it is admitted if a
+//! registered node has introduced it.
 //!
 //! A certificate is checked with every request, because connections outlive expiry and revocation. A connection is also
 //! closed when its certificate stops being valid, which ends its streams.

@@ -1,4 +1,5 @@
-//! The local copy of the user records, which decide whether a certificate is valid (docs/protocols.md#registered-keys).
+//! The local copy of the user records, which decide whether a certificate is valid
+//! (docs/protocols/storage-cluster.md#registered-keys).
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Introductions: certificates that a node signs with its own key for the node that it admits
-//! (docs/protocols.md#registered-keys).
+//! (docs/protocols/storage-cluster.md#registered-keys).
 //!
 //! A node presents its introduction after its chain, followed by that of its introducer, and so on. Each supplies the
 //! public key that verifies the one before. The last is any certificate for the key of the last introducer.

@@ -1,5 +1,5 @@
 //! The cluster's public key infrastructure: one CA, and one certificate per node and per user (all network
-//! traffic uses mutual TLS; see docs/protocols.md#authorization).
+//! traffic uses mutual TLS; see docs/protocols/storage-cluster.md#authorization).
 //!
 //! Keys are ECDSA P-256 with SHA-256. `ring` always uses system randomness for key generation and signing; everything
 //! else here is deterministic.

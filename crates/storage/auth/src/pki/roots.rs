@@ -1,4 +1,4 @@
-//! The root certificates that the CA has had (docs/protocols.md#ca-rotation).
+//! The root certificates that the CA has had (docs/protocols/storage-cluster.md#ca-rotation).
 
 use serde::{Deserialize, Serialize};
 use types::Record;

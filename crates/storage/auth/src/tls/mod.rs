@@ -3,10 +3,10 @@
 //! A client with a certificate from the cluster's CA may stay connected indefinitely. Handshakes and unauthenticated
 //! connections (joining nodes, or attackers) are limited in number and duration, so that they cannot exhaust memory,
 //! file descriptors or tasks. At either limit the oldest one gives way, so silent connections lock nobody out
-//! (docs/protocols.md#fair-shares).
+//! (docs/protocols/base.md#fair-shares).
 //!
 //! The server name that a client asks for selects the one authority that its certificate is verified against: this
-//! cluster's, or that of a former cluster (docs/protocols.md#former-clusters).
+//! cluster's, or that of a former cluster (docs/protocols/storage-cluster.md#former-clusters).
 
 mod peer_certificate;
 mod users;

@@ -1,4 +1,4 @@
-//! What the users of the TLS port may hold (docs/protocols.md#fair-shares).
+//! What the users of the TLS port may hold (docs/protocols/base.md#fair-shares).
 //!
 //! Admins are counted apart from the other roles, and nodes not at all, so a flood by one of them leaves the others their share.
 

@@ -1,4 +1,5 @@
-//! The volume identity file (volumes are identified by UUID, not by path; see docs/protocols.md#node-identity).
+//! The volume identity file (volumes are identified by UUID, not by path; see
+//! docs/protocols/storage-cluster.md#node-identity).
 //!
 //! It is written once, before the first segment. A directory that has segments but no identity file has lost the file
 //! or was assembled by hand, so it is rejected instead of being assigned a new UUID.

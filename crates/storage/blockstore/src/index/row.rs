@@ -44,7 +44,7 @@ pub(crate) struct SegmentUse {
 }
 
 /// Whether the volume has been checked for missing replicas (reconcile after any possible loss; see
-/// docs/protocols.md#reconciliation).
+/// docs/protocols/storage-data.md#reconciliation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reconciled {
     /// The index is new, or blocks may have been lost since the last reconciliation.

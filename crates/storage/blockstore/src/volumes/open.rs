@@ -5,7 +5,8 @@
 //! - A volume that hangs or is rebuilding its index, which can take hours, continues to open in the background.
 //! - The node starts even if no volume opens, because its Raft vote is still needed.
 //! - A directory that holds the wrong volume or is locked by another process is an operator error and fails startup
-//!   (a node never runs on storage that does not match its identity; see docs/protocols.md#node-identity).
+//!   (a node never runs on storage that does not match its identity; see
+//!   docs/protocols/storage-cluster.md#node-identity).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

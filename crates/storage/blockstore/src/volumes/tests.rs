@@ -347,7 +347,7 @@ async fn no_open_volume_means_zero_capacity() {
     fixture.close().await;
 }
 
-/// A node never runs on storage that does not match its identity (docs/protocols.md#node-identity).
+/// A node never runs on storage that does not match its identity (docs/protocols/storage-cluster.md#node-identity).
 #[tokio::test]
 async fn swapped_or_locked_volumes_fail_startup() {
     let mut fixture = Fixture::new(testkit::tasks()).await;

@@ -34,7 +34,7 @@ async fn block_may_exceed_segment_size() {
     assert_contains(&store, &blocks).await;
 }
 
-/// A block ID has one digest (docs/protocols.md#group-versions).
+/// A block ID has one digest (docs/protocols/storage-data.md#group-versions).
 #[tokio::test]
 async fn put_is_idempotent_and_rejects_digest_mismatch() {
     let dir = Dir::new();
@@ -171,7 +171,7 @@ async fn volume_is_locked_while_open() {
     close(dir.open().await).await;
 }
 
-/// Volumes are identified by UUID (docs/protocols.md#node-identity).
+/// Volumes are identified by UUID (docs/protocols/storage-cluster.md#node-identity).
 #[tokio::test]
 async fn open_rejects_unexpected_volume() {
     let dir = Dir::new();

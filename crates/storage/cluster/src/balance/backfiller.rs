@@ -1,4 +1,4 @@
-//! The leader's task that advances backfills (docs/protocols.md#replica-moves).
+//! The leader's task that advances backfills (docs/protocols/storage-data.md#replica-moves).
 
 use std::time::Duration;
 

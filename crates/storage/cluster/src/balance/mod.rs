@@ -1,4 +1,5 @@
-//! Keeps replicas where they belong as nodes and volumes come, go and fail (docs/protocols.md#move-planner).
+//! Keeps replicas where they belong as nodes and volumes come, go and fail
+//! (docs/protocols/storage-data.md#move-planner).
 //!
 //! - `observe` builds the [`placement::Topology`] from the replicated state and from what the nodes report;
 //! - [`Balancer`] proposes the changes that [`placement::Topology::plan`] computes from it;

@@ -1,5 +1,6 @@
 //! Verifies what an untrusted client claims about the digests, lengths and replicas of the blocks that it publishes
-//! (docs/protocols.md#untrusted-blocks). A replica counts only if it has the block with the claimed digest and length.
+//! (docs/protocols/storage-data.md#untrusted-blocks). A replica counts only if it has the block with the claimed digest
+//! and length.
 //!
 //! A node remembers the acknowledgements that it has passed on. For other blocks, for example after the client has failed
 //! over, it asks the replicas. It does not reject a false claim but corrects it: the state machine then either finds too few

@@ -1,4 +1,5 @@
-//! Moves blocks into a placement group, from another one or from the cloud (docs/protocols.md#block-locations).
+//! Moves blocks into a placement group, from another one or from the cloud
+//! (docs/protocols/storage-data.md#block-locations).
 //!
 //! Each batch is read, stored under new IDs of a session, and then relocated in one operation. A crash or a lost race
 //! leaves only orphans of that session. A block that moves into a coded group is split into shards on the way.

@@ -86,7 +86,7 @@ impl BlockReader {
     }
 
     /// Returns a reader that skips the replicas with another digest. A client can send different blocks under one ID to
-    /// different nodes, although it can publish only one (docs/protocols.md#untrusted-blocks).
+    /// different nodes, although it can publish only one (docs/protocols/storage-data.md#untrusted-blocks).
     #[must_use]
     pub fn expecting(&self, digest: Digest) -> Self {
         Self { digest: Some(digest), ..self.clone() }

@@ -1,4 +1,4 @@
-//! Reads coded blocks, and rebuilds their shards (docs/protocols.md#erasure-coding).
+//! Reads coded blocks, and rebuilds their shards (docs/protocols/storage-data.md#erasure-coding).
 //!
 //! A small read takes the block's head from the first shard, and then its frames from the data shards that have them. If
 //! that fails, and for any other read, the block is assembled from whole shards, and verified against its CRC-32s. Only if

@@ -1,4 +1,5 @@
-//! Checks the blocks that an untrusted client uploads, before they are stored (docs/protocols.md#untrusted-blocks).
+//! Checks the blocks that an untrusted client uploads, before they are stored
+//! (docs/protocols/storage-data.md#untrusted-blocks).
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,16 +1,17 @@
 //! The write path: replicates blocks to all replicas of a placement group.
 //!
 //! A replica counts as acknowledged only once the block is durable on it. The write quorum is ⌊r / 2⌋ + 1 active
-//! replicas, where r is the pool's replica count, however many nodes are online (docs/protocols.md#write-quorum and
-//! docs/protocols.md#replica-moves). After the quorum, the remaining replicas get a short grace period, because each
-//! one that is left out has to be repaired later. Writes still in flight then continue in the background.
+//! replicas, where r is the pool's replica count, however many nodes are online
+//! (docs/protocols/storage-data.md#write-quorum and docs/protocols/storage-data.md#replica-moves). After the quorum,
+//! the remaining replicas get a short grace period, because each one that is left out has to be repaired later. Writes
+//! still in flight then continue in the background.
 //!
 //! A replica that keeps responding long after the quorum, because of its link or its disk, is *lagging*. Writes do not
 //! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
 //! its own pace, and stops lagging with its first timely response.
 //!
 //! A replica whose memory budget stays exhausted for the grace period counts as failed. So does one that a placement rule
-//! excludes, which is sent nothing (docs/protocols.md#pool-assignment).
+//! excludes, which is sent nothing (docs/protocols/storage-data.md#pool-assignment).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! Erasure coding of cold blocks (docs/protocols.md#erasure-coding).
+//! Erasure coding of cold blocks (docs/protocols/storage-data.md#erasure-coding).
 //!
 //! - `settings` checks an administrator's request;
 //! - [`Converter`] moves blocks between a pool and its shard pools;

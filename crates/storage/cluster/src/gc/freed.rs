@@ -1,8 +1,8 @@
 //! Deletes the replicas of freed blocks from this node's volumes.
 //!
 //! A freed replica is a row in the replicated state until its node acknowledges the deletion
-//! (docs/protocols.md#freed-blocks). The replica is deleted first, so a crash only repeats the deletion. Replicas on a
-//! read-only volume are retried in the next pass.
+//! (docs/protocols/storage-data.md#freed-blocks). The replica is deleted first, so a crash only repeats the deletion.
+//! Replicas on a read-only volume are retried in the next pass.
 //!
 //! A freed replica stays readable for a quarantine period, for readers that listed a file's extents just before it
 //! changed. This is best effort: a nearly full volume deletes its freed replicas immediately, oldest first.

@@ -1,11 +1,11 @@
 //! Deletes orphaned blocks and stray replicas from this node's volumes.
 //!
-//! An **orphan** is a block that was written but can no longer be published (docs/protocols.md#orphans), for example
-//! because its client died or retried in another placement group.
+//! An **orphan** is a block that was written but can no longer be published (docs/protocols/storage-data.md#orphans),
+//! for example because its client died or retried in another placement group.
 //!
 //! A **stray replica** belongs to a live block in a placement group that its volume is not, or no longer, part of. It
-//! may be the only copy, so it is kept until every replica of the group has the block (docs/protocols.md#replica-moves)
-//! on a volume that is reachable, working and reconciled.
+//! may be the only copy, so it is kept until every replica of the group has the block
+//! (docs/protocols/storage-data.md#replica-moves) on a volume that is reachable, working and reconciled.
 //!
 //! A pass checks the blocks that were written since the last one, those of the placement groups that have left, and those
 //! that an earlier pass could not decide on. It checks all blocks only after a volume is opened, and once a week.

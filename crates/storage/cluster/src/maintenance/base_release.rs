@@ -1,4 +1,5 @@
-//! Deletes the base snapshots of policies when their space is needed (docs/protocols.md#base-snapshot). Runs on the leader.
+//! Deletes the base snapshots of policies when their space is needed
+//! (docs/protocols/protection-backups.md#base-snapshot). Runs on the leader.
 //!
 //! The next backup then has to examine every file, so a base is deleted only if that frees a useful amount. Otherwise a
 //! cluster that stays nearly full would never make an incremental backup.

@@ -184,7 +184,7 @@ fn has_sole_secret(node: NodeId, online: &[v1::NodeStatus]) -> bool {
 }
 
 /// Returns whether those of `volumes` that work are reconciled. Otherwise a stray replica may be the last one
-/// (docs/protocols.md#reconciliation).
+/// (docs/protocols/storage-data.md#reconciliation).
 fn are_reconciled(volumes: &BTreeSet<VolumeId>, online: &[v1::NodeStatus]) -> bool {
     online.iter().all(|status| {
         let reliable = reliable_volumes(status);

@@ -1,4 +1,5 @@
-//! The failure detector: marks nodes down, out and up again (docs/protocols.md#failure-detection). Acts on the leader.
+//! The failure detector: marks nodes down, out and up again (docs/protocols/storage-cluster.md#failure-detection). Acts
+//! on the leader.
 //!
 //! Every heartbeat response lists the nodes that the responder cannot reach. A node is *down* when most of the online
 //! nodes that share data with it, and the leader, agree on that, so one broken link is not enough. It is *out* when it

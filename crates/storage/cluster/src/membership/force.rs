@@ -1,4 +1,4 @@
-//! What a survivor checks and changes to continue alone (docs/protocols.md#forced-new-cluster).
+//! What a survivor checks and changes to continue alone (docs/protocols/storage-cluster.md#forced-new-cluster).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Cluster membership: the state of each node, which nodes vote in Raft, and which users are revoked
-//! (docs/protocols.md#failure-detection).
+//! (docs/protocols/storage-cluster.md#failure-detection).
 //!
 //! Administrators and the failure detector only change a [`NodeState`]. Controllers on the leader then move replicas and
 //! votes to match, and finally unregister what has been drained for removal.

@@ -1,5 +1,5 @@
 //! The replicated state of each node: what administrators have decided, and what its peers agree on
-//! (docs/protocols.md#failure-detection).
+//! (docs/protocols/storage-cluster.md#failure-detection).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

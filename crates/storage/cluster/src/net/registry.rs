@@ -66,7 +66,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns whether a new cluster was forced without a node (docs/protocols.md#forced-new-cluster).
+    /// Returns whether a new cluster was forced without a node (docs/protocols/storage-cluster.md#forced-new-cluster).
     pub fn is_fenced(&self, id: NodeId) -> bool {
         self.known.read().fenced.contains(&id)
     }

@@ -1,4 +1,4 @@
-//! The placement rules of directories (docs/protocols.md#pool-assignment).
+//! The placement rules of directories (docs/protocols/storage-data.md#pool-assignment).
 //!
 //! A rule assigns a directory tree to the pool with the rule's constraint, and the balancer keeps that pool's placement
 //! groups on the nodes that the constraint admits. What remains for this module is to get blocks into the right pool:

@@ -1,7 +1,7 @@
 //! Clock reports, with which voters confirm a jump of the leader's wall clock.
 //!
-//! State time advances in bounded steps (docs/protocols.md#cluster-time), so it lags after a cluster outage. It catches
-//! up without an administrator if every voter confirms that the time has really passed.
+//! State time advances in bounded steps (docs/protocols/storage-cluster.md#cluster-time), so it lags after a cluster
+//! outage. It catches up without an administrator if every voter confirms that the time has really passed.
 //!
 //! A report states when the node's clock last agreed with state time, when the process started, and its monotonic
 //! uptime. The first is stored in a file that is not updated while the clocks disagree, so restarts do not change the

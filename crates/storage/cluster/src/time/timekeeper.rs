@@ -1,5 +1,5 @@
 //! Records elapsed monotonic time, which bounds how fast state time may follow the leader's wall clock
-//! (docs/protocols.md#cluster-time).
+//! (docs/protocols/storage-cluster.md#cluster-time).
 //!
 //! Each minute the leader proposes how long it has observed the current total on its monotonic clock. The operation
 //! names that total, so concurrent leaders can undercount but never overcount.

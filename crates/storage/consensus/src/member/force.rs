@@ -1,4 +1,4 @@
-//! Makes a stopped member the only voter of a new group (docs/protocols.md#forced-new-cluster).
+//! Makes a stopped member the only voter of a new group (docs/protocols/storage-cluster.md#forced-new-cluster).
 //!
 //! The durable steps are: vote for the first term of the next generation, append the new membership, append the
 //! caller's operations, flush the state. No election ends in such a term, so a member that starts in one was

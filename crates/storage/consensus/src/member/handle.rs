@@ -55,7 +55,7 @@ impl Handle {
     /// Returns a linearizable view: it includes everything acknowledged on any node before the call.
     ///
     /// A follower obtains a read index from the leader and waits until it has applied that entry. One quorum round
-    /// serves all reads queued before the round began (docs/protocols.md#linearizable-reads).
+    /// serves all reads queued before the round began (docs/protocols/storage-cluster.md#linearizable-reads).
     ///
     /// # Errors
     /// No leader was found or no progress was made before the deadline, or consensus has stopped.

@@ -1,4 +1,4 @@
-//! Log purging, bounded by the last state store flush (docs/protocols.md#write-ahead-log).
+//! Log purging, bounded by the last state store flush (docs/protocols/storage-cluster.md#write-ahead-log).
 //!
 //! Each pass flushes the state store, limits the purge to the index applied before that flush, makes sure openraft has
 //! a snapshot at or after that index (it purges nothing otherwise), and then purges. If a received snapshot replaces

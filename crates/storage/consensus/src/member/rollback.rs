@@ -1,4 +1,5 @@
-//! Keeps a member whose directory was put back to an older copy out of elections (docs/protocols.md#rolled-back-nodes).
+//! Keeps a member whose directory was put back to an older copy out of elections
+//! (docs/protocols/storage-cluster.md#rolled-back-nodes).
 //!
 //! Such a member has forgotten entries that it acknowledged, so its vote could elect a leader that lacks them. Only
 //! others can tell. Each member therefore announces its *mark*, a committed index that it has synced, and the others

@@ -55,7 +55,7 @@ impl LocalMember {
     }
 
     /// Rejects a leader or candidate of a replaced group before Raft sees it. Raft would answer with the current term,
-    /// which the sender could then exceed (docs/protocols.md#forced-new-cluster).
+    /// which the sender could then exceed (docs/protocols/storage-cluster.md#forced-new-cluster).
     fn check_generation(&self, message: &Message) -> Result<(), ConsensusError> {
         let vote = match message {
             Message::Append(request) => &request.vote,

@@ -49,8 +49,8 @@ pub struct Context {
 /// Creates a new member's empty log and then its marker. Blocks.
 ///
 /// Call this before the node joins a group: from then on a missing log means that a vote may have been lost
-/// (docs/protocols.md#node-identity). [`start`] rejects the remains of an interrupted call; remove them before
-/// retrying.
+/// (docs/protocols/storage-cluster.md#node-identity). [`start`] rejects the remains of an interrupted call; remove them
+/// before retrying.
 ///
 /// # Errors
 /// A log or marker already exists, or an I/O error occurred.
@@ -270,7 +270,7 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
 /// Opens the log after checking it against the marker.
 ///
 /// Both were created before the node could vote, so a member that lacks either may have lost a vote
-/// (docs/protocols.md#node-identity).
+/// (docs/protocols/storage-cluster.md#node-identity).
 fn open_log(options: &Options, log_options: LogOptions) -> Result<LogStore, ConsensusError> {
     let files = log_options.files.clone();
     let dir = LogDir::new(&options.dir);

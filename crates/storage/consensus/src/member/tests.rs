@@ -152,7 +152,7 @@ async fn wait_for_flush(flushes: &mut mpsc::Receiver<()>) {
     Clock::real().timeout(TIMEOUT, flushes.recv()).await.expect("timed out").unwrap();
 }
 
-/// The log is purged only up to a successful flush (docs/protocols.md#write-ahead-log).
+/// The log is purged only up to a successful flush (docs/protocols/storage-cluster.md#write-ahead-log).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_or_failed_flush_prevents_purge() {
     let period = Duration::from_millis(10);

@@ -1,7 +1,7 @@
 //! The wire format between members: a version byte, the recipient's id and a body in [`types::encoding`].
 //!
 //! Messages embed openraft types, so an openraft upgrade must preserve their encoding
-//! (docs/protocols.md#format-growth).
+//! (docs/protocols/base.md#format-growth).
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

@@ -218,7 +218,7 @@ where
 
     /// Suppresses a success unless it is for the newest request. openraft timestamps an acknowledgement with the newest
     /// request that ends at the same index, and leases and reads depend on that time
-    /// (docs/protocols.md#linearizable-reads).
+    /// (docs/protocols/storage-cluster.md#linearizable-reads).
     fn complete(&mut self, completion: Completion) -> Option<Result<StreamAppendResult, RpcError>> {
         self.entries_in_flight &= completion.last_entry.is_none();
         if !completion.can_continue {

@@ -1,4 +1,4 @@
-//! Lease reads, which skip the quorum round (docs/protocols.md#linearizable-reads).
+//! Lease reads, which skip the quorum round (docs/protocols/storage-cluster.md#linearizable-reads).
 //!
 //! A voter that has heard from its leader grants no other vote for an election timeout. The leader therefore knows that
 //! it is the only one for that long after *sending* a message that a majority acknowledged. openraft tracks these times

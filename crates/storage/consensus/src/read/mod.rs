@@ -1,4 +1,4 @@
-//! Linearizable reads using Raft's read index (docs/protocols.md#linearizable-reads).
+//! Linearizable reads using Raft's read index (docs/protocols/storage-cluster.md#linearizable-reads).
 //!
 //! In each round the leader confirms its leadership with a majority, or with its lease, and returns the index that a
 //! member must apply before reading. A round serves only reads queued before it began; later ones wait for the next. A

@@ -95,7 +95,7 @@ impl StateStore {
     }
 
     /// Flushes the store and returns the highest index that may be purged from the log
-    /// (docs/protocols.md#write-ahead-log), or `None` if the store was replaced meanwhile. Blocks.
+    /// (docs/protocols/storage-cluster.md#write-ahead-log), or `None` if the store was replaced meanwhile. Blocks.
     pub fn flush(&self) -> Result<Option<u64>, StateError> {
         self.flush_of(&self.numbered())
     }

@@ -1,4 +1,4 @@
-//! State time advances in bounded steps when the leader's clock jumps (docs/protocols.md#cluster-time).
+//! State time advances in bounded steps when the leader's clock jumps (docs/protocols/storage-cluster.md#cluster-time).
 
 use namespace::TIME_SLACK;
 use runtime::{Clock, WallTime};

@@ -1,4 +1,4 @@
-//! A survivor that continues as a new group (docs/protocols.md#forced-new-cluster).
+//! A survivor that continues as a new group (docs/protocols/storage-cluster.md#forced-new-cluster).
 
 use consensus::{ConsensusError, Stopped};
 

@@ -1,4 +1,4 @@
-//! Lease reads are never stale (docs/protocols.md#linearizable-reads).
+//! Lease reads are never stale (docs/protocols/storage-cluster.md#linearizable-reads).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,5 @@
 //! Authorization of a [`Subject`]: confinement to its export, then path, mode bits and ACL
-//! (docs/protocols.md#authorization).
+//! (docs/protocols/storage-cluster.md#authorization).
 //!
 //! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
 //! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist.

@@ -1,10 +1,11 @@
 //! Applies Raft log entries to the state.
 //!
 //! [`Store`] is the entry point, and [`dispatch`] routes each operation to the module that implements it. An operation
-//! gets the next revision, sees the writes of earlier operations in its batch (docs/protocols.md#revisions), and
-//! commits or rolls back as a unit. Its result and its audit record go into the same write batch, so a retry always
-//! finds the original result (docs/protocols.md#idempotent-retries). An entry that exhausts its
-//! [budget](crate::storage::budget) stops early.
+//! gets the next revision, sees the writes of earlier operations in its batch
+//! (docs/protocols/storage-cluster.md#revisions), and commits or rolls back as a unit. Its result and its audit record
+//! go into the same write batch, so a retry always finds the original result
+//! (docs/protocols/storage-cluster.md#idempotent-retries). An entry that exhausts its [budget](crate::storage::budget)
+//! stops early.
 //!
 //! A request that conflicts with a directory lease has no effect, and neither have those of the same origin that directly
 //! follow it. Their rejections are not cached, so that the node can propose them again after a recall.

@@ -154,7 +154,7 @@ impl Store {
     }
 
     /// Makes applied entries durable. Returns the index up to which the log may be purged: the last one applied before
-    /// the flush started (docs/protocols.md#write-ahead-log).
+    /// the flush started (docs/protocols/storage-cluster.md#write-ahead-log).
     ///
     /// # Errors
     /// Fails if the flush fails; the log must then not be purged.

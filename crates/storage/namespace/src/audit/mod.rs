@@ -4,10 +4,10 @@
 //! (determinism). A record is written in the same batch as the operation. File operations are not audited, because that
 //! would double their cost.
 //!
-//! **Retries.** A session request returns its cached result (docs/protocols.md#idempotent-retries) and writes no second
-//! record. Admin requests have no session but carry a request id; a retry with the same id, principal and action
-//! returns the original result. [`Operation::Audit`] events are always recorded, so that an action cannot be hidden by
-//! reusing a request id.
+//! **Retries.** A session request returns its cached result (docs/protocols/storage-cluster.md#idempotent-retries) and
+//! writes no second record. Admin requests have no session but carry a request id; a retry with the same id, principal
+//! and action returns the original result. [`Operation::Audit`] events are always recorded, so that an action cannot be
+//! hidden by reusing a request id.
 //!
 //! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`] in its [`Class`], each new record prunes the oldest ones of that
 //! class. The class's row counts what was pruned.

@@ -1,4 +1,4 @@
-//! The sites of a policy, and the choice among them (docs/protocols.md#independent-copies).
+//! The sites of a policy, and the choice among them (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! A *run* is one snapshot and the jobs that copy it, at most one per site.
 

@@ -57,8 +57,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
 }
 
 /// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy
-/// (docs/protocols.md#linear-history), or if no site is eligible. A site whose recovery kit was never exported is not
-/// eligible, since the backup could be impossible to decrypt (docs/protocols.md#write-only-nodes).
+/// (docs/protocols/protection-backups.md#linear-history), or if no site is eligible. A site whose recovery kit was
+/// never exported is not eligible, since the backup could be impossible to decrypt
+/// (docs/protocols/protection-repository.md#write-only-nodes).
 fn start(
     tx: &mut Transaction<'_>,
     id: PolicyId,
@@ -121,7 +122,8 @@ impl Run<'_> {
     }
 }
 
-/// Starts jobs at the next sites in place of one that has failed (docs/protocols.md#independent-copies).
+/// Starts jobs at the next sites in place of one that has failed
+/// (docs/protocols/protection-backups.md#independent-copies).
 fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<(), Failure> {
     let destinations = Destinations::load(&*tx, failed.policy)?;
     let jobs = jobs_since(&*tx, &destinations.policy, failed.snapshot)?;
@@ -188,7 +190,8 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
             SnapshotStep::Release(id) => snapshot::release(tx, id)?,
         }
     }
-    // Those of any other job remain for the target's next ones (docs/protocols.md#resumed-backups).
+    // Those of any other job remain for the target's next ones
+    // (docs/protocols/protection-repository.md#resumed-backups).
     if matches!(job.phase, JobPhase::Succeeded(_)) {
         delete_objects(tx, job.id, DELETED_AT_END_MAX)?;
     }

@@ -1,4 +1,4 @@
-//! The maintenance lock of a site (docs/protocols.md#mark-and-sweep).
+//! The maintenance lock of a site (docs/protocols/protection-repository.md#mark-and-sweep).
 
 use types::{Maintenance, MaintenanceStep, Outcome, SiteId, SiteState, Timestamp};
 
@@ -9,7 +9,8 @@ use crate::storage::transaction::Transaction;
 
 /// Applies a step and returns the site, from which the caller learns whether the step took effect.
 pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> Result<Outcome, Failure> {
-    // A prune would miss the blocks that an instant recovery has yet to import (docs/protocols.md#instant-recovery).
+    // A prune would miss the blocks that an instant recovery has yet to import
+    // (docs/protocols/protection-backups.md#instant-recovery).
     if matches!(step, MaintenanceStep::Lock { .. }) {
         crate::fs::import::reject_during_recovery(tx)?;
     }

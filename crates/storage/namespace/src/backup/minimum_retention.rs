@@ -1,4 +1,5 @@
-//! Keeps a policy's minimum retention in force after it is lowered (docs/protocols.md#minimum-retention).
+//! Keeps a policy's minimum retention in force after it is lowered
+//! (docs/protocols/protection-backups.md#minimum-retention).
 
 use std::time::Duration;
 

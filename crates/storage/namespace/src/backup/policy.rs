@@ -88,7 +88,7 @@ pub fn drop_bases(tx: &mut Transaction<'_>, site: SiteId) -> Result<(), Failure>
 }
 
 /// Makes the idle targets whose base is `snapshot` do without it, and returns their number. The caller must drop that many
-/// references (docs/protocols.md#base-snapshot).
+/// references (docs/protocols/protection-backups.md#base-snapshot).
 pub fn give_up_base(tx: &mut Transaction<'_>, snapshot: &Snapshot) -> Result<u32, Failure> {
     let policies = tx.rows::<Policies>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
     let mut count = 0;

@@ -78,7 +78,8 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     Ok(Outcome::Done)
 }
 
-/// Records that a site's recovery kit was exported, which backups require (docs/protocols.md#write-only-nodes).
+/// Records that a site's recovery kit was exported, which backups require
+/// (docs/protocols/protection-repository.md#write-only-nodes).
 pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let mut site = existing(tx, id)?;
     site.state.kit_exported = true;

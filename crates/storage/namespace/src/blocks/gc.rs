@@ -3,7 +3,7 @@
 //! When an extent is deleted for good, its [mapping](super::mappings) is searched for other uses. Usually the first row
 //! settles it. A search that exceeds the operation's limit is saved with a cursor and resumed by later entries. When a
 //! block's last mapping is unused, the block is queued for deletion on each replica node until that node acknowledges
-//! it (docs/protocols.md#freed-blocks).
+//! it (docs/protocols/storage-data.md#freed-blocks).
 //!
 //! Mappings can overlap: overwriting thousands of small extents yields thousands of searches over the same 4 MiB of
 //! tombstones. Tombstones cannot be charged to the budget, because their number differs between nodes, so an operation

@@ -1,4 +1,5 @@
-//! Block locations: moves between placement groups, and to and from the cloud (docs/protocols.md#block-locations).
+//! Block locations: moves between placement groups, and to and from the cloud
+//! (docs/protocols/storage-data.md#block-locations).
 //!
 //! Extents name a block by the ID that it was published with, and never change when it moves. A block that has moved
 //! has a [`Locations`] row, which names a copy in a repository, or replicas stored under a new ID. To repair, backfill

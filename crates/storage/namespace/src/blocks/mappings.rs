@@ -1,4 +1,4 @@
-//! Tracks where blocks are used, without reference counts (docs/protocols.md#birth-revisions).
+//! Tracks where blocks are used, without reference counts (docs/protocols/storage-data.md#birth-revisions).
 //!
 //! A *mapping* is a block's position in a file: a content generation and the offset of the block's first byte. All
 //! extents that use the mapping, in the head or the history, start within one block length of that offset, so a bounded

@@ -1,5 +1,6 @@
-//! Validates block publication: each block is published once, by a live session (docs/protocols.md#orphans), and only
-//! after a write quorum has stored it (docs/protocols.md#write-quorum).
+//! Validates block publication: each block is published once, by a live session
+//! (docs/protocols/storage-data.md#orphans), and only after a write quorum has stored it
+//! (docs/protocols/storage-data.md#write-quorum).
 
 use std::collections::{BTreeMap, BTreeSet};
 

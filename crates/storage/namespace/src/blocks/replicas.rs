@@ -1,4 +1,4 @@
-//! Tracks missing replicas: the exact repair queue (docs/protocols.md#write-quorum).
+//! Tracks missing replicas: the exact repair queue (docs/protocols/storage-data.md#write-quorum).
 //!
 //! Each missing replica has two rows. [`UnderReplicated`] is keyed by block, so that its rows can be deleted with the
 //! block. [`Repairs`] is keyed by node and orders blocks by fewest remaining replicas. [`Backlogs`] counts each node's

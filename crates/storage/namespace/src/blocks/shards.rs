@@ -1,4 +1,4 @@
-//! Coded blocks (docs/protocols.md#erasure-coding).
+//! Coded blocks (docs/protocols/storage-data.md#erasure-coding).
 //!
 //! A coded block has the same rows as a replicated one, under one ID. Only the volumes know its shards by IDs of their own,
 //! so whatever compares a volume with the state translates them here.

@@ -1,4 +1,4 @@
-//! Imports from a backup (docs/protocols.md#repository-owner).
+//! Imports from a backup (docs/protocols/protection-repository.md#repository-owner).
 //!
 //! A file gets its name in the same operation as its content, or after its last extent, so no reader sees a part of
 //! it. No step updates a timestamp, not even the parent directory's, except for its `ctime` in an overwrite.

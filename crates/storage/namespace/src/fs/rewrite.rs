@@ -1,5 +1,5 @@
 //! Rewrites: moving unchanged bytes into new blocks, to flush tails or merge small extents
-//! (docs/protocols.md#block-integrity).
+//! (docs/protocols/storage-data.md#block-integrity).
 
 use types::{Extent, ExtentFault, NewExtent, OperationError, Outcome, Quantity, Revision, Rewrite};
 

@@ -1,5 +1,5 @@
 //! Tails: small appends and overwrites, stored in the state until the client flushes them to a block
-//! (docs/protocols.md#block-integrity).
+//! (docs/protocols/storage-data.md#block-integrity).
 //!
 //! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
 //! than the entire tail, without creating a row per line.

@@ -1,4 +1,4 @@
-//! Placement rules: which pool stores a file (docs/protocols.md#pool-assignment).
+//! Placement rules: which pool stores a file (docs/protocols/storage-data.md#pool-assignment).
 //!
 //! The rule of the nearest directory above a file governs it. Above a file with several links are the directories of
 //! all of them, and above a deleted file are those in which the snapshots last saw it.

@@ -1,5 +1,5 @@
 //! State time: a monotonic clock derived from the leaders' wall clocks, with bounded steps
-//! (docs/protocols.md#cluster-time).
+//! (docs/protocols/storage-cluster.md#cluster-time).
 //!
 //! Each batch carries its leader's clock, which may be arbitrarily wrong. If the clock goes back, state time pauses. A
 //! forward jump would expire retained data early, so state time may lead *confirmed time* by at most [`TIME_SLACK`].

@@ -1,7 +1,8 @@
 //! Client sessions, with their open [`handles`], advisory [`locks`], directory [`leases`] and [`change_log`].
 //!
 //! Sessions provide exactly-once semantics: a retried request returns its cached result
-//! (docs/protocols.md#idempotent-retries), and a block id can be published only once (docs/protocols.md#orphans).
+//! (docs/protocols/storage-cluster.md#idempotent-retries), and a block id can be published only once
+//! (docs/protocols/storage-data.md#orphans).
 //!
 //! A session's lease is measured in ticks, which arrive through the log. Any request renews it, with at most one write
 //! per tick. Expiry is final: an expired session cannot be renewed and all its requests are rejected, so it is safe to

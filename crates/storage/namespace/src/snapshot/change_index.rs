@@ -1,9 +1,9 @@
 //! Maintains the change index, which lets a snapshot diff cost O(changes).
 //!
 //! Each LIN has one row, keyed by a revision at or before its last change and after every live snapshot that predates
-//! that change. A change therefore moves the row only if a snapshot was taken since (docs/protocols.md#change-index),
-//! and otherwise merges its flags in place. The inode stores the row's revision. A removed LIN leaves a tombstone,
-//! which is deleted with the last snapshot that sees the LIN.
+//! that change. A change therefore moves the row only if a snapshot was taken since
+//! (docs/protocols/protection-backups.md#change-index), and otherwise merges its flags in place. The inode stores the
+//! row's revision. A removed LIN leaves a tombstone, which is deleted with the last snapshot that sees the LIN.
 //!
 //! The row also names the last writer of the file's data. Further writes by the same one leave it unchanged.
 

@@ -2,7 +2,8 @@
 //!
 //! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
 //! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
-//! snapshot marks it as deleting; its deadlist is then processed in bounded steps (docs/protocols.md#deadlists).
+//! snapshot marks it as deleting; its deadlist is then processed in bounded steps
+//! (docs/protocols/storage-data.md#deadlists).
 
 mod change_index;
 pub mod pins;
@@ -57,7 +58,8 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
     Ok(Outcome::Done)
 }
 
-/// Locks a snapshot for `period` from now, unless that would shorten its lock (docs/protocols.md#snapshot-locks).
+/// Locks a snapshot for `period` from now, unless that would shorten its lock
+/// (docs/protocols/storage-data.md#snapshot-locks).
 pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Result<(), Failure> {
     live(tx, id)?;
     let row = existing(tx, id)?;

@@ -1,4 +1,5 @@
-//! Session pins, which prevent a snapshot's deletion while a client reads it (docs/protocols.md#deadlists).
+//! Session pins, which prevent a snapshot's deletion while a client reads it
+//! (docs/protocols/storage-data.md#deadlists).
 //!
 //! A session has at most one pin per snapshot; the client counts its own readers. A pin has no effect once the
 //! session's lease expires. A snapshot released by its job or schedule is deleted with its last pin.

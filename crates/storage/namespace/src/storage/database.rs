@@ -92,7 +92,8 @@ impl Database {
         Ok(Self { db, rows_read: Family::ALL.map(|_| AtomicU64::new(0)) })
     }
 
-    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (docs/protocols.md#write-ahead-log).
+    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
+    /// (docs/protocols/storage-cluster.md#write-ahead-log).
     pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);

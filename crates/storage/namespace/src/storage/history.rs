@@ -2,8 +2,9 @@
 //!
 //! The head is kept apart from the history so that the common read is one point lookup. A head row carries its birth
 //! revision. A row that is replaced or removed while a snapshot sees it moves to the history, keyed by key and birth,
-//! and carries its death revision (docs/protocols.md#deadlists). The lifetimes of a key's versions never overlap, so a
-//! read at revision R sees the head row if it was born by R, and otherwise the history row that spans R, if any.
+//! and carries its death revision (docs/protocols/storage-data.md#deadlists). The lifetimes of a key's versions never
+//! overlap, so a read at revision R sees the head row if it was born by R, and otherwise the history row that spans R,
+//! if any.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;

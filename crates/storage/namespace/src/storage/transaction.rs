@@ -155,7 +155,8 @@ impl<'a> Transaction<'a> {
         self.client_time.unwrap_or(self.now())
     }
 
-    /// Starts an operation. It consumes a revision even if it is rejected (docs/protocols.md#revisions).
+    /// Starts an operation. It consumes a revision even if it is rejected
+    /// (docs/protocols/storage-cluster.md#revisions).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
         self.caller_uid = None;
@@ -274,7 +275,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
-    /// deadlist (docs/protocols.md#deadlists). The row's body is not decoded.
+    /// deadlist (docs/protocols/storage-data.md#deadlists). The row's body is not decoded.
     fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
         let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };

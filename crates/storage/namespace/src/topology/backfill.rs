@@ -1,4 +1,5 @@
-//! Changes to the replicas of a placement group, and the backfill of new replicas (docs/protocols.md#replica-moves).
+//! Changes to the replicas of a placement group, and the backfill of new replicas
+//! (docs/protocols/storage-data.md#replica-moves).
 //!
 //! Every change bumps the group's version, so each later publication accounts for the new replica. The older blocks are
 //! listed from the group's index in bounded steps and queued as missing on the new node, and ordinary repair copies

@@ -52,7 +52,7 @@ impl View {
     }
 
     /// Returns the given blocks that are unused and can never be published, because their session has ended or its
-    /// block mark has passed them (docs/protocols.md#orphans).
+    /// block mark has passed them (docs/protocols/storage-data.md#orphans).
     ///
     /// The answer is final even from a stale view: sessions do not revive, marks do not decrease, and dead blocks are
     /// not reused. An unknown session counts as ended only if its id is not newer than the view.

@@ -2,7 +2,7 @@
 //!
 //! The deadlists name the extents that were replaced or removed. New extents start in their ranges, beyond the old end of
 //! the file, or in a hole. Filling a hole leaves no row, so the extents in the first two places are counted, and compared
-//! with the count in the inode (docs/protocols.md#changed-ranges).
+//! with the count in the inode (docs/protocols/protection-backups.md#changed-ranges).
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The search for blocks to convert to shards, and back (docs/protocols.md#erasure-coding).
+//! The search for blocks to convert to shards, and back (docs/protocols/storage-data.md#erasure-coding).
 
 use std::collections::BTreeMap;
 

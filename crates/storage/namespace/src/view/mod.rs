@@ -118,7 +118,7 @@ impl View {
     }
 
     /// Returns the time at which to judge whether `period` has elapsed since some state time: the current state time,
-    /// less the jumps and steps of the clock within that period (docs/protocols.md#cluster-time).
+    /// less the jumps and steps of the clock within that period (docs/protocols/storage-cluster.md#cluster-time).
     pub fn time_excluding_jumps(&self, period: std::time::Duration) -> Timestamp {
         self.progress.time.excluding_jumps(period)
     }
@@ -144,7 +144,7 @@ impl View {
     }
 
     /// Returns the pending clock jump, if any. Age-based deletion must wait while there is one
-    /// (docs/protocols.md#cluster-time).
+    /// (docs/protocols/storage-cluster.md#cluster-time).
     pub fn time_jump(&self) -> Option<TimeJump> {
         self.progress.time.jump
     }

@@ -140,7 +140,7 @@ impl View {
     }
 
     /// Returns the time after which the backups of a policy, which may have been deleted, are within its minimum retention
-    /// (docs/protocols.md#minimum-retention).
+    /// (docs/protocols/protection-backups.md#minimum-retention).
     pub fn protected_after(&self, policy: &str) -> Result<Option<Timestamp>, StoreError> {
         Ok(self.minimum_retention(policy)?.map(|period| {
             let now = self.time_excluding_jumps(period);
@@ -219,7 +219,7 @@ impl View {
     }
 
     /// Returns a site's failed and cancelled jobs whose objects the next jobs of their targets may reuse, oldest first
-    /// (docs/protocols.md#resumed-backups).
+    /// (docs/protocols/protection-repository.md#resumed-backups).
     pub fn resumable_jobs(&self, site: SiteId) -> Result<Vec<Job>, StoreError> {
         let mut jobs = Vec::new();
         for id in self.jobs_with_objects()? {
@@ -251,7 +251,7 @@ impl View {
         Ok(jobs)
     }
 
-    /// Returns whether a cluster recovery is running (docs/protocols.md#repository-owner).
+    /// Returns whether a cluster recovery is running (docs/protocols/protection-repository.md#repository-owner).
     pub fn is_recovering(&self) -> Result<bool, StoreError> {
         Ok(self.record::<types::ImportLock>(types::ImportLock::RECOVERY)?.is_some())
     }

@@ -1,4 +1,4 @@
-//! The planner: computes the next changes to pools and placement groups (docs/protocols.md#move-planner).
+//! The planner: computes the next changes to pools and placement groups (docs/protocols/storage-data.md#move-planner).
 //!
 //! One mechanism serves growth, drain, failures and new settings. In order of priority, it
 //!

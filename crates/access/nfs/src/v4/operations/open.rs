@@ -1,4 +1,4 @@
-//! Opens and share reservations (docs/protocols.md#nfs-state).
+//! Opens and share reservations (docs/protocols/access.md#nfs-state).
 //!
 //! An open file is a handle in the client's session. An open that denies access also holds a shared whole-file lock, whose owner
 //! has the denied modes in its lowest bits. Each open is committed first and checked afterwards, so that of two that conflict, at

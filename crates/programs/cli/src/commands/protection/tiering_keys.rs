@@ -1,5 +1,5 @@
 //! Grants the nodes the keys of the objects that tiering needs. The site's private key stays in this process
-//! (docs/protocols.md#tiering-keys).
+//! (docs/protocols/protection-backups.md#tiering-keys).
 
 use std::path::PathBuf;
 

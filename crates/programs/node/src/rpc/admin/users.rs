@@ -1,6 +1,7 @@
 //! The `Users` service: creates and updates users, and signs and revokes their certificates.
 //!
-//! The record, with the key, is committed before a certificate is signed (docs/protocols.md#registered-keys).
+//! The record, with the key, is committed before a certificate is signed
+//! (docs/protocols/storage-cluster.md#registered-keys).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! The first step of authorizing a file request: admitting the caller to an export (docs/protocols.md#authorization).
-//! The `namespace` crate does the second, for the resulting [`Subject`].
+//! The first step of authorizing a file request: admitting the caller to an export
+//! (docs/protocols/storage-cluster.md#authorization). The `namespace` crate does the second, for the resulting
+//! [`Subject`].
 //!
 //! A client is confined to its exports, its own sessions and the blocks of files that it may read. An admin or a node is
 //! confined to an export only if it asks to be, and is then still trusted with sessions and blocks.

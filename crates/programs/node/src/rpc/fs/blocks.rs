@@ -175,8 +175,8 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
     Ok(ids.into_iter().map(|id| BlockPart { id: id.into(), range: ranges.next().and_then(Into::into) }).collect())
 }
 
-/// Returns the placement group if its version matches the request (docs/protocols.md#group-versions). A newer version
-/// in the request means that this node lags, so it catches up first.
+/// Returns the placement group if its version matches the request (docs/protocols/storage-data.md#group-versions). A
+/// newer version in the request means that this node lags, so it catches up first.
 pub async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
     let known = member.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {

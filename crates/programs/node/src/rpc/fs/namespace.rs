@@ -344,7 +344,7 @@ pub fn check_space(member: &Member, local: Result<(), ClusterError>) -> Result<(
 }
 
 /// Attaches to each change the session key that makes a retry return the first result
-/// (docs/protocols.md#idempotent-retries).
+/// (docs/protocols/storage-cluster.md#idempotent-retries).
 fn keyed_requests(
     request: v1::ExecuteRequest,
     subject: Option<&Subject>,

@@ -1,4 +1,4 @@
-//! Charges the sessions that users open through this node to their accounts (docs/protocols.md#fair-shares).
+//! Charges the sessions that users open through this node to their accounts (docs/protocols/base.md#fair-shares).
 //!
 //! A session may end on any node, so its charge is released when the local state no longer has it. The charges are in memory. After
 //! a restart, the reserve in the state machine still protects admins and nodes.

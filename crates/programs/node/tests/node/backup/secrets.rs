@@ -1,4 +1,4 @@
-//! Shared secrets reach exactly the nodes that need them (docs/protocols.md#secrets).
+//! Shared secrets reach exactly the nodes that need them (docs/protocols/storage-cluster.md#secrets).
 
 use repo::names::BOOTSTRAP_NAME;
 use repo::{Bootstrap, Secret, WriterKeys};

@@ -105,7 +105,7 @@ async fn deleted_block_is_not_found_despite_offline_replica() {
     daemons.until("the block is not found", is_deleted).await;
 }
 
-/// Blocks consist of independently readable frames (docs/protocols.md#block-integrity).
+/// Blocks consist of independently readable frames (docs/protocols/storage-data.md#block-integrity).
 #[tokio::test(flavor = "multi_thread")]
 async fn small_read_transfers_one_frame_locally_and_remotely() {
     let mut daemons = Daemons::start(3);

@@ -1,4 +1,4 @@
-//! Writes must name the current version of their placement group (docs/protocols.md#group-versions).
+//! Writes must name the current version of their placement group (docs/protocols/storage-data.md#group-versions).
 
 use bytes::Bytes;
 use types::{BlockId, SessionId};

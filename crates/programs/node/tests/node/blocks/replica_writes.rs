@@ -1,5 +1,5 @@
 //! Replica nodes accept blocks only for the current version of their placement group
-//! (docs/protocols.md#group-versions).
+//! (docs/protocols/storage-data.md#group-versions).
 
 use auth::Keystore;
 use bytes::Bytes;

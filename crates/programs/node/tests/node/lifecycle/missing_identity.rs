@@ -1,4 +1,5 @@
-//! A data directory with a Raft log but no identity file must not be reused (docs/protocols.md#node-identity).
+//! A data directory with a Raft log but no identity file must not be reused
+//! (docs/protocols/storage-cluster.md#node-identity).
 
 use runtime::Files;
 use types::ErrorKind;

@@ -283,7 +283,8 @@ impl<'a> Planner<'a> {
         Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
     }
 
-    /// Returns the ranges of a file that may differ from the base, if they are known (docs/protocols.md#changed-ranges).
+    /// Returns the ranges of a file that may differ from the base, if they are known
+    /// (docs/protocols/protection-backups.md#changed-ranges).
     fn changed_ranges(&self, lin: Lin) -> Result<Option<Vec<Range<u64>>>, Failure> {
         self.base_snapshot.map_or(Ok(None), |base| self.changes.changed_ranges(lin, base, self.snapshot))
     }

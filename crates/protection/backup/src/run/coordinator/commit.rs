@@ -1,9 +1,9 @@
 //! Commits a backup to the repository.
 //!
-//! The commit is two-phase (docs/protocols.md#commit-protocol). [`Coordinator::prepare_commit`] records its name and
-//! exact bytes in Raft. [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and
-//! confirms in Raft. The backup exists once the commit object does. A prepared commit is never abandoned or rebuilt,
-//! because it may already be at the site: every successor repeats the same upload.
+//! The commit is two-phase (docs/protocols/protection-repository.md#commit-protocol). [`Coordinator::prepare_commit`]
+//! records its name and exact bytes in Raft. [`Coordinator::commit`] then uploads those bytes and their mirror, reads
+//! them back, and confirms in Raft. The backup exists once the commit object does. A prepared commit is never abandoned
+//! or rebuilt, because it may already be at the site: every successor repeats the same upload.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -30,9 +30,10 @@ use crate::sites::{OpenError, SiteHead, SiteHistory, SiteSpace};
 const RUNS_MAX: u64 = 1 << 20;
 
 impl Coordinator {
-    /// Verifies that the site's newest commit is the one recorded in Raft (docs/protocols.md#repository-owner), or this
-    /// job's prepared commit, which an earlier coordinator may have uploaded. A head that the site has lost passes if
-    /// the cluster has a usable copy (docs/protocols.md#lost-head).
+    /// Verifies that the site's newest commit is the one recorded in Raft
+    /// (docs/protocols/protection-repository.md#repository-owner), or this job's prepared commit, which an earlier
+    /// coordinator may have uploaded. A head that the site has lost passes if the cluster has a usable copy
+    /// (docs/protocols/protection-repository.md#lost-head).
     pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
@@ -76,7 +77,7 @@ impl Coordinator {
     }
 
     /// Returns the objects of failed jobs that the job's `own` objects reference. The merge fails if one of those is no
-    /// longer resumable, or is missing at the site (docs/protocols.md#resumed-backups).
+    /// longer resumable, or is missing at the site (docs/protocols/protection-repository.md#resumed-backups).
     pub(super) async fn resumed(&self, job: &Job, own: &[ObjectReport]) -> Result<Vec<ObjectReport>, CoordinatorError> {
         let resumable = resumable::<CoordinatorError>(&self.context, job, &self.site, &self.keys).await?;
         let Some(resumable) = resumable else { return Ok(Vec::new()) };
@@ -161,7 +162,7 @@ impl Coordinator {
     }
 
     /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs
-    /// (docs/protocols.md#read-cost).
+    /// (docs/protocols/protection-repository.md#read-cost).
     async fn build_commit(
         &self,
         job: &Job,

@@ -38,7 +38,7 @@ pub enum CoordinatorError {
         problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     )]
     SiteUnusable { site: String, repository: RepositoryId, problems: Vec<SiteProblem>, advice: &'static str },
-    /// The site would not be an independent copy (docs/protocols.md#independent-copies).
+    /// The site would not be an independent copy (docs/protocols/protection-backups.md#independent-copies).
     #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
     SameStorage {
         site: String,
@@ -58,7 +58,7 @@ pub enum CoordinatorError {
     )]
     TooMuchUnreadable { files: usize, extents: usize },
     /// The set lost most of its inodes since the last backup, which requires confirmation
-    /// (docs/protocols.md#set-membership).
+    /// (docs/protocols/protection-backups.md#set-membership).
     #[error(
         "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last \
          backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
@@ -82,7 +82,8 @@ pub enum CoordinatorError {
          {policy} --full`"
     )]
     LostRun { run: String, policy: String },
-    /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
+    /// The newest commit at the site differs from the one recorded in Raft
+    /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
          site, this cluster was rolled back, or the commit was deleted; restore the site, or back up to a new site"

@@ -281,7 +281,7 @@ impl Coordinator {
 }
 
 /// Fails the job if the set unexpectedly lost most of its inodes since the last backup
-/// (docs/protocols.md#set-membership).
+/// (docs/protocols/protection-backups.md#set-membership).
 fn check_size(job: &Job, policy: &PolicyTarget, now: u64, options: &Options) -> Result<(), CoordinatorError> {
     let before = policy.target.base_lins;
     let lost = u128::from(before.saturating_sub(now)) * 100;

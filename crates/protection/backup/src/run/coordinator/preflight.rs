@@ -12,7 +12,7 @@ const BACKUPS_WARNING: usize = 100_000;
 
 impl Coordinator {
     /// Refuses a site whose storage system holds the original, or the copy of an earlier job of this run
-    /// (docs/protocols.md#independent-copies).
+    /// (docs/protocols/protection-backups.md#independent-copies).
     pub(super) async fn check_independence(&self, job: &Job) -> Result<(), CoordinatorError> {
         let view = self.context.state.latest().await?;
         let own = job.clone();
@@ -74,8 +74,8 @@ impl Coordinator {
     }
 
     /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled
-    /// (docs/protocols.md#deduplication). Other losses are a warning, because failing would only keep new data from
-    /// being backed up.
+    /// (docs/protocols/protection-repository.md#deduplication). Other losses are a warning, because failing would only
+    /// keep new data from being backed up.
     async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
         let site = self.record.clone();
         let record = self.context.state.read(move |view| Verification::of(&view, &site)).await?;

@@ -1,4 +1,5 @@
-//! Deduplication against the blocks of a site's earlier backups, of all policies (docs/protocols.md#deduplication).
+//! Deduplication against the blocks of a site's earlier backups, of all policies
+//! (docs/protocols/protection-repository.md#deduplication).
 //!
 //! The index is the repository's `blocks` table, of which each node keeps a copy on disk ([`cache`]). A worker looks a
 //! digest up before it reads the block. A match is safe to reference because:

@@ -1,4 +1,5 @@
-//! Finds data in the objects that failed and cancelled jobs have uploaded (docs/protocols.md#resumed-backups).
+//! Finds data in the objects that failed and cancelled jobs have uploaded
+//! (docs/protocols/protection-repository.md#resumed-backups).
 //!
 //! No table lists their blocks, so each worker reads their footers into an index file of its own. Unlike deduplication,
 //! this is not given up after an error: days of uploads may depend on it.

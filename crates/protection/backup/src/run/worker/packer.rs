@@ -16,7 +16,8 @@ use super::diff::Difference;
 use crate::plan::{Piece, UnitName};
 use crate::sites::OpenRepository;
 
-/// Files up to this length are bundled with their neighbours in directory order (docs/protocols.md#bundles).
+/// Files up to this length are bundled with their neighbours in directory order
+/// (docs/protocols/protection-repository.md#bundles).
 const BUNDLED_LENGTH_MAX: u64 = 128 << 10;
 /// Maximum entries in the cache of already packed blocks: about 50 MiB.
 const BLOCK_CACHE_MAX: usize = 1 << 18;

@@ -161,7 +161,8 @@ fn find_resumed(
 }
 
 /// Verifies the digest and length of a block, which nothing has done yet if an admin wrote it. Other files will be
-/// deduplicated against it, so a false claim would replace their content (docs/protocols.md#deduplication).
+/// deduplicated against it, so a false claim would replace their content
+/// (docs/protocols/protection-repository.md#deduplication).
 ///
 /// Returns the uncompressed data.
 pub(super) fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {

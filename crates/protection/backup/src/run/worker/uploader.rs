@@ -37,7 +37,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Lets the nodes read an object that they are to tier to (docs/protocols.md#tiering-keys).
+    /// Lets the nodes read an object that they are to tier to (docs/protocols/protection-backups.md#tiering-keys).
     async fn grant_key(&self, object: &SealedObject) -> Result<(), WorkerError> {
         let Some(repository) = self.tiers_to else { return Ok(()) };
         let context = &self.client.context;

@@ -44,7 +44,8 @@ pub enum MaintenanceError {
     /// Another node took over the lock.
     #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
     LockLost { site: String },
-    /// The newest commit at the site differs from the one recorded in Raft (docs/protocols.md#repository-owner).
+    /// The newest commit at the site differs from the one recorded in Raft
+    /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "the newest commit at site {site:?} is not the one that this cluster wrote last: another cluster wrote to the \
          site, or the commit is damaged; run `holdfast repo check`"

@@ -1,7 +1,7 @@
 //! Access to one site, its maintenance lock, and commits under that lock.
 //!
-//! Commits are two-phase like those of backups (docs/protocols.md#commit-protocol): recorded in Raft, uploaded, then
-//! confirmed.
+//! Commits are two-phase like those of backups (docs/protocols/protection-repository.md#commit-protocol): recorded in
+//! Raft, uploaded, then confirmed.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -163,13 +163,14 @@ impl ClaimedSite {
         }
     }
 
-    /// Fails if another cluster has adopted the repository, or this one has not (docs/protocols.md#repository-owner).
+    /// Fails if another cluster has adopted the repository, or this one has not
+    /// (docs/protocols/protection-repository.md#repository-owner).
     pub async fn check_owner(&self) -> Result<(), MaintenanceError> {
         Ok(Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)).await?)
     }
 
     /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head
-    /// (docs/protocols.md#repository-owner).
+    /// (docs/protocols/protection-repository.md#repository-owner).
     pub async fn head(&self) -> Result<(Option<Head>, Vec<PolicyTarget>), MaintenanceError> {
         self.check_owner().await?;
         let id = self.record.id;
@@ -271,7 +272,7 @@ impl Lock<'_> {
         Ok((state, jobs))
     }
 
-    /// Keeps later jobs from resuming those that have failed (docs/protocols.md#resumed-backups).
+    /// Keeps later jobs from resuming those that have failed (docs/protocols/protection-repository.md#resumed-backups).
     pub async fn forget_failed_jobs(&self) -> Result<(), MaintenanceError> {
         let id = self.session.record.id;
         let jobs = self.session.maintainer().read(move |view: &View| Ok(view.resumable_jobs(id)?)).await?;

@@ -1,4 +1,5 @@
-//! Keeps tiered blocks across prunes, and updates their addresses afterwards (docs/protocols.md#block-locations).
+//! Keeps tiered blocks across prunes, and updates their addresses afterwards
+//! (docs/protocols/storage-data.md#block-locations).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,8 @@ pub async fn roots(session: &ClaimedSite) -> Result<Roots, MaintenanceError> {
     Ok(roots)
 }
 
-/// Returns the site's tiering key, with all keys that are wrapped to it (docs/protocols.md#tiering-keys).
+/// Returns the site's tiering key, with all keys that are wrapped to it
+/// (docs/protocols/protection-backups.md#tiering-keys).
 pub async fn second_recipient(session: &ClaimedSite) -> Result<Option<SecondRecipient>, StateError> {
     let repository = session.record.repository;
     let read = move |view: View| {

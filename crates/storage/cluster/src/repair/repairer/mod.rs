@@ -1,9 +1,9 @@
 //! Replica repair: fetches the blocks that this node should have but lacks.
 //!
 //! The replicated state holds a repair queue for each node, ordered so that blocks with the fewest remaining replicas
-//! come first (docs/protocols.md#write-quorum). Each node works through its own queue. It copies the encoded bytes from
-//! another node, the volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a
-//! crash the entries remain and the next pass finds the blocks already on disk.
+//! come first (docs/protocols/storage-data.md#write-quorum). Each node works through its own queue. It copies the
+//! encoded bytes from another node, the volume verifies their CRCs and syncs them, and only then an operation removes
+//! the entries. After a crash the entries remain and the next pass finds the blocks already on disk.
 //!
 //! A member of a coded group copies its shard in the same way, or computes it from the other shards.
 //!

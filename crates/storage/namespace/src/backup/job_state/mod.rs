@@ -166,8 +166,9 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
     }
 }
 
-/// Fixes the commit, provided that it builds on the set's last backup (docs/protocols.md#linear-history) and directly
-/// follows the site's last confirmed commit (docs/protocols.md#commit-protocol).
+/// Fixes the commit, provided that it builds on the set's last backup
+/// (docs/protocols/protection-backups.md#linear-history) and directly follows the site's last confirmed commit
+/// (docs/protocols/protection-repository.md#commit-protocol).
 fn prepare_commit(
     mut records: Records,
     parent: Option<u64>,

@@ -231,7 +231,7 @@ pub struct BlockExtentRow {
     pub digest: Digest,
     pub pg: PgId,
     /// The revision at which the block was first published; inherited by splits and clones
-    /// (docs/protocols.md#birth-revisions).
+    /// (docs/protocols/storage-data.md#birth-revisions).
     pub block_born: Revision,
 }
 
@@ -288,7 +288,7 @@ pub struct SnapshotRow {
     /// Its date for retention and in backups: its creation time, unless state time was ahead of a corrected clock.
     pub date: Timestamp,
     pub circumstances: types::Circumstances,
-    /// The measured time at which its lock ends (docs/protocols.md#snapshot-locks).
+    /// The measured time at which its lock ends (docs/protocols/storage-data.md#snapshot-locks).
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub lock_end: Duration,
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Account, Limits, Lin, Name, Revision};
 
-/// The bytes of an inode's metadata that count as the inode, and not as bytes (docs/protocols.md#quotas).
+/// The bytes of an inode's metadata that count as the inode, and not as bytes (docs/protocols/storage-data.md#quotas).
 pub const INODE_ALLOWANCE: u64 = 4096;
 /// The charge for each name of an inode but the first, in bytes.
 pub const NAME_CHARGE: u64 = 256;

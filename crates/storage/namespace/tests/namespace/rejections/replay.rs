@@ -21,7 +21,7 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// Nodes compare this digest. If it changes, this release and the previous one derive different states from the same
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. An intended
 /// one needs a new format level, and must keep the old behaviour until the cluster is raised to it
-/// (docs/protocols.md#format-growth).
+/// (docs/protocols/base.md#format-growth).
 const GOLDEN_DIGEST: &str = "a725aa35659697591f327be71db690ddb722e68c5d3e83e41bc240714c1b499f";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.

@@ -1,5 +1,5 @@
 //! Opens the repositories of several kits, and finds the copies of one backup in them
-//! (docs/protocols.md#independent-copies).
+//! (docs/protocols/protection-backups.md#independent-copies).
 
 use std::time::Duration;
 

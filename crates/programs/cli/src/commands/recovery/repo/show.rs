@@ -36,7 +36,8 @@ impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (repository, backups) = self.source.open(&invocation.output).await?;
         if self.duckdb {
-            // Plain SQL even with `--json`, because keys must never appear in JSON output (docs/protocols.md#secrets).
+            // Plain SQL even with `--json`, because keys must never appear in JSON output
+            // (docs/protocols/storage-cluster.md#secrets).
             let url = repository.site().url().trim_end_matches('/');
             let dir = url.strip_prefix("file://").unwrap_or(url);
             return invocation.output.bytes(repository.duckdb_statements(dir).as_bytes());
