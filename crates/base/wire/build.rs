@@ -53,10 +53,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let peer = PEER.iter().map(|name| root.join(format!("holdfast/peer/v1/{name}.proto")));
     let descriptors = protox::compile(public.chain(peer), [root])?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
-    let errors = descriptors.file.iter().flat_map(|file| &file.enum_type);
-    let reasons = errors.filter(|found| found.name() == "ErrorReason").flat_map(|found| found.value.iter().skip(1));
-    let codes: Vec<_> = reasons.map(|reason| code_constant(reason.name())).collect();
-    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("codes.rs"), codes.concat())?;
     // `Bytes` avoids copying blocks out of messages; `BTreeMap` makes errors print deterministically.
     tonic_prost_build::configure()
         .bytes(".")
@@ -65,10 +61,4 @@ fn main() -> Result<(), Box<dyn Error>> {
         .codec_path("crate::codec::Protobuf")
         .compile_fds(descriptors)?;
     Ok(())
-}
-
-/// Returns the constant of `wire::code` for a value of the enum `ErrorReason`.
-fn code_constant(reason: &str) -> String {
-    let name = reason.trim_start_matches("ERROR_REASON_");
-    format!("/// `{reason}` in `error.proto`.\npub const {name}: &str = {:?};\n", name.to_ascii_lowercase())
 }

@@ -30,7 +30,7 @@ fn name(text: &'static str) -> Name {
 }
 
 fn code<T>(response: Result<Response<T>, Status>) -> String {
-    response.map_or_else(|status| Failure::from(status).code, |_| "ok".to_owned())
+    response.map_or_else(|status| Failure::from(status).code.to_string(), |_| "ok".to_owned())
 }
 
 fn create(parent: Lin, text: &'static str, inode: NewInode) -> Change {
@@ -107,7 +107,7 @@ impl Attack {
 
     async fn rejected(&mut self, change: Change, expected: &str) {
         assert_eq!(
-            self.execute(change.clone()).await.map_err(|error| error.code),
+            self.execute(change.clone()).await.map_err(|error| error.code.to_string()),
             Err(expected.to_owned()),
             "{change:?}"
         );
@@ -258,7 +258,7 @@ impl Attack {
             code(self.to.leases().apply_log(v1::ApplyLogRequest { session, ..Default::default() }).await),
             code(self.to.leases().poll_recalls(v1::PollRecallsRequest { session }).await),
             code(self.to.leases().reset(v1::ResetLeasesRequest { session, epoch: 0 }).await),
-            self.replicate(BlockId { session: victim.id(), sequence: 1 }).await.unwrap_err().code,
+            self.replicate(BlockId { session: victim.id(), sequence: 1 }).await.unwrap_err().code.to_string(),
         ];
         assert_eq!(codes, ["denied"; 7]);
 

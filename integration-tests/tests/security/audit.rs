@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
 use testkit::cluster::{Cluster, eventually, free_ports};
-use wire::{Endpoint, Failure, code, v1};
+use wire::{Endpoint, ErrorCode, Failure, v1};
 
 use crate::access::Certificate;
 
@@ -59,7 +59,7 @@ async fn denials_and_logins_are_recorded() {
     let certificate = Certificate::create(&cluster, "mallory", "--role client --export home");
     let mallory = certificate.endpoint(0).connect().await.unwrap();
     let root = v1::ReadDirectoryRequest { lin: types::Lin::ROOT.0, ..Default::default() };
-    assert_eq!(Failure::from(mallory.namespace().read_directory(root).await.unwrap_err()).code, "no_inode");
+    assert_eq!(Failure::from(mallory.namespace().read_directory(root).await.unwrap_err()).code.as_str(), "no_inode");
     cli.ok("user revoke mallory");
     mallory.namespace().stat_fs(v1::StatFsRequest::default()).await.unwrap_err();
 
@@ -113,7 +113,7 @@ async fn flood_is_counted_and_displaces_nothing() {
     for _ in 0..200 {
         match mallory.users().renew(renewal.clone()).await {
             Ok(_) => renewed += 1,
-            Err(status) => assert_eq!(Failure::from(status).code, code::OVER_LIMIT),
+            Err(status) => assert_eq!(Failure::from(status).code, ErrorCode::OverLimit),
         }
     }
     assert!((5..=7).contains(&renewed), "{renewed}");

@@ -97,9 +97,11 @@ impl Attack {
         match self.to.namespace().execute(v1::ExecuteRequest { session: self.session.0, low_water, changes }).await {
             Ok(response) => {
                 let results = response.into_inner().results.into_iter();
-                results.map(|result| ChangeResult::try_from(result).unwrap().map_err(|error| error.code)).collect()
+                results
+                    .map(|result| ChangeResult::try_from(result).unwrap().map_err(|error| error.code.to_string()))
+                    .collect()
             }
-            Err(status) => vec![Err(Failure::from(status).code)],
+            Err(status) => vec![Err(Failure::from(status).code.to_string())],
         }
     }
 
@@ -133,7 +135,8 @@ impl Attack {
     async fn replicate(&self, group: usize, blocks: Vec<v1::StoredBlock>) -> Result<ReplicaSet, String> {
         let request =
             v1::ReplicateRequest { pg: self.groups[group].id, pg_version: self.groups[group].version, blocks };
-        let response = self.to.blocks().replicate(request).await.map_err(|status| Failure::from(status).code)?;
+        let response =
+            self.to.blocks().replicate(request).await.map_err(|status| Failure::from(status).code.to_string())?;
         Ok(ReplicaSet(response.into_inner().acknowledged.try_into().unwrap()))
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use testkit::cluster::{Cluster, PASSPHRASE};
-use wire::{Failure, code, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::access::Certificate;
 use crate::support::{Webhook, files_under};
@@ -68,7 +68,7 @@ async fn remote_admin_names_only_what_the_configuration_allows() {
             admin.restores().start(restore).await.unwrap_err(),
             admin.restores().start(from_fallback).await.unwrap_err(),
         ] {
-            assert_eq!(Failure::from(status).code, code::CONFINED, "{url}");
+            assert_eq!(Failure::from(status).code, ErrorCode::Confined, "{url}");
         }
     }
     cli.exits(5, &format!("--context ada {ADD} evil file://DIR/private")).assert_stderr("confinement.directories");

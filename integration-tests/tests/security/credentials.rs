@@ -17,7 +17,7 @@ use tonic::transport::{self, Channel, ClientTlsConfig, Server, ServerTlsConfig};
 use types::{ClusterId, NodeId, Timestamp, User, UserRole};
 use wire::v1::cluster_client::ClusterClient;
 use wire::v1::namespace_client::NamespaceClient;
-use wire::{ClientTls, ConnectError, Endpoint, Identity, peer, v1};
+use wire::{ClientTls, ConnectError, Endpoint, ErrorCode, Identity, peer, v1};
 
 use crate::mount::Fixture;
 
@@ -253,7 +253,7 @@ impl Activity {
         eventually("the session to be closed, with its locks", || {
             let request = v1::RaiseBlockMarkRequest { session: self.session, ..Default::default() };
             let result = thief.runtime.block_on(socket.namespace().raise_block_mark(request));
-            result.is_err_and(|status| wire::Failure::from(status).code == wire::code::NO_SESSION)
+            result.is_err_and(|status| wire::Failure::from(status).code == ErrorCode::NoSession)
         });
     }
 }

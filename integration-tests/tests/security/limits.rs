@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::task::block_in_place;
 use tower::ServiceExt as _;
 use wire::data::{Body, Frame, Method as _};
-use wire::{Connection, Failure, code, v1};
+use wire::{Connection, ErrorCode, Failure, v1};
 
 use crate::access::Certificate;
 use crate::support::write_random;
@@ -95,7 +95,7 @@ async fn user_gets_only_its_share_of_sessions_and_connections() {
     let opened = futures::future::join_all((0..100).map(|_| open_session(&connection))).await;
     let sessions: Vec<_> = opened.iter().flatten().collect();
     assert_eq!(sessions.len(), 20);
-    assert_eq!(open_session(&connection).await.unwrap_err().code, "too_many_sessions");
+    assert_eq!(open_session(&connection).await.unwrap_err().code.as_str(), "too_many_sessions");
     connection.namespace().close_session(v1::CloseSessionRequest { session: *sessions[0] }).await.unwrap();
     open_session(&connection).await.unwrap();
 
@@ -135,7 +135,7 @@ async fn unfinished_requests_hold_only_their_users_memory() {
     for _ in 0..24 {
         let response = calls.join_next().await.unwrap().unwrap().unwrap();
         let failure = Failure::from(tonic::Status::from_header_map(response.headers()).unwrap());
-        assert!(failure.code == code::OVER_LIMIT && failure.is_transient(), "{failure:?}");
+        assert!(failure.code == ErrorCode::OverLimit && failure.is_transient(), "{failure:?}");
     }
     block_in_place(|| {
         assert!((240 * MIB..=256 * MIB).contains(&used()), "{}", used());
@@ -165,7 +165,7 @@ async fn unfinished_requests_hold_only_their_users_memory() {
     connection.write_all(&frame).await.unwrap();
     connection.flush().await.unwrap();
     let response = Frame::read(&mut connection, 1000).await.unwrap();
-    assert_eq!(Failure::from(tonic::Status::from_header_map(&response.metadata).unwrap()).code, code::OVER_LIMIT);
+    assert_eq!(Failure::from(tonic::Status::from_header_map(&response.metadata).unwrap()).code, ErrorCode::OverLimit);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +181,7 @@ async fn unread_responses_hold_only_their_users_memory() {
         unread.push(files.read(request).await.map_err(|status| Failure::from(status).code));
     }
     assert!(unread.iter().any(Result::is_ok), "{unread:?}");
-    assert!(unread.iter().any(|result| result.as_ref().is_err_and(|code| code == code::OVER_LIMIT)));
+    assert!(unread.iter().any(|result| result.as_ref().is_err_and(|code| *code == ErrorCode::OverLimit)));
     assert!(metric(&cluster, "used", "user_request_bytes") <= 64 * MIB);
     block_in_place(|| others_can_write(&cluster, "file"));
 }

@@ -10,7 +10,7 @@ use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
-use wire::{AlertCode, Failure, peer, v1};
+use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
 use crate::POLL_INTERVAL;
 use crate::host::{Connections, Obstacle, Table};
@@ -41,7 +41,7 @@ impl Addresses {
         let (existing, nodes) = self.state.read(read).await?;
         if existing.iter().any(|stored| stored.value.ip == address.ip) {
             let message = format!("address {} already exists", address.ip);
-            return Err(Failure::new(ErrorKind::AlreadyExists, "record_exists", message).into());
+            return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message).into());
         }
         if existing.len() >= ADDRESSES_MAX {
             return Err(refusal(format!("a cluster has at most {ADDRESSES_MAX} floating addresses: delete one")));
@@ -96,7 +96,7 @@ impl Addresses {
         if let Some(Stored { name, .. }) = exports.iter().find(|export| export.value.smb_address == Some(ip)) {
             let message =
                 format!("export {name:?} is an SMB share at {ip}: run `holdfast export update {name} --no-smb` first");
-            return Err(Failure::new(ErrorKind::Conflict, "address_in_use", message).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AddressInUse, message).into());
         }
         let name = ip.to_string();
         let update = RecordUpdate::default().delete::<FloatingAddress>(&name, Condition::Present);
@@ -151,7 +151,7 @@ impl Addresses {
 }
 
 fn refusal(message: String) -> ClusterError {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", message).into()
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message).into()
 }
 
 fn message(view: &View, table: &Table, address: &FloatingAddress) -> Result<v1::Address, ClusterError> {

@@ -14,7 +14,7 @@ use runtime::{Clock, blocking};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use types::{Condition, ErrorKind, FloatingAddress};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::host::{self, Connections, Holding, Host, Obstacle, Table};
 use crate::kernel::{self, Interfaces, Machine};
@@ -226,7 +226,7 @@ impl Task for Holder {
 }
 
 fn network_error(action: &str, error: &io::Error) -> Failure {
-    Failure::new(ErrorKind::Internal, "network", format!("cannot {action}: {error}"))
+    Failure::new(ErrorKind::Internal, ErrorCode::Network, format!("cannot {action}: {error}"))
 }
 
 /// Waits until this node holds no address, which its [`Holder`] sees to once the node has stopped serving.

@@ -16,7 +16,7 @@ use types::{
     Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, OperationError, Principal,
     Record, RecordUpdate, SmbDomain, SmbUser,
 };
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Host, Progress};
@@ -133,7 +133,7 @@ impl Smb {
             "the change is saved, but the SMB server at {ip} on node {node} has not applied it, so clients keep their former \
              rights there: the server is restarted within a minute; see `holdfast export list`"
         );
-        Err(Failure::new(ErrorKind::Unavailable, "smb_not_applied", message).into())
+        Err(Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message).into())
     }
 
     async fn wait_for_servers(&self) -> Result<Progress, ClusterError> {
@@ -232,7 +232,7 @@ impl Smb {
         let current = self.domain().await?.realm;
         if !current.is_empty() {
             let message = format!("the cluster is a member of {current}: run `holdfast smb leave` first");
-            return Err(Failure::new(ErrorKind::AlreadyExists, "record_exists", message).into());
+            return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message).into());
         }
         blocking(|| check_prerequisites(true)).await.map_err(invalid)?;
         let domain = Box::new(SmbDomain {
@@ -326,7 +326,7 @@ fn message(name: String, user: &SmbUser) -> v1::SmbUser {
 }
 
 fn invalid(reason: impl ToString) -> ClusterError {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string()).into()
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string()).into()
 }
 
 #[cfg(test)]

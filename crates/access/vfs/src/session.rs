@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use runtime::Clock;
 use rustix::io::Errno;
 use types::{Attributes, Change, LOCK_LEASE, Outcome, SessionId};
-use wire::code;
+use wire::ErrorCode;
 
 use crate::{Result, Vfs};
 
@@ -51,7 +51,7 @@ impl Sessions {
         let session = self.current();
         let started = self.clock.now();
         match Box::pin(operation(session.clone())).await {
-            Err(error) if error.code() == code::NO_SESSION => {
+            Err(error) if error.code() == ErrorCode::NoSession => {
                 // After a long series of retries, an early one may have been applied before the session expired.
                 let may_have_applied = self.clock.now() - started > LOCK_LEASE / 2;
                 let session = self.replace(&session).await?;

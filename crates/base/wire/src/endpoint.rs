@@ -11,7 +11,7 @@ use tower::service_fn;
 use types::ErrorKind;
 
 use crate::identity::is_untrusted;
-use crate::{ClientTls, Connection, Failure, code};
+use crate::{ClientTls, Connection, ErrorCode, Failure};
 
 /// The upper bound on the duration of any RPC. Callers usually set shorter timeouts.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(300);
@@ -86,7 +86,7 @@ impl ConnectError {
 
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
-        Self::new(error.kind(), code::TRANSPORT, error.to_string())
+        Self::new(error.kind(), ErrorCode::Transport, error.to_string())
     }
 }
 

@@ -8,14 +8,7 @@ use tonic_types::{ErrorInfo, StatusExt as _};
 use types::{Errno, ErrorKind, OperationError};
 
 use crate::convert::Numbered;
-use crate::{InvalidMessage, REQUEST_HEADER, RequestId, v1};
-
-/// Stable error codes that clients act on, generated from the enum `ErrorReason`.
-///
-/// A state machine error's code is its variant name in snake case, or the name of the exceeded limit.
-pub mod code {
-    include!(concat!(env!("OUT_DIR"), "/codes.rs"));
-}
+use crate::{ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, v1};
 
 /// The field that holds the request ID.
 const REQUEST: &str = "request";
@@ -31,8 +24,8 @@ const ERRNO: &str = "errno";
 pub struct Failure {
     /// The category.
     pub kind: ErrorKind,
-    /// The stable code; see [`code`].
-    pub code: String,
+    /// The stable code.
+    pub code: ErrorCode,
     /// The human-readable message.
     pub message: String,
     /// Structured details, such as the affected inode.
@@ -43,8 +36,8 @@ pub struct Failure {
 
 impl Failure {
     /// Creates an error without structured details.
-    pub fn new(kind: ErrorKind, code: &str, message: impl Into<String>) -> Self {
-        Self { kind, code: code.to_owned(), message: message.into(), fields: BTreeMap::new(), errno: None }
+    pub fn new(kind: ErrorKind, code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { kind, code, message: message.into(), fields: BTreeMap::new(), errno: None }
     }
 
     /// Adds a structured detail.
@@ -75,7 +68,7 @@ impl From<&OperationError> for Failure {
     fn from(error: &OperationError) -> Self {
         let (code, fields) = details(error);
         let fields = fields.into_iter().map(|(field, value)| (field.to_owned(), value)).collect();
-        Self { kind: error.kind(), code: code.to_owned(), message: error.to_string(), fields, errno: error.errno() }
+        Self { kind: error.kind(), code, message: error.to_string(), fields, errno: error.errno() }
     }
 }
 
@@ -103,99 +96,107 @@ macro_rules! field_value {
 }
 
 /// Returns the stable code and structured details of a state machine error.
-fn details(error: &OperationError) -> (&'static str, Fields) {
+fn details(error: &OperationError) -> (ErrorCode, Fields) {
     match error {
-        OperationError::NoInode { lin } => details!("no_inode", lin),
-        OperationError::NoEntry { parent, name } => details!("no_entry", parent, name),
-        OperationError::EntryExists { parent, name } => details!("entry_exists", parent, name),
-        OperationError::NotDirectory { lin } => details!("not_directory", lin),
-        OperationError::IsDirectory { lin } => details!("is_directory", lin),
-        OperationError::NotEmpty { lin } => details!("not_empty", lin),
-        OperationError::WrongKind { lin, .. } => details!("wrong_kind", lin),
-        OperationError::Cycle { lin } => details!("cycle", lin),
-        OperationError::TooManyLinks { lin } => details!("too_many_links", lin),
-        OperationError::Name(_) => details!("bad_name"),
-        OperationError::OutOfRange { what, value, limit } => details!(what.name(), value, limit),
-        OperationError::NoXattr { lin, name } => details!("no_xattr", lin, name),
-        OperationError::XattrExists { lin, name } => details!("xattr_exists", lin, name),
+        OperationError::NoInode { lin } => details!(ErrorCode::NoInode, lin),
+        OperationError::NoEntry { parent, name } => details!(ErrorCode::NoEntry, parent, name),
+        OperationError::EntryExists { parent, name } => details!(ErrorCode::EntryExists, parent, name),
+        OperationError::NotDirectory { lin } => details!(ErrorCode::NotDirectory, lin),
+        OperationError::IsDirectory { lin } => details!(ErrorCode::IsDirectory, lin),
+        OperationError::NotEmpty { lin } => details!(ErrorCode::NotEmpty, lin),
+        OperationError::WrongKind { lin, .. } => details!(ErrorCode::WrongKind, lin),
+        OperationError::Cycle { lin } => details!(ErrorCode::Cycle, lin),
+        OperationError::TooManyLinks { lin } => details!(ErrorCode::TooManyLinks, lin),
+        OperationError::Name(_) => details!(ErrorCode::BadName),
+        OperationError::OutOfRange { what, value, limit } => details!(ErrorCode::Limit(*what), value, limit),
+        OperationError::NoXattr { lin, name } => details!(ErrorCode::NoXattr, lin, name),
+        OperationError::XattrExists { lin, name } => details!(ErrorCode::XattrExists, lin, name),
         OperationError::MalformedExtents { offset, reason } => {
-            details!("malformed_extents", offset, reason = reason.name())
+            details!(ErrorCode::MalformedExtents, offset, reason = reason.name())
         }
-        OperationError::NoSession { session } => details!(code::NO_SESSION, session),
-        OperationError::OutsideWindow { session, sequence } => details!("outside_window", session, sequence),
-        OperationError::StaleBlock { block } => details!(code::STALE_BLOCK, block),
-        OperationError::StalePlacement { pg, given, current } => details!(code::STALE_PLACEMENT, pg, given, current),
-        OperationError::WrongPool { lin, pg } => details!(code::WRONG_POOL, lin, pg),
+        OperationError::NoSession { session } => details!(ErrorCode::NoSession, session),
+        OperationError::OutsideWindow { session, sequence } => details!(ErrorCode::OutsideWindow, session, sequence),
+        OperationError::StaleBlock { block } => details!(ErrorCode::StaleBlock, block),
+        OperationError::StalePlacement { pg, given, current } => {
+            details!(ErrorCode::StalePlacement, pg, given, current)
+        }
+        OperationError::WrongPool { lin, pg } => details!(ErrorCode::WrongPool, lin, pg),
         OperationError::TooFewReplicas { block, acknowledged, needed } => {
-            details!(code::TOO_FEW_REPLICAS, block, acknowledged, needed)
+            details!(ErrorCode::TooFewReplicas, block, acknowledged, needed)
         }
-        OperationError::NoRecord { what, name } => details!("no_record", what = what.name(), name),
-        OperationError::RecordExists { what, name } => details!("record_exists", what = what.name(), name),
+        OperationError::NoRecord { what, name } => details!(ErrorCode::NoRecord, what = what.name(), name),
+        OperationError::RecordExists { what, name } => details!(ErrorCode::RecordExists, what = what.name(), name),
         OperationError::InUse { what, name, by, user } => {
-            details!("in_use", what = what.name(), name, by = by.name(), user)
+            details!(ErrorCode::InUse, what = what.name(), name, by = by.name(), user)
         }
-        OperationError::Fenced { job, given, current } => details!("fenced", job, given, current),
+        OperationError::Fenced { job, given, current } => details!(ErrorCode::Fenced, job, given, current),
         OperationError::WrongPhase { job, step, reason } => {
-            details!("wrong_phase", job, step = step.name(), reason = reason.name())
+            details!(ErrorCode::WrongPhase, job, step = step.name(), reason = reason.name())
         }
-        OperationError::NoRecoveryKit { site } => details!("no_recovery_kit", site),
-        OperationError::NoNode { node } => details!("no_node", node),
-        OperationError::SessionFull { session, gaps } => details!(code::SESSION_FULL, session, gaps),
-        OperationError::TooDeep { lin, limit } => details!("too_deep", lin, limit),
-        OperationError::TimeNotAccepted { seconds } => details!("time_not_accepted", seconds),
-        OperationError::NotCloneable { lin, reason } => details!("not_cloneable", lin, reason = reason.name()),
-        OperationError::NotInBlocks { lin, offset } => details!(code::NOT_IN_BLOCKS, lin, offset),
+        OperationError::NoRecoveryKit { site } => details!(ErrorCode::NoRecoveryKit, site),
+        OperationError::NoNode { node } => details!(ErrorCode::NoNode, node),
+        OperationError::SessionFull { session, gaps } => details!(ErrorCode::SessionFull, session, gaps),
+        OperationError::TooDeep { lin, limit } => details!(ErrorCode::TooDeep, lin, limit),
+        OperationError::TimeNotAccepted { seconds } => details!(ErrorCode::TimeNotAccepted, seconds),
+        OperationError::NotCloneable { lin, reason } => details!(ErrorCode::NotCloneable, lin, reason = reason.name()),
+        OperationError::NotInBlocks { lin, offset } => details!(ErrorCode::NotInBlocks, lin, offset),
         OperationError::OverQuota { account, resource, used, needed, limit } => {
-            details!("over_quota", account, resource, used, needed, limit)
+            details!(ErrorCode::OverQuota, account, resource, used, needed, limit)
         }
-        OperationError::CrossesQuota { lin } => details!("crosses_quota", lin),
-        OperationError::TooManyOpenHandles { session, limit } => details!("too_many_open_handles", session, limit),
-        OperationError::TailFull { lin, from } => details!(code::TAIL_FULL, lin, from),
-        OperationError::RangeChanged { lin, offset } => details!(code::RANGE_CHANGED, lin, offset),
+        OperationError::CrossesQuota { lin } => details!(ErrorCode::CrossesQuota, lin),
+        OperationError::TooManyOpenHandles { session, limit } => {
+            details!(ErrorCode::TooManyOpenHandles, session, limit)
+        }
+        OperationError::TailFull { lin, from } => details!(ErrorCode::TailFull, lin, from),
+        OperationError::RangeChanged { lin, offset } => details!(ErrorCode::RangeChanged, lin, offset),
         OperationError::Locked { lin, held } => {
             let session = held.session;
             let owner = held.lock.owner;
             let mode = held.lock.mode;
             let start = held.lock.range.start;
             let end = held.lock.range.end;
-            details!("locked", lin, session, owner, start, end, mode)
+            details!(ErrorCode::Locked, lin, session, owner, start, end, mode)
         }
-        OperationError::TooManyLocks { lin, limit } => details!("too_many_locks", lin, limit),
-        OperationError::SnapshotPinned { name, session, label } => details!("snapshot_pinned", name, session, label),
-        OperationError::LastActiveReplica { pg, node } => details!("last_active_replica", pg, node),
-        OperationError::TooManyPins { session, limit } => details!("too_many_pins", session, limit),
-        OperationError::TooManySessions { limit } => details!("too_many_sessions", limit),
-        OperationError::QuotaTooDeep { lin, limit } => details!("quota_too_deep", lin, limit),
-        OperationError::ConditionFailed { kind, name, .. } => details!("condition_failed", kind, name),
-        OperationError::AccessDenied { lin } => details!("access_denied", lin),
-        OperationError::NotPermitted { lin } => details!("not_permitted", lin),
-        OperationError::ReadOnlyExport => details!("read_only_export"),
-        OperationError::DirectoryLink { lin } => details!("directory_link", lin),
+        OperationError::TooManyLocks { lin, limit } => details!(ErrorCode::TooManyLocks, lin, limit),
+        OperationError::SnapshotPinned { name, session, label } => {
+            details!(ErrorCode::SnapshotPinned, name, session, label)
+        }
+        OperationError::LastActiveReplica { pg, node } => details!(ErrorCode::LastActiveReplica, pg, node),
+        OperationError::TooManyPins { session, limit } => details!(ErrorCode::TooManyPins, session, limit),
+        OperationError::TooManySessions { limit } => details!(ErrorCode::TooManySessions, limit),
+        OperationError::QuotaTooDeep { lin, limit } => details!(ErrorCode::QuotaTooDeep, lin, limit),
+        OperationError::ConditionFailed { kind, name, .. } => details!(ErrorCode::ConditionFailed, kind, name),
+        OperationError::AccessDenied { lin } => details!(ErrorCode::AccessDenied, lin),
+        OperationError::NotPermitted { lin } => details!(ErrorCode::NotPermitted, lin),
+        OperationError::ReadOnlyExport => details!(ErrorCode::ReadOnlyExport),
+        OperationError::DirectoryLink { lin } => details!(ErrorCode::DirectoryLink, lin),
         OperationError::TooManyLocksOfSession { session, limit } => {
-            details!("too_many_locks_of_session", session, limit)
+            details!(ErrorCode::TooManyLocksOfSession, session, limit)
         }
-        OperationError::Unlinked { lin } => details!("unlinked", lin),
-        OperationError::WrongContent { .. } => details!("wrong_content"),
-        OperationError::NoReplica { pg, node } => details!("no_replica", pg, node),
-        OperationError::HasReplica { pg, node } => details!("has_replica", pg, node),
-        OperationError::NoQuota { account } => details!("no_quota", account),
-        OperationError::Leased(_) => details!(code::LEASED),
-        OperationError::Deferred => details!("deferred"),
-        OperationError::LogFenced { session, given, current } => details!(code::LOG_FENCED, session, given, current),
-        OperationError::LogGap { session, given, next } => details!("log_gap", session, given, next),
-        OperationError::LinNotReserved { lin } => details!("lin_not_reserved", lin),
-        OperationError::WrongCommit { job, part, .. } => details!("wrong_commit", job, part = part.name()),
+        OperationError::Unlinked { lin } => details!(ErrorCode::Unlinked, lin),
+        OperationError::WrongContent { .. } => details!(ErrorCode::WrongContent),
+        OperationError::NoReplica { pg, node } => details!(ErrorCode::NoReplica, pg, node),
+        OperationError::HasReplica { pg, node } => details!(ErrorCode::HasReplica, pg, node),
+        OperationError::NoQuota { account } => details!(ErrorCode::NoQuota, account),
+        OperationError::Leased(_) => details!(ErrorCode::Leased),
+        OperationError::Deferred => details!(ErrorCode::Deferred),
+        OperationError::LogFenced { session, given, current } => {
+            details!(ErrorCode::LogFenced, session, given, current)
+        }
+        OperationError::LogGap { session, given, next } => details!(ErrorCode::LogGap, session, given, next),
+        OperationError::LinNotReserved { lin } => details!(ErrorCode::LinNotReserved, lin),
+        OperationError::WrongCommit { job, part, .. } => details!(ErrorCode::WrongCommit, job, part = part.name()),
     }
 }
 
 impl From<Failure> for v1::Error {
     fn from(failure: Failure) -> Self {
         let Failure { kind, code, message, fields, errno } = failure;
-        let reason = v1::ErrorReason::from_str_name(&format!("ERROR_REASON_{}", code.to_ascii_uppercase()));
+        let reason = v1::ErrorReason::from_str_name(&format!("ERROR_REASON_{}", code.as_str().to_ascii_uppercase()));
         Self {
             kind: kind.number(),
             reason: reason.unwrap_or_default().into(),
-            code,
+            code: code.to_string(),
             message,
             fields,
             errno: errno.map_or(0, Errno::number),
@@ -209,7 +210,7 @@ impl TryFrom<v1::Error> for Failure {
     fn try_from(error: v1::Error) -> Result<Self, InvalidMessage> {
         let kind = ErrorKind::from_number("error.kind", error.kind)?;
         let v1::Error { code, message, fields, errno, .. } = error;
-        Ok(Self { kind, code, message, fields, errno: Errno::from_number(errno) })
+        Ok(Self { kind, code: ErrorCode::from_name(&code), message, fields, errno: Errno::from_number(errno) })
     }
 }
 
@@ -219,7 +220,7 @@ impl From<Failure> for Status {
         let kind_name = v1::ErrorKind::try_from(kind.number()).unwrap_or_default().as_str_name();
         fields.insert(KIND.to_owned(), kind_name.to_owned());
         fields.extend(errno.map(|errno| (ERRNO.to_owned(), errno.number().to_string())));
-        let reason = code.to_ascii_uppercase();
+        let reason = code.as_str().to_ascii_uppercase();
         let domain = DOMAIN.to_owned();
         let info = ErrorInfo { reason, domain, metadata: fields.into_iter().collect() };
         Self::with_error_details_vec(grpc_code(kind), message, [info.into()])
@@ -233,7 +234,8 @@ fn decode(status: &Status) -> Option<Failure> {
     let kind = v1::ErrorKind::from_str_name(&fields.remove(KIND)?)?;
     let kind = ErrorKind::from_number(KIND, kind.into()).ok()?;
     let errno = fields.remove(ERRNO).and_then(|errno| errno.parse().ok()).and_then(Errno::from_number);
-    Some(Failure { kind, code: info.reason.to_ascii_lowercase(), message: status.message().to_owned(), fields, errno })
+    let code = ErrorCode::from_name(&info.reason.to_ascii_lowercase());
+    Some(Failure { kind, code, message: status.message().to_owned(), fields, errno })
 }
 
 /// A status that did not originate in Holdfast, such as a lost connection, is classified by its gRPC code.
@@ -244,7 +246,7 @@ impl From<Status> for Failure {
                 Some(source) => format!("{}: {source}", status.message()),
                 None => status.message().to_owned(),
             };
-            Self::new(error_kind(status.code()), code::TRANSPORT, message)
+            Self::new(error_kind(status.code()), ErrorCode::Transport, message)
         });
         let header = status.metadata().get(REQUEST_HEADER).and_then(|name| name.to_str().ok());
         match header.and_then(RequestId::parse) {
@@ -314,7 +316,9 @@ mod tests {
     #[test]
     fn failure_round_trips_through_status() {
         for kind in KINDS {
-            let failure = Failure::new(kind, "some_code", "what happened").with("lin", Lin(7)).with("name", "a");
+            let failure = Failure::new(kind, ErrorCode::from_name("some_code"), "what happened")
+                .with("lin", Lin(7))
+                .with("name", "a");
             assert_eq!(Failure::from(Status::from(failure.clone())), failure);
         }
     }
@@ -323,7 +327,7 @@ mod tests {
     fn operation_error_keeps_code_and_fields() {
         let block = BlockId { session: SessionId(3), sequence: 9 };
         let failure = Failure::from(OperationError::TooFewReplicas { block, acknowledged: 1, needed: 2 });
-        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Conflict, code::TOO_FEW_REPLICAS));
+        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Conflict, "too_few_replicas"));
         assert_eq!(failure.fields.get("block").map(String::as_str), Some("3-9"));
         assert_eq!(failure.fields.get("needed").map(String::as_str), Some("2"));
     }
@@ -334,7 +338,7 @@ mod tests {
             let error = OperationError::OutOfRange { what, value: 2, limit: 1 };
             Failure::from(Status::from(Failure::from(error)))
         };
-        let codes: BTreeSet<String> = Quantity::ALL.iter().map(|&what| sent(what).code).collect();
+        let codes: BTreeSet<String> = Quantity::ALL.iter().map(|&what| sent(what).code.to_string()).collect();
         assert_eq!(codes.len(), Quantity::ALL.len(), "{codes:?}");
         for (what, code, errno) in [
             (Quantity::XattrNameLength, "xattr_name_too_long", Some(Errno::ERANGE)),
@@ -351,7 +355,7 @@ mod tests {
     fn plain_status_is_classified_by_grpc_code() {
         let lost = Failure::from(Status::unavailable("connection refused"));
         assert!(lost.is_transient());
-        assert_eq!((lost.kind, lost.code.as_str()), (ErrorKind::Unavailable, code::TRANSPORT));
+        assert_eq!((lost.kind, lost.code.as_str()), (ErrorKind::Unavailable, "transport"));
         assert_eq!(Failure::from(Status::unauthenticated("no")).kind, ErrorKind::Denied);
     }
 
@@ -360,7 +364,7 @@ mod tests {
         for (kind, expected) in
             [(ErrorKind::Internal, "broken (request 0000000000aa-3)"), (ErrorKind::NotFound, "broken")]
         {
-            let mut status = Status::from(Failure::new(kind, "some_code", "broken"));
+            let mut status = Status::from(Failure::new(kind, ErrorCode::from_name("some_code"), "broken"));
             status.metadata_mut().insert(REQUEST_HEADER, "0000000000aa-3".parse().unwrap());
             let failure = Failure::from(status);
             assert_eq!(failure.request(), Some("0000000000aa-3"));
@@ -378,7 +382,7 @@ mod tests {
         for (domain, kind) in [(DOMAIN, "ERROR_KIND_NEW"), ("example.com", "ERROR_KIND_DENIED")] {
             let info = ErrorInfo::new("REASON", domain, [(KIND.to_owned(), kind.to_owned())]);
             let failure = Failure::from(Status::with_error_details_vec(Code::DataLoss, "x", [info.into()]));
-            assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Corrupt, code::TRANSPORT));
+            assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Corrupt, "transport"));
         }
     }
 

@@ -9,7 +9,7 @@ use types::{ErrorKind, JobId, Timestamp};
 
 use crate::v1::JobState;
 use crate::v1::job_progress::Unit;
-use crate::{Failure, v1};
+use crate::{ErrorCode, Failure, v1};
 
 const KIND_LENGTH_MAX: usize = 32;
 
@@ -48,7 +48,11 @@ impl JobName {
 
     /// Returns the error for a job that does not exist.
     pub fn not_found(&self) -> Failure {
-        Failure::new(ErrorKind::NotFound, "no_record", format!("job {self} does not exist: see `holdfast job list`"))
+        Failure::new(
+            ErrorKind::NotFound,
+            ErrorCode::NoRecord,
+            format!("job {self} does not exist: see `holdfast job list`"),
+        )
     }
 }
 
@@ -128,7 +132,7 @@ impl v1::Job {
             return Ok(());
         }
         let message = format!("job {} cannot be cancelled: it has already finished", self.name);
-        Err(Failure::new(ErrorKind::Conflict, "job_ended", message))
+        Err(Failure::new(ErrorKind::Conflict, ErrorCode::JobEnded, message))
     }
 }
 

@@ -13,6 +13,7 @@ mod connection;
 mod convert;
 pub mod data;
 mod endpoint;
+mod error_code;
 mod failure;
 mod identity;
 mod invalid;
@@ -33,7 +34,8 @@ pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LE
 pub use convert::Numbered;
 pub use convert::time::{duration_message, seconds_message, whole_seconds};
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
-pub use failure::{Failure, code};
+pub use error_code::ErrorCode;
+pub use failure::Failure;
 pub use identity::{Authority, CLUSTER_RECOVERED, ClientTls, Identity, KnownServers, install_crypto_provider};
 pub use invalid::{InvalidMessage, duration, each, time, uuid};
 pub use job::{JobDetails, JobName, JobNameError};

@@ -35,10 +35,10 @@ pub use service::Billing;
 pub use settings::currency;
 
 use types::ErrorKind;
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", message)
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
 }
 
 /// Shortens untrusted text for an error message or a record.

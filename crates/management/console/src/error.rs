@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use client::ClientError;
 use thiserror::Error;
 use types::ErrorKind;
-use wire::{Failure, InvalidMessage, code};
+use wire::{ErrorCode, Failure, InvalidMessage};
 
 /// The result of a handler.
 pub type PageResult = Result<Response, PageError>;
@@ -49,7 +49,7 @@ impl PageError {
 
 impl From<Failure> for PageError {
     fn from(failure: Failure) -> Self {
-        if failure.code == code::NO_CLUSTER {
+        if failure.code == ErrorCode::NoCluster {
             return Self { title: "No cluster yet", ..Self::new(StatusCode::SERVICE_UNAVAILABLE, failure) };
         }
         let status = match failure.kind {

@@ -14,7 +14,7 @@ use headers::{Cookie, HeaderMapExt as _};
 use maud::html;
 use serde::Deserialize;
 use types::{Action, AuditEvent, ErrorKind, Observation, Principal};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::sessions::SESSION_LIFETIME;
 use crate::{App, guard, layout, ui};
@@ -34,7 +34,7 @@ pub trait PasswordSignIn: Send + Sync {
     ///
     /// # Errors
     /// `Denied` if either is wrong, with the field `user` for the audit log if the account exists; the code
-    /// [`code::OVER_LIMIT`] after too many failures.
+    /// [`ErrorCode::OverLimit`] after too many failures.
     async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<Delegation, Failure>;
 }
 
@@ -79,7 +79,7 @@ async fn with_password(
     Form(Credentials { user, password }): Form<Credentials>,
 ) -> Response {
     let result = match obstacle(&app, &headers) {
-        Some(reason) => Err(Failure::new(ErrorKind::Denied, "denied", reason)),
+        Some(reason) => Err(Failure::new(ErrorKind::Denied, ErrorCode::Denied, reason)),
         None => app.passwords.sign_in(user, password, peer.ip()).await,
     };
     match result {
@@ -105,7 +105,7 @@ fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap, failure: &Failure) -
         failure.fields.get("user").map_or_else(|| "password".to_owned(), |user| format!("password of {user}"));
     audit(app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
     let status = match failure.kind {
-        ErrorKind::Denied if failure.code == code::OVER_LIMIT => StatusCode::TOO_MANY_REQUESTS,
+        ErrorKind::Denied if failure.code == ErrorCode::OverLimit => StatusCode::TOO_MANY_REQUESTS,
         ErrorKind::Denied => StatusCode::UNAUTHORIZED,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };

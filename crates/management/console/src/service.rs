@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};
 use wire::Numbered as _;
-use wire::{Failure, RpcResult, code, v1};
+use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::sessions::{LINK_LIFETIME, Sessions};
 use crate::{App, Config, login};
@@ -81,10 +81,11 @@ impl Console {
     }
 
     fn running(&self) -> Result<&Running, Failure> {
-        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting: try again shortly");
+        let starting =
+            || Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "node is starting: try again shortly");
         self.running.get().ok_or_else(starting)?.as_ref().ok_or_else(|| {
             let message = "the console is disabled on this node: set `enabled = true` under [console] and restart it";
-            Failure::new(ErrorKind::Conflict, "console_disabled", message)
+            Failure::new(ErrorKind::Conflict, ErrorCode::ConsoleDisabled, message)
         })
     }
 }

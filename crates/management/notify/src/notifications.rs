@@ -14,7 +14,7 @@ use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
 use types::{Action, ClusterId, Condition, ErrorKind, Principal, Record, RecordUpdate, Stored, Timestamp};
 use wire::v1::NotificationKind;
-use wire::{AlertCode, Failure, RequestId, v1};
+use wire::{AlertCode, ErrorCode, Failure, RequestId, v1};
 
 use crate::message::{Message, Notice};
 use crate::transport::{SHORT_TIMEOUT, Secret, Transport};
@@ -117,7 +117,7 @@ impl Notifications {
             let is_retry = request.is_some() && value.request == request;
             if !is_retry && !replace {
                 let message = format!("notification {name:?} already exists");
-                return Err(Failure::new(ErrorKind::AlreadyExists, "exists", message));
+                return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::Exists, message));
             }
             if is_retry || (value.transport == transport && self.secret(value).await?.as_ref() == Some(&encoded)) {
                 return Ok(value.clone().describe(name));
@@ -194,7 +194,8 @@ impl Notifications {
     pub async fn test(&self, name: &str) -> Result<(), Failure> {
         let key = name.to_owned();
         let stored = self.state.read(move |view| view.record::<Notification>(&key)).await?;
-        let missing = || Failure::new(ErrorKind::NotFound, "no_record", format!("no notification is named {name:?}"));
+        let missing =
+            || Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, format!("no notification is named {name:?}"));
         let notification = stored.ok_or_else(missing)?.value;
         let sent = self.send(&notification, &Message::test(self.cluster, &self.seed), SHORT_TIMEOUT).await;
         sent.map_err(|reason| undelivered(&notification.server, &reason))
@@ -264,7 +265,7 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
 }
 
 fn invalid(reason: impl Into<String>) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.into())
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.into())
 }
 
 /// Not `Unavailable`, which a client would retry.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use runtime::telemetry::{self, LogFormat, TelemetryOptions};
 use serde_json::json;
+use wire::ErrorCode;
 
 use crate::commands::{self, Arguments, Command};
 use crate::error::CliError;
@@ -29,7 +30,7 @@ pub fn main() -> ExitCode {
     match run(arguments, format) {
         Ok(()) | Err(CliError::OutputClosed) => Exit::Success.into(),
         Err(error) => {
-            print_error(format, error.code(), &error.to_string(), error.exit());
+            print_error(format, &error.code(), &error.to_string(), error.exit());
             error.exit().into()
         }
     }
@@ -78,7 +79,7 @@ fn force_exit(signal: Signal) {
 fn report_parse_error(error: &clap::Error) -> Exit {
     let wants_json = std::env::args_os().take_while(|argument| argument != "--").any(|argument| argument == "--json");
     if wants_json && error.use_stderr() {
-        print_error(Format::Json, "usage", error.to_string().trim_end(), Exit::Usage);
+        print_error(Format::Json, &ErrorCode::Usage, error.to_string().trim_end(), Exit::Usage);
     } else {
         // A closed pipe is not an error.
         let _ = error.print();
@@ -86,11 +87,11 @@ fn report_parse_error(error: &clap::Error) -> Exit {
     if error.use_stderr() { Exit::Usage } else { Exit::Success }
 }
 
-fn print_error(format: Format, code: &str, message: &str, exit: Exit) {
+fn print_error(format: Format, code: &ErrorCode, message: &str, exit: Exit) {
     match format {
         Format::Text => print_stderr(format_args!("holdfast: {message}")),
         Format::Json => {
-            let error = json!({ "error": { "code": code, "message": message, "exit": exit.code() } });
+            let error = json!({ "error": { "code": code.as_str(), "message": message, "exit": exit.code() } });
             print_stderr(format_args!("{error}"));
         }
     }

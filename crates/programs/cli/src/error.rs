@@ -10,6 +10,7 @@ use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
 use types::{Epoch, ErrorKind};
+use wire::ErrorCode;
 
 use crate::exit::{Exit, Signal};
 
@@ -178,53 +179,53 @@ impl CliError {
     }
 
     /// Returns the stable error code used in JSON output.
-    pub fn code(&self) -> &str {
+    pub fn code(&self) -> ErrorCode {
         self.classify().1
     }
 
-    fn classify(&self) -> (Exit, &str) {
+    fn classify(&self) -> (Exit, ErrorCode) {
         match self {
             Self::Client(error) => (error.kind().into(), error.code()),
             Self::Unreachable { source, .. } => (source.kind().into(), source.code()),
-            Self::CertificateExpired { .. } => (Exit::Denied, "certificate_expired"),
+            Self::CertificateExpired { .. } => (Exit::Denied, ErrorCode::CertificateExpired),
             Self::At { source, .. } => source.classify(),
-            Self::File(error) => (exit_of(error.io_kind()), "file"),
-            Self::Local { source, .. } => (exit_of(source.kind()), "file"),
-            Self::Target(error) => (error.kind().into(), "target"),
+            Self::File(error) => (exit_of(error.io_kind()), ErrorCode::File),
+            Self::Local { source, .. } => (exit_of(source.kind()), ErrorCode::File),
+            Self::Target(error) => (error.kind().into(), ErrorCode::Target),
             Self::Repository(source) | Self::NewestLost { source, .. } | Self::DamagedTable { source } => {
-                (exit_of_repository(source), "repository")
+                (exit_of_repository(source), ErrorCode::Repository)
             }
-            Self::OtherRepository { .. } => (Exit::Conflict, "other_repository"),
-            Self::Restore(RestoreError::Repository(error)) => (exit_of_repository(error), "restore"),
-            Self::Restore(error) => (error.kind().into(), "restore"),
-            Self::Key(error) => (error.kind().into(), "key"),
-            Self::Site(error) => (error.kind().into(), "site"),
-            Self::Mount(_) => (Exit::Failed, "mount"),
-            Self::Kit { source, .. } => (source.kind().into(), "kit"),
-            Self::DamageFound { .. } => (Exit::DamageFound, "damage_found"),
-            Self::Configuration { .. } => (Exit::Usage, "configuration"),
-            Self::NoCluster { .. } => (Exit::Usage, "no_context"),
-            Self::Usage { .. } => (Exit::Usage, "usage"),
-            Self::NotFound { .. } | Self::NoMatch { .. } => (Exit::NotFound, "no_record"),
-            Self::Exists { .. } => (Exit::Conflict, "record_exists"),
-            Self::SiteInUse { .. } => (Exit::Conflict, "site_in_use"),
-            Self::NotDrained { .. } => (Exit::Conflict, "not_drained"),
-            Self::Partial { .. } => (Exit::Failed, "partial"),
-            Self::NotTiered { .. } => (Exit::Conflict, "not_tiered"),
-            Self::PartialBackup { .. } => (Exit::PartialBackup, "partial_backup"),
-            Self::Damaged { .. } => (Exit::Corrupt, "damaged"),
-            Self::Archived { .. } => (Exit::Conflict, "archived"),
-            Self::OverQuota { .. } => (Exit::OverQuota, "over_quota"),
-            Self::Job { kind, .. } => ((*kind).into(), "job"),
-            Self::TooFewCopies { .. } => (Exit::Failed, "too_few_copies"),
-            Self::Unhealthy { .. } => (Exit::Failed, "unhealthy"),
-            Self::Passphrase { .. } => (Exit::Usage, "passphrase"),
-            Self::SiteUnusable { .. } => (Exit::Unavailable, "site_unusable"),
-            Self::OutputClosed => (Exit::Success, "output"),
-            Self::Output { source } => (exit_of(source.kind()), "output"),
-            Self::Start { .. } => (Exit::Failed, "start"),
-            Self::Stopped { signal: Signal::Interrupt } => (Exit::Interrupted, "stopped"),
-            Self::Stopped { signal: Signal::Terminate } => (Exit::Terminated, "stopped"),
+            Self::OtherRepository { .. } => (Exit::Conflict, ErrorCode::OtherRepository),
+            Self::Restore(RestoreError::Repository(error)) => (exit_of_repository(error), ErrorCode::Restore),
+            Self::Restore(error) => (error.kind().into(), ErrorCode::Restore),
+            Self::Key(error) => (error.kind().into(), ErrorCode::Key),
+            Self::Site(error) => (error.kind().into(), ErrorCode::Site),
+            Self::Mount(_) => (Exit::Failed, ErrorCode::Mount),
+            Self::Kit { source, .. } => (source.kind().into(), ErrorCode::Kit),
+            Self::DamageFound { .. } => (Exit::DamageFound, ErrorCode::DamageFound),
+            Self::Configuration { .. } => (Exit::Usage, ErrorCode::Configuration),
+            Self::NoCluster { .. } => (Exit::Usage, ErrorCode::NoContext),
+            Self::Usage { .. } => (Exit::Usage, ErrorCode::Usage),
+            Self::NotFound { .. } | Self::NoMatch { .. } => (Exit::NotFound, ErrorCode::NoRecord),
+            Self::Exists { .. } => (Exit::Conflict, ErrorCode::RecordExists),
+            Self::SiteInUse { .. } => (Exit::Conflict, ErrorCode::SiteInUse),
+            Self::NotDrained { .. } => (Exit::Conflict, ErrorCode::NotDrained),
+            Self::Partial { .. } => (Exit::Failed, ErrorCode::Partial),
+            Self::NotTiered { .. } => (Exit::Conflict, ErrorCode::NotTiered),
+            Self::PartialBackup { .. } => (Exit::PartialBackup, ErrorCode::PartialBackup),
+            Self::Damaged { .. } => (Exit::Corrupt, ErrorCode::Damaged),
+            Self::Archived { .. } => (Exit::Conflict, ErrorCode::Archived),
+            Self::OverQuota { .. } => (Exit::OverQuota, ErrorCode::OverQuota),
+            Self::Job { kind, .. } => ((*kind).into(), ErrorCode::Job),
+            Self::TooFewCopies { .. } => (Exit::Failed, ErrorCode::TooFewCopies),
+            Self::Unhealthy { .. } => (Exit::Failed, ErrorCode::Unhealthy),
+            Self::Passphrase { .. } => (Exit::Usage, ErrorCode::Passphrase),
+            Self::SiteUnusable { .. } => (Exit::Unavailable, ErrorCode::SiteUnusable),
+            Self::OutputClosed => (Exit::Success, ErrorCode::Output),
+            Self::Output { source } => (exit_of(source.kind()), ErrorCode::Output),
+            Self::Start { .. } => (Exit::Failed, ErrorCode::Start),
+            Self::Stopped { signal: Signal::Interrupt } => (Exit::Interrupted, ErrorCode::Stopped),
+            Self::Stopped { signal: Signal::Terminate } => (Exit::Terminated, ErrorCode::Stopped),
         }
     }
 

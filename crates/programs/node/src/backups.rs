@@ -24,7 +24,7 @@ use repo::ObjectOptions;
 use tiering::jobs::{Recall, Tier};
 use types::Registration;
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
-use wire::{Connection, Failure, JobName, peer, v1};
+use wire::{Connection, ErrorCode, Failure, JobName, peer, v1};
 
 use crate::daemon::Platform;
 use crate::snapshot_restore::{Rollback, SnapshotRestore, SnapshotRestorer};
@@ -60,7 +60,7 @@ impl BackupServices {
         let kinds = Vec::from_iter(self.job_kinds.iter().copied()).join(", ");
         Err(Failure::new(
             ErrorKind::InvalidRequest,
-            "invalid_setting",
+            ErrorCode::InvalidSetting,
             format!("unknown kind of job: use one of {kinds}"),
         ))
     }
@@ -191,8 +191,9 @@ impl Peers for BackupHost {
             let response =
                 self.peers.call(node, SITE_TEST_TIMEOUT, client.test(v1::TestSiteRequest { site: site.id.0 })).await;
             let tests = response.map_err(|failure| PeerError::new(node, failure))?.nodes;
-            let untested =
-                || PeerError::new(node, Failure::new(ErrorKind::Unavailable, "no_answer", "no site test result"));
+            let untested = || {
+                PeerError::new(node, Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, "no site test result"))
+            };
             let test = tests.into_iter().find(|test| test.node == node.0).ok_or_else(untested)?;
             Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
         }
@@ -225,8 +226,9 @@ impl BackupHost {
     }
 
     fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
-        let unknown =
-            || Failure::new(ErrorKind::Unavailable, "no_node", format!("node {node} is not registered here yet"));
+        let unknown = || {
+            Failure::new(ErrorKind::Unavailable, ErrorCode::NoNode, format!("node {node} is not registered here yet"))
+        };
         let known = self.peers.registry.node(node).ok_or_else(|| PeerError::new(node, unknown()))?;
         let channel = self.peers.channel(&known, Traffic::Log);
         channel.map_err(|error| PeerError::new(node, error))
@@ -248,7 +250,7 @@ impl cluster::erasure::BackedUp for VerifiedBackups {
 }
 
 fn coverage_failure(error: &backup::PlanError) -> ClusterError {
-    Failure::new(error.kind(), "backup", error.to_string()).into()
+    Failure::new(error.kind(), ErrorCode::Backup, error.to_string()).into()
 }
 
 impl BlockSource for BackupHost {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use site::Location;
 use types::{ErrorKind, Network, SiteCredentials, SiteIdentity, SiteSettings};
 use url::{Host, Url};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 /// What remote admins may name. By default, nothing of the node's own.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -121,7 +121,7 @@ fn confined(what: &str) -> Failure {
     let message = format!(
         "a remote admin may not {what} in the nodes' configuration, or run the command on a node with --socket"
     );
-    Failure::new(ErrorKind::Denied, code::CONFINED, message)
+    Failure::new(ErrorKind::Denied, ErrorCode::Confined, message)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use runtime::telemetry::TelemetryError;
 use runtime::{CloseTimeout, FileError, LockError, TaskFailure};
 use thiserror::Error;
 use types::{ErrorKind, NodeId};
-use wire::{ConnectError, Failure};
+use wire::{ConnectError, ErrorCode, Failure};
 
 use crate::config::ConfigError;
 
@@ -99,23 +99,23 @@ impl From<NodeError> for Failure {
         let message = error.to_string();
         let (kind, code) = match error {
             NodeError::Cluster(error) => return error.into(),
-            NodeError::AlreadyMember { .. } => (ErrorKind::Conflict, "already_member"),
-            NodeError::MissingIdentity { .. } => (ErrorKind::Conflict, "unexplained_data"),
-            NodeError::NotAuthority { .. } => (ErrorKind::Conflict, wire::code::NOT_AUTHORITY),
-            NodeError::BootstrapExpect { .. } => (ErrorKind::InvalidRequest, "bootstrap_expect"),
-            NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, "missing_secret"),
-            NodeError::Identity(error) => (error.kind(), "identity"),
-            NodeError::Token(error) => (error.kind(), "bad_token"),
-            NodeError::TokenStore(error) => (error.kind(), "token_rejected"),
-            NodeError::Pinned { source } => (source.kind(), "cluster_not_found"),
-            NodeError::Pki(error) => (error.kind(), "node"),
-            NodeError::Config(error) => (error.kind(), "node"),
-            NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, "node"),
+            NodeError::AlreadyMember { .. } => (ErrorKind::Conflict, ErrorCode::AlreadyMember),
+            NodeError::MissingIdentity { .. } => (ErrorKind::Conflict, ErrorCode::UnexplainedData),
+            NodeError::NotAuthority { .. } => (ErrorKind::Conflict, ErrorCode::NotAuthority),
+            NodeError::BootstrapExpect { .. } => (ErrorKind::InvalidRequest, ErrorCode::BootstrapExpect),
+            NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, ErrorCode::MissingSecret),
+            NodeError::Identity(error) => (error.kind(), ErrorCode::Identity),
+            NodeError::Token(error) => (error.kind(), ErrorCode::BadToken),
+            NodeError::TokenStore(error) => (error.kind(), ErrorCode::TokenRejected),
+            NodeError::Pinned { source } => (source.kind(), ErrorCode::ClusterNotFound),
+            NodeError::Pki(error) => (error.kind(), ErrorCode::Node),
+            NodeError::Config(error) => (error.kind(), ErrorCode::Node),
+            NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, ErrorCode::Node),
             NodeError::Lock(LockError::Held { .. })
             | NodeError::CannotBootstrap { .. }
             | NodeError::CannotJoin { .. }
-            | NodeError::NoFreePorts => (ErrorKind::Conflict, "node"),
-            NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, "node"),
+            | NodeError::NoFreePorts => (ErrorKind::Conflict, ErrorCode::Node),
+            NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, ErrorCode::Node),
             NodeError::Telemetry(_)
             | NodeError::Lock(_)
             | NodeError::Runtime { .. }
@@ -125,7 +125,7 @@ impl From<NodeError> for Failure {
             | NodeError::CatchUpTimeout { .. }
             | NodeError::CloseTimeout { .. }
             | NodeError::Task(_)
-            | NodeError::TasksTimeout(_) => (ErrorKind::Internal, "node"),
+            | NodeError::TasksTimeout(_) => (ErrorKind::Internal, ErrorCode::Node),
         };
         Self::new(kind, code, message)
     }

@@ -14,7 +14,7 @@ use runtime::blocking;
 use serde::{Deserialize, Serialize};
 use types::{Action, Condition, ErrorKind, Node, Principal, RecordUpdate, Stored};
 use wire::peer::{ListKeysRequest, ListKeysResponse};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::NodeError;
 use crate::daemon::Member;
@@ -181,7 +181,7 @@ where
         }
         if clock.now() >= deadline {
             let message = format!("these nodes have not {goal}: {}; see their logs", names.join(", "));
-            return Err(Failure::new(ErrorKind::Unavailable, "no_answer", message).into());
+            return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, message).into());
         }
         clock.sleep(POLL_INTERVAL).await;
     }

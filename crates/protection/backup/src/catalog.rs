@@ -12,7 +12,7 @@ use repo::{Backup, BackupInfo, InodeRecord, Listed, RepoError, Repository};
 use site::Retry;
 use tonic::{Request, Response, Status};
 use types::{Epoch, ErrorKind, FileKind, Lin, RepositoryId, SiteId};
-use wire::{Failure, code, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::sites::{OpenError, Repositories};
 use crate::{BackupContext, MaintenanceError, Options};
@@ -41,7 +41,7 @@ impl CatalogService {
     }
 
     fn context(&self) -> Result<BackupContext, Failure> {
-        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "the node is still starting");
+        let starting = || Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "the node is still starting");
         (self.context)().ok_or_else(starting)
     }
 
@@ -90,7 +90,7 @@ impl v1::catalog_server::Catalog for CatalogService {
         let page = Box::pin(page(&backup, &request)).await.inspect_err(|_| *self.latest.lock() = None);
         let missing = || {
             let message = format!("{} is not in backup {}", String::from_utf8_lossy(&request.path), request.backup);
-            Failure::new(ErrorKind::NotFound, "no_entry", message)
+            Failure::new(ErrorKind::NotFound, ErrorCode::NoEntry, message)
         };
         Ok(Response::new(page.map_err(failure)?.ok_or_else(missing)?))
     }
@@ -101,7 +101,7 @@ fn failure(error: impl Into<MaintenanceError>) -> Failure {
     let error = error.into();
     let is_site = matches!(error, MaintenanceError::Open(_) | MaintenanceError::Repository(_))
         && !matches!(error, MaintenanceError::Open(OpenError::NoKeys { .. }));
-    Failure::new(error.kind(), if is_site { "site" } else { "catalog" }, error.to_string())
+    Failure::new(error.kind(), if is_site { ErrorCode::Site } else { ErrorCode::Catalog }, error.to_string())
 }
 
 async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository<Listed>, MaintenanceError> {

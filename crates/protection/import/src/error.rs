@@ -4,7 +4,7 @@ use cluster::ClusterError;
 use repo::RepoError;
 use thiserror::Error;
 use types::ErrorKind;
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 /// An error that rejects, interrupts or ends a restore job.
 #[derive(Debug, Error)]
@@ -57,10 +57,10 @@ impl ImportError {
     pub fn into_failure(self) -> Failure {
         let (kind, code) = match self {
             Self::Cluster(error) => return error.into(),
-            Self::Rejected { kind, .. } => (kind, "restore"),
-            Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), "repository"),
-            Self::Pruned => (ErrorKind::Unavailable, "repository"),
-            Self::NoGrant => (ErrorKind::Unavailable, "no_grant"),
+            Self::Rejected { kind, .. } => (kind, ErrorCode::Restore),
+            Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), ErrorCode::Repository),
+            Self::Pruned => (ErrorKind::Unavailable, ErrorCode::Repository),
+            Self::NoGrant => (ErrorKind::Unavailable, ErrorCode::NoGrant),
         };
         Failure::new(kind, code, self.to_string())
     }

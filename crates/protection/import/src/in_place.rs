@@ -12,7 +12,7 @@ use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use types::{Account, Attributes, ErrorKind, FileKind, FileOwner, Lin, QuotaState};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 /// Paths that are listed; all are counted.
 const LISTED_MAX: usize = 200;
@@ -149,7 +149,7 @@ impl Growth {
                     "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \
                      changed: raise it with `holdfast quota set`, or choose a smaller path"
                 );
-                return Err(Failure::new(ErrorKind::OverQuota, "over_quota", message).into());
+                return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message).into());
             }
         }
         Ok(())

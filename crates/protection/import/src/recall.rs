@@ -13,7 +13,7 @@ use cluster::ClusterError;
 use namespace::View;
 use tiering::Totals;
 use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::job::{PathFailure, Report};
 use crate::{ImportContext, ImportError};
@@ -61,7 +61,7 @@ fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), Cluster
         files.extend((view.attributes(lin)?.kind == FileKind::File).then_some(lin));
     }
     for definition in tiering_sets(view)? {
-        let failed = |error: backup::PlanError| Failure::new(error.kind(), "tiering", error.to_string());
+        let failed = |error: backup::PlanError| Failure::new(error.kind(), ErrorCode::Tiering, error.to_string());
         for lin in backup::members(view, &definition, files.iter().copied().collect()).map_err(failed)? {
             files.remove(&lin);
         }

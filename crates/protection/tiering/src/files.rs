@@ -6,7 +6,7 @@ use backup::sites::TieringKey;
 use cluster::ClusterError;
 use namespace::View;
 use types::{BlockId, ErrorKind, Extent, Lin, Revision, Site, SiteId, SnapshotId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::pins::Pins;
 use crate::scan::{LocatedExtent, Scan};
@@ -23,7 +23,7 @@ impl Tiering {
         let sites = self.state.read(|view| readable_sites(&view)).await?;
         if sites.is_empty() {
             let message = "no policy has a site with a tiering key";
-            return Err(Failure::new(ErrorKind::Conflict, "no_tiering_key", message).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::NoTieringKey, message).into());
         }
         let mut scan = Scan::new(vec![root], snapshot);
         while let Some(batch) = scan.next(&*self.state).await? {

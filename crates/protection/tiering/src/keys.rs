@@ -17,7 +17,7 @@ use runtime::{Seed, blocking};
 use types::{
     Action, BlockId, CloudCopy, Condition, Digest, ErrorKind, Lin, Principal, RecordUpdate, Site, SiteId, SnapshotId,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::cloud::{BlockIndex, Source};
 use crate::scan::Scan;
@@ -48,7 +48,7 @@ impl TieringKeys {
         let state = &self.tiering.state;
         let repository = site.repository;
         let name = repository.to_string();
-        let conflict = |message| Err(Failure::new(ErrorKind::Conflict, "tiering_key", message));
+        let conflict = |message| Err(Failure::new(ErrorKind::Conflict, ErrorCode::TieringKey, message));
         match state.read(move |view| TieringKey::of(&view, repository)).await? {
             Some(key) if !replace => return Ok(key.public),
             Some(key) if key.versions.len() >= VERSIONS_MAX => {
@@ -104,7 +104,7 @@ impl TieringKeys {
         let plan = move || {
             if keys.iter().any(|key| source.version_of(key).is_none()) {
                 let message = format!("a key is not wrapped to the tiering key of site {:?}", source.record.name);
-                return Err(Failure::new(ErrorKind::Denied, "wrong_secret", message));
+                return Err(Failure::new(ErrorKind::Denied, ErrorCode::WrongSecret, message));
             }
             let keys = not_granted(&source, keys)?;
             let resource = format!("{}: {} keys", source.record.name, keys.len());

@@ -7,7 +7,7 @@ use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Action, BlockId, Condition, ErrorKind, Lin, Record, RecordUpdate};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 /// Each batch of blocks is checked against all pins.
 const PINS_MAX: usize = 10_000;
@@ -88,7 +88,7 @@ pub fn set_pin(view: &View, lin: Lin, pinned: bool) -> Result<RecordUpdate, Clus
     }
     if Pins::load(view)?.0.len() >= PINS_MAX {
         let message = format!("there are {PINS_MAX} pins already: pin a directory instead of its files");
-        return Err(Failure::new(ErrorKind::Conflict, "too_many_pins", message).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooManyPins, message).into());
     }
     Ok(update.put(&name, &Pin, Condition::Any).audited(Action::PinFile, resource))
 }

@@ -7,7 +7,7 @@ use cluster::ClusterError;
 use control::optional;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Target, Timestamp};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan};
 use crate::{Tiering, Totals};
@@ -132,14 +132,14 @@ pub fn moved(progress: &Totals) -> Result<u64, ClusterError> {
     if lacks_keys {
         let message = "data keeps its replicas because the nodes lack the keys of its backup: run `holdfast policy update` \
                        with the site's passphrase";
-        return Err(Failure::new(ErrorKind::Conflict, "no_object_key", message).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::NoObjectKey, message).into());
     }
     if damage.is_empty() {
         return Ok(moved_bytes);
     }
     let message =
         format!("data keeps its replicas because its backup is damaged ({damage}): run `holdfast repo verify`");
-    Err(Failure::new(ErrorKind::Corrupt, "tiering", message).into())
+    Err(Failure::new(ErrorKind::Corrupt, ErrorCode::Tiering, message).into())
 }
 
 /// Returns how many of the first blocks it takes to reach `bytes`; all if they do not.

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use tokio::sync::Semaphore;
 use types::{BlockRange, Change, CloudCopy, FileExtent, Lin, Operation, SnapshotId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::{CloudTier, Tiering};
 
@@ -44,7 +44,7 @@ impl CloudSource for CloudReader {
             let stored = self.0.read(copy).await?;
             let Some(BlockRange { offset, length }) = range else { return Ok(stored) };
             block::excerpt(&stored, offset, length)
-                .map_err(|error| Failure::new(error.kind(), "block", error.to_string()))
+                .map_err(|error| Failure::new(error.kind(), ErrorCode::Block, error.to_string()))
         })
     }
 }

@@ -7,7 +7,7 @@ use futures::stream::{self, StreamExt as _};
 use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
 use types::{BlockId, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
 use crate::{Tiering, Totals};
@@ -159,12 +159,13 @@ impl Tiering {
     /// Returns the bytes recalled. A move is skipped if the block's address is updated meanwhile, and is then repeated.
     async fn recall_batch(&self, Batch { groups, mut blocks }: Batch) -> Result<u64, ClusterError> {
         let bytes = blocks.values().sum();
-        let mut failure = Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group accepts the blocks");
+        let mut failure =
+            Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group accepts the blocks");
         for pg in groups {
             let ids: Vec<_> = blocks.keys().copied().collect();
             match self.mover.recall(pg, &ids).await.map_err(Failure::from) {
                 Ok(_) => {}
-                Err(error) if error.code == "site" => return Err(error.into()),
+                Err(error) if error.code == ErrorCode::Site => return Err(error.into()),
                 Err(error) => failure = error,
             }
             blocks = self.state.read(move |view| still_tiered(&view, blocks)).await?;

@@ -168,7 +168,8 @@ impl Filter {
             let ctime = view.attributes(lin)?.ctime;
             unchanged.extend(self.changed_by.is_none_or(|time| ctime <= time).then_some(lin));
         }
-        let failed = |error: backup::PlanError| wire::Failure::new(error.kind(), "tiering", error.to_string());
+        let failed =
+            |error: backup::PlanError| wire::Failure::new(error.kind(), wire::ErrorCode::Tiering, error.to_string());
         Ok(backup::members(view, &self.definition, unchanged).map_err(failed)?)
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use types::{
     Action, Condition, FreedReplica, NodeId, Policy, PolicySpec, RecordUpdate, Revision, SiteId, Snapshot, TieredUsage,
 };
-use wire::v1;
+use wire::{ErrorCode, v1};
 
 use crate::age::AgeCursor;
 use crate::jobs::Tier;
@@ -216,9 +216,10 @@ impl TieringTask {
                 tracing::warn!(?pass, %error, "tiering failed");
                 let failure = wire::Failure::from(error);
                 // A prune only postpones the pass.
-                let is_busy = (failure.kind, failure.code.as_str()) == (types::ErrorKind::Conflict, "tiering");
+                let is_busy = failure.kind == types::ErrorKind::Conflict && failure.code == ErrorCode::Tiering;
                 // Keys stay missing until an administrator acts, and the pass that finds it is complete.
-                let idle = if failure.code == "no_object_key" { (now - started) * IDLE_FACTOR } else { Duration::ZERO };
+                let idle =
+                    if failure.code == ErrorCode::NoObjectKey { (now - started) * IDLE_FACTOR } else { Duration::ZERO };
                 (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then_some(failure.message))
             }
         }

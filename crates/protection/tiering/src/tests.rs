@@ -18,7 +18,7 @@ use types::{
     Operation, Outcome, PgId, PolicySpec, Registration, ReleasedBase, Relocation, Rename, RenameMode, ReplicaSet,
     RepositoryId, SessionId, SetId, SiteId, SnapshotId, Target, Timestamp, VolumeId,
 };
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::age::AgeCursor;
 use crate::policy::Scope;
@@ -147,7 +147,7 @@ impl Mover for Node {
             self.recalls.lock().push(pg);
             if self.outages.load(Ordering::Relaxed) > 0 {
                 self.outages.fetch_sub(1, Ordering::Relaxed);
-                return Err(Failure::new(ErrorKind::Unavailable, "no_quorum", "no quorum").into());
+                return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::from_name("no_quorum"), "no quorum").into());
             }
             let view = self.cluster.view();
             let pg_version = view.placement_group(pg).unwrap().version;
@@ -162,7 +162,7 @@ impl Mover for Node {
             if lost.is_empty() {
                 Ok(intact.len() as u64)
             } else {
-                Err(Failure::new(ErrorKind::Corrupt, "site", "lost").into())
+                Err(Failure::new(ErrorKind::Corrupt, ErrorCode::Site, "lost").into())
             }
         })
     }

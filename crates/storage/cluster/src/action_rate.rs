@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use runtime::metrics::Counter;
 use tokio::time::Instant;
 use types::{ErrorKind, Principal};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 /// The actions of this much time may be taken at once.
 const BURST: Duration = Duration::from_mins(15);
@@ -39,7 +39,7 @@ impl ActionRate {
                 "{principal} may take {} actions an hour: wait, or raise limits.actions_per_hour",
                 self.per_hour
             );
-            return Err(Failure::new(ErrorKind::Unavailable, code::OVER_LIMIT, message));
+            return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::OverLimit, message));
         }
         *settled += Duration::from_hours(1) / self.per_hour;
         Ok(())

@@ -9,7 +9,7 @@ use control::StateError;
 use runtime::FileError;
 use thiserror::Error;
 use types::{ErrorKind, NodeId, OperationError, Outcome, VolumeId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 /// An error from the cluster layer.
 #[derive(Debug, Error)]
@@ -91,15 +91,17 @@ impl From<ClusterError> for Failure {
         let code = match error {
             ClusterError::Rpc(failure) => return failure,
             ClusterError::Operation(error) => return error.into(),
-            ClusterError::Consensus(ConsensusError::NoQuorum) => wire::code::QUORUM_LOST,
-            ClusterError::Consensus(_) => "consensus",
-            ClusterError::State(_) => "state_store",
-            ClusterError::Keystore(_) => "keystore",
-            ClusterError::DataDirFull { .. } => "data_dir_full",
-            ClusterError::Volume(VolumeError::Store(_)) => "block_store",
-            ClusterError::Volume(VolumeError::NotEmpty { .. }) => "unexplained_data",
-            ClusterError::Volume(VolumeError::NotOpen { .. } | VolumeError::StillOpening { .. }) => "volume_not_open",
-            _ => "node",
+            ClusterError::Consensus(ConsensusError::NoQuorum) => ErrorCode::QuorumLost,
+            ClusterError::Consensus(_) => ErrorCode::Consensus,
+            ClusterError::State(_) => ErrorCode::StateStore,
+            ClusterError::Keystore(_) => ErrorCode::Keystore,
+            ClusterError::DataDirFull { .. } => ErrorCode::DataDirFull,
+            ClusterError::Volume(VolumeError::Store(_)) => ErrorCode::BlockStore,
+            ClusterError::Volume(VolumeError::NotEmpty { .. }) => ErrorCode::UnexplainedData,
+            ClusterError::Volume(VolumeError::NotOpen { .. } | VolumeError::StillOpening { .. }) => {
+                ErrorCode::VolumeNotOpen
+            }
+            _ => ErrorCode::Node,
         };
         Self::new(error.kind(), code, error.to_string())
     }

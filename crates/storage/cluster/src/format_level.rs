@@ -10,7 +10,7 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
-use wire::{AlertCode, Failure, v1};
+use wire::{AlertCode, ErrorCode, Failure, v1};
 
 use crate::ReplicatedState;
 use crate::net::{Survey, node_id};
@@ -56,7 +56,7 @@ pub fn admit(level: u32, supported: u32) -> Result<(), Failure> {
         "the cluster is at format level {level}, but this node's release supports only level {supported}: upgrade \
          Holdfast on this node"
     );
-    Err(Failure::new(ErrorKind::Conflict, "release_too_old", message))
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message))
 }
 
 /// Returns the update that starts a new cluster at the level of its first node.
@@ -115,7 +115,7 @@ pub async fn raise(state: &dyn State, survey: &Survey, principal: Principal, lev
 
 impl Levels {
     fn check_raise(&self, level: u32, members: &[Node], statuses: &[v1::NodeStatus]) -> Result<(), Failure> {
-        let refuse = |message: String| Err(Failure::new(ErrorKind::Conflict, "format_level_not_raised", message));
+        let refuse = |message: String| Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message));
         if level < self.level {
             return refuse(format!("the cluster is at format level {}, which cannot be lowered", self.level));
         }

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, ErrorKind, Record, RepositoryId, SmbDomain, SmbUser};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 /// The name of a secret shared between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -70,7 +70,8 @@ impl FromStr for SharedSecret {
     type Err = Failure;
 
     fn from_str(name: &str) -> Result<Self, Failure> {
-        let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
+        let unknown =
+            || Failure::new(ErrorKind::NotFound, ErrorCode::NoSecret, format!("unknown shared secret {name:?}"));
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
             Some(("notification", id)) => id.parse().map(Self::Notification).map_err(|_| unknown()),
@@ -100,7 +101,7 @@ impl SharedSecret {
 
     /// Returns the error for a value that is not this secret.
     pub fn mismatch(self) -> Failure {
-        Failure::new(ErrorKind::Denied, "wrong_secret", format!("{self} does not match the cluster's secret"))
+        Failure::new(ErrorKind::Denied, ErrorCode::WrongSecret, format!("{self} does not match the cluster's secret"))
     }
 }
 

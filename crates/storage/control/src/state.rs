@@ -6,7 +6,7 @@ use thiserror::Error;
 use types::{
     Action, AuditEvent, Condition, ErrorKind, Operation, OperationError, Outcome, Principal, Record, RecordUpdate,
 };
-use wire::{Failure, RequestId};
+use wire::{ErrorCode, Failure, RequestId};
 
 /// Attempts of a conditional update. Each conflict means that another writer has succeeded, so only a record that
 /// very many nodes write at once can use them up.
@@ -239,9 +239,9 @@ impl From<StateError> for Failure {
             StateError::Unavailable { ref source } if let Some(failure) = source.downcast_ref::<Self>() => {
                 return failure.clone();
             }
-            StateError::Unavailable { .. } | StateError::TooLarge { .. } => "consensus",
-            StateError::Contended => "contended",
-            StateError::Read(_) => "state_store",
+            StateError::Unavailable { .. } | StateError::TooLarge { .. } => ErrorCode::Consensus,
+            StateError::Contended => ErrorCode::Contended,
+            StateError::Read(_) => ErrorCode::StateStore,
         };
         Self::new(error.kind(), code, error.to_string())
     }

@@ -21,7 +21,7 @@ mod tiering;
 pub(crate) mod verification;
 
 use types::{ErrorKind, Job, PolicyId, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp};
-use wire::{Connection, Failure, InvalidMessage, each, v1};
+use wire::{Connection, ErrorCode, Failure, InvalidMessage, each, v1};
 
 use crate::{Client, ClientError};
 
@@ -92,7 +92,7 @@ impl Client {
         let action = "check the metadata";
         let failure = match call!(self, action, cluster.fsck(v1::FsckRequest {})).await?.message().await {
             Ok(Some(report)) => return Ok(report),
-            Ok(None) => Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
+            Ok(None) => Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down"),
             Err(status) => status.into(),
         };
         Err(ClientError::Rejected { action, failure })

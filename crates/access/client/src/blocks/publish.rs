@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use types::{Change, NewExtent, Outcome};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::connection::placement::is_stale_placement;
 use crate::session::block_ids::{ReportMark, Reserved};
@@ -37,10 +37,10 @@ pub enum Remedy {
 
 impl Remedy {
     fn for_failure(failure: &Failure) -> Option<Self> {
-        match failure.code.as_str() {
+        match failure.code {
             _ if is_stale_placement(failure) => Some(Self::PutAgain),
-            code::TOO_FEW_REPLICAS => Some(Self::PutAgain),
-            code::SESSION_FULL => Some(Self::WaitForOlder),
+            ErrorCode::TooFewReplicas => Some(Self::PutAgain),
+            ErrorCode::SessionFull => Some(Self::WaitForOlder),
             _ => None,
         }
     }

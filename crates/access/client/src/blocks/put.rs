@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use placement::Group;
 use runtime::blocking;
 use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
-use wire::{InvalidMessage, code, v1};
+use wire::{ErrorCode, InvalidMessage, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::connection::placement::is_stale_placement;
@@ -121,13 +121,13 @@ impl Session {
                     retries.retry_after(error).await?;
                 }
                 Err(error)
-                    if error.code() == code::RULE_NOT_MET && !error.is_transient() && refusals < REFUSALS_MAX =>
+                    if error.code() == ErrorCode::RuleNotMet && !error.is_transient() && refusals < REFUSALS_MAX =>
                 {
                     refusals += 1;
                 }
                 Err(error) => {
                     // Abandoned blocks count towards the limit on unpublished ones until the cluster knows about them.
-                    if error.code() == code::SESSION_FULL {
+                    if error.code() == ErrorCode::SessionFull {
                         self.raise_block_mark(ReportMark::Now).await;
                     }
                     retries.retry_if_transient(error).await?;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use runtime::{Clock, Seed, Tasks};
-use wire::{Endpoint, v1};
+use wire::{Endpoint, ErrorCode, v1};
 
 use crate::connection::placement::PlacementTable;
 use crate::connection::router::{Limits, Router};
@@ -97,7 +97,7 @@ impl Client {
 
     /// Returns a client of the local socket if `result` is such a refusal, and the socket leads to the same cluster.
     pub(crate) async fn local_fallback<T>(&self, result: &Result<T, ClientError>) -> Option<Self> {
-        if !matches!(result, Err(ClientError::Rejected { failure, .. }) if failure.code == wire::code::CONFINED) {
+        if !matches!(result, Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::Confined) {
             return None;
         }
         let endpoints = vec![Endpoint::Unix(self.shared.local_socket.get()?.clone())];

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use placement::{Group, PlacementKey, PlacementMap};
 use types::{Lin, PgId, PlacementGroup, PoolId};
-use wire::{Failure, code, each, v1};
+use wire::{ErrorCode, Failure, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::error::check_count;
@@ -22,8 +22,8 @@ const SMALL_CLUSTER_NODES: usize = 3;
 /// Returns whether a request failed because a placement group has changed, is gone, or is in the wrong pool.
 pub fn is_stale_placement(failure: &Failure) -> bool {
     let is_gone =
-        failure.code == "no_record" && failure.fields.get("what").is_some_and(|what| what == "placement_group");
-    is_gone || failure.code == code::STALE_PLACEMENT || failure.code == code::WRONG_POOL
+        failure.code == ErrorCode::NoRecord && failure.fields.get("what").is_some_and(|what| what == "placement_group");
+    is_gone || failure.code == ErrorCode::StalePlacement || failure.code == ErrorCode::WrongPool
 }
 
 /// The cached placement map, invalidated by any failed write.

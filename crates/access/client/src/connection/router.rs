@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use tracing::debug;
-use wire::{ConnectError, Connection, Endpoint, Failure, RequestId, Requester};
+use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
 
 use crate::ClientError;
 use crate::connection::watchdog::Watchdog;
@@ -478,17 +478,17 @@ impl Retries<'_> {
     /// Returns `error` if it is permanent or the retry timeout has expired.
     pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
         // The node is healthy, so this neither fails over nor counts against the retry timeout.
-        if error.code() == wire::code::LEASED && self.lease_waits < LEASE_WAITS_MAX {
+        if error.code() == ErrorCode::Leased && self.lease_waits < LEASE_WAITS_MAX {
             self.lease_waits += 1;
             self.deadline = self.router.clock.now() + self.router.limits.retry_timeout;
             return Ok(());
         }
-        if error.code() == wire::code::QUORUM_LOST {
+        if error.code() == ErrorCode::QuorumLost {
             let limit = self.router.clock.now().checked_add(self.router.limits.no_quorum_timeout);
             self.deadline = self.deadline.min(limit.unwrap_or(self.deadline));
         }
         let has_others = (self.number as usize + 1) < self.router.endpoints().len();
-        let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
+        let needs_voter = has_others && error.code() == ErrorCode::NotAuthority;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }
     }
 
@@ -621,8 +621,9 @@ mod tests {
         let lost = |_| async { Err::<Response<()>, _>(Status::unavailable("connection reset")) };
         let error = router.call_once("create", lost).await.unwrap_err();
         assert!(matches!(&error, ClientError::OutcomeUnknown { reason, .. } if reason.contains("reset")), "{error}");
-        let rejected =
-            |_| async { Err::<Response<()>, _>(Status::from(Failure::new(ErrorKind::Unavailable, "no", "no"))) };
+        let rejected = |_| async {
+            Err::<Response<()>, _>(Status::from(Failure::new(ErrorKind::Unavailable, ErrorCode::Node, "no")))
+        };
         let error = router.call_once("create", rejected).await.unwrap_err();
         assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
     }
@@ -663,15 +664,15 @@ mod tests {
         let router = Hung::new(&[]).router(&["a", "b", "c"], Duration::from_secs(3600));
         let dead = || ClientError::from(ConnectError::Unreachable { address: "b".into(), reason: "refused".into() });
         // After three transport errors, the node that answered has failed too.
-        for (failures, expected) in [(1, "busy"), (2, "busy"), (3, wire::code::TRANSPORT)] {
+        for (failures, expected) in [(1, "busy"), (2, "busy"), (3, "transport")] {
             let mut retries = router.retries("query");
-            let failure = Failure::new(ErrorKind::Unavailable, "busy", "busy");
+            let failure = Failure::new(ErrorKind::Unavailable, ErrorCode::from_name("busy"), "busy");
             retries.retry_if_transient(ClientError::Rejected { action: "query", failure }).await.unwrap();
             for _ in 1..failures {
                 retries.retry_if_transient(dead()).await.unwrap();
             }
             retries.deadline = router.clock.now();
-            assert_eq!(retries.retry_if_transient(dead()).await.unwrap_err().code(), expected);
+            assert_eq!(retries.retry_if_transient(dead()).await.unwrap_err().code().as_str(), expected);
         }
     }
 

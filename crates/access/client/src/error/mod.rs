@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use types::{BlockId, ErrorKind, Lin, PgId, SessionId};
-use wire::{ConnectError, Failure, InvalidMessage, code};
+use wire::{ConnectError, ErrorCode, Failure, InvalidMessage};
 
 use self::path::PathError;
 
@@ -116,23 +116,25 @@ impl ClientError {
     }
 
     /// Returns the stable error code. For a rejection, this is the cluster's code.
-    pub fn code(&self) -> &str {
+    pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Connect { .. } => code::TRANSPORT,
-            Self::Untrusted { .. } => "unknown_authority",
-            Self::Rejected { failure, .. } => &failure.code,
-            Self::SessionExpired { .. } => code::NO_SESSION,
-            Self::Timeout { .. } => "timeout",
-            Self::OutcomeUnknown { .. } => "outcome_unknown",
-            Self::InvalidResponse { .. } | Self::ResponseCount { .. } | Self::WrongBlock { .. } => "invalid_response",
+            Self::Connect { .. } => ErrorCode::Transport,
+            Self::Untrusted { .. } => ErrorCode::UnknownAuthority,
+            Self::Rejected { failure, .. } => failure.code.clone(),
+            Self::SessionExpired { .. } => ErrorCode::NoSession,
+            Self::Timeout { .. } => ErrorCode::Timeout,
+            Self::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
+            Self::InvalidResponse { .. } | Self::ResponseCount { .. } | Self::WrongBlock { .. } => {
+                ErrorCode::InvalidResponse
+            }
             Self::Path(error) => error.code(),
-            Self::NoPlacement => "no_placement",
-            Self::Damaged { .. } | Self::DamagedReplica { .. } => "damaged_block",
-            Self::BadExtent { .. } => "bad_extent",
-            Self::FileChanged { .. } => "file_changed",
-            Self::CloneConflict { .. } => "clone_conflict",
-            Self::NotAFile { .. } => "wrong_kind",
-            Self::Interrupted => "interrupted",
+            Self::NoPlacement => ErrorCode::NoPlacement,
+            Self::Damaged { .. } | Self::DamagedReplica { .. } => ErrorCode::DamagedBlock,
+            Self::BadExtent { .. } => ErrorCode::BadExtent,
+            Self::FileChanged { .. } => ErrorCode::FileChanged,
+            Self::CloneConflict { .. } => ErrorCode::CloneConflict,
+            Self::NotAFile { .. } => ErrorCode::WrongKind,
+            Self::Interrupted => ErrorCode::Interrupted,
         }
     }
 
@@ -142,7 +144,7 @@ impl ClientError {
             _ if self.is_unanswered() && self.to_string().contains(wire::CLUSTER_RECOVERED) => false,
             Self::Connect { source } => source.kind() == ErrorKind::Unavailable,
             // The node has already retried a site that is down.
-            Self::Rejected { failure, .. } => failure.is_transient() && failure.code != "site",
+            Self::Rejected { failure, .. } => failure.is_transient() && failure.code != ErrorCode::Site,
             Self::NoPlacement | Self::Timeout { .. } => true,
             _ => false,
         }
@@ -150,7 +152,7 @@ impl ClientError {
 
     /// Returns whether the error is of the transport, and not a node's answer.
     pub(crate) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::Timeout { .. }) || self.code() == code::TRANSPORT
+        matches!(self, Self::Timeout { .. }) || self.code() == ErrorCode::Transport
     }
 
     /// Converts timeouts and lost connections into [`Self::OutcomeUnknown`], for requests that are not safe to retry.
@@ -159,7 +161,7 @@ impl ClientError {
             Self::Timeout { action, endpoint, limit } => {
                 Self::OutcomeUnknown { action, reason: format!("no response from {endpoint} within {limit:?}") }
             }
-            Self::Rejected { action, failure } if failure.code == code::TRANSPORT && failure.is_transient() => {
+            Self::Rejected { action, failure } if failure.code == ErrorCode::Transport && failure.is_transient() => {
                 Self::OutcomeUnknown { action, reason: failure.message }
             }
             other => other,

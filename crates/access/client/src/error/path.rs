@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 use types::{ErrorKind, NameError};
+use wire::ErrorCode;
 
 /// The maximum number of symbolic links followed per path, as in Linux (`path_resolution(7)`).
 pub(crate) const LINKS_MAX: usize = 40;
@@ -51,15 +52,15 @@ pub enum PathError {
 
 impl PathError {
     /// Returns the stable error code, which matches the cluster's for equivalent errors.
-    pub const fn code(&self) -> &'static str {
+    pub const fn code(&self) -> ErrorCode {
         match self {
-            Self::Empty => "empty_path",
-            Self::Name { .. } | Self::Reserved { .. } => "bad_name",
-            Self::TooLong { .. } => "path_too_long",
-            Self::Root { .. } => "root",
-            Self::NotFound { .. } | Self::NoDirectory { .. } => "no_entry",
-            Self::NotDirectory { .. } | Self::SymbolicLink { .. } => "not_directory",
-            Self::TooManyLinks { .. } => "too_many_symlinks",
+            Self::Empty => ErrorCode::EmptyPath,
+            Self::Name { .. } | Self::Reserved { .. } => ErrorCode::BadName,
+            Self::TooLong { .. } => ErrorCode::PathTooLong,
+            Self::Root { .. } => ErrorCode::Root,
+            Self::NotFound { .. } | Self::NoDirectory { .. } => ErrorCode::NoEntry,
+            Self::NotDirectory { .. } | Self::SymbolicLink { .. } => ErrorCode::NotDirectory,
+            Self::TooManyLinks { .. } => ErrorCode::TooManySymlinks,
         }
     }
 

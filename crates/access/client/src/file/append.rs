@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use types::{Append, Attributes, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
-use wire::{Failure, InvalidMessage, code};
+use wire::{ErrorCode, Failure, InvalidMessage};
 
 use crate::blocks::put::chunk;
 use crate::namespace::Parts;
@@ -38,7 +38,7 @@ impl Session {
         for _ in 0..attempts {
             let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
             match self.execute_one(APPEND, append).await {
-                Err(ClientError::Rejected { failure, .. }) if failure.code == code::TAIL_FULL => {
+                Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::TailFull => {
                     match self.flush_tails(lin, first_tail(&failure)?).await {
                         Ok(0) => break,
                         // Flushing reads the tail, which the writer of a write-only file may not do.

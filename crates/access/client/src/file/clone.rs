@@ -9,7 +9,7 @@ use types::{
     Append, Attributes, Change, CloneRange, Content, Create, ErrorKind, FileKind, Lin, Outcome, SnapshotId,
     TAIL_LENGTH_MAX,
 };
-use wire::code;
+use wire::ErrorCode;
 
 use crate::file::temporary::TemporaryFile;
 use crate::{ClientError, ExtentPage, Parts, Session};
@@ -32,7 +32,7 @@ impl Session {
             let done = match self.execute_one(CLONE, Change::Clone(clone.clone())).await {
                 Ok(Outcome::Remaining(remaining)) if remaining < clone.length => clone.length - remaining,
                 Ok(_) => return Err(ClientError::missing(CLONE, "remaining")),
-                Err(ClientError::Rejected { failure, .. }) if failure.code == code::NOT_IN_BLOCKS => {
+                Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::NotInBlocks => {
                     self.copy_prefix(&clone).await?
                 }
                 Err(error) => return Err(error),

@@ -40,7 +40,7 @@ impl Client {
     /// Fetches and verifies the bytes of one extent.
     ///
     /// # Errors
-    /// The code `no_block` if the block has been garbage-collected: list the extents again.
+    /// [`wire::ErrorCode::NoBlock`] if the block has been garbage-collected: list the extents again.
     /// `Corrupt` if verification fails.
     pub async fn read_extent(&self, lin: Lin, at: Option<SnapshotId>, extent: Extent) -> Result<Bytes, ClientError> {
         let offset = extent.offset;

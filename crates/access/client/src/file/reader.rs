@@ -12,7 +12,7 @@ use block::BlockError;
 use bytes::Bytes;
 use runtime::blocking;
 use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Tail};
-use wire::{InvalidMessage, code};
+use wire::{ErrorCode, InvalidMessage};
 
 use crate::blocks::fetch::{BlockUse, Fetched};
 use crate::connection::background::Pending;
@@ -197,7 +197,7 @@ impl FileReader {
             self.fetch_ahead().await?;
             let Some(Fetch { from, pieces }) = self.fetches.pop_front() else { return Ok(None) };
             match pieces.finish().await? {
-                Err(error) if error.code() == code::NO_BLOCK && self.relists_left > 0 => self.relist(from),
+                Err(error) if error.code() == ErrorCode::NoBlock && self.relists_left > 0 => self.relist(from),
                 pieces => {
                     self.ready.extend(pieces?);
                     self.relists_left = self.relists_max;

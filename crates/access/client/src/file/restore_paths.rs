@@ -4,7 +4,7 @@
 //! looked up once and then addressed by its LIN, so replacing it with a link meanwhile has no effect.
 
 use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, SnapshotId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::{Client, ClientError, FilePath, Inode, Parts, PathError, Session};
 
@@ -53,7 +53,10 @@ pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Resul
     }
     let message =
         format!("{path} already exists: restore to a new path, or replace it with `holdfast snapshot rollback`");
-    Err(ClientError::Rejected { action: "restore", failure: Failure::new(ErrorKind::AlreadyExists, "exists", message) })
+    Err(ClientError::Rejected {
+        action: "restore",
+        failure: Failure::new(ErrorKind::AlreadyExists, ErrorCode::Exists, message),
+    })
 }
 
 /// Like `mkdir -p` for `names`, the directory of `path`, which it returns. A missing directory gets the owner, mode and

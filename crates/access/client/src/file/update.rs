@@ -12,7 +12,7 @@ use types::{
     AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Tail,
     Timestamp,
 };
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::blocks::pack::{Layout, chunk_pieces, pack};
 use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
@@ -208,8 +208,8 @@ impl Session {
     pub async fn repair(&self, staged: &mut StagedUpdate, failure: &Failure) -> Result<bool, ClientError> {
         let first = match staged.form {
             // Another client has already made the file longer.
-            Form::Inline(_) if failure.code == code::RANGE_CHANGED => 0,
-            Form::Patch if failure.code == code::TAIL_FULL => 0,
+            Form::Inline(_) if failure.code == ErrorCode::RangeChanged => 0,
+            Form::Patch if failure.code == ErrorCode::TailFull => 0,
             Form::Inline(_) | Form::Patch => return Ok(false),
             Form::Blocks(..) => {
                 let Some(remedy) = staged.retries.remedy(self, failure) else { return Ok(false) };
@@ -218,10 +218,10 @@ impl Session {
                     return Ok(true);
                 }
                 // Retry the same group if only its version changed; use the next group if it lacks a quorum.
-                if failure.code == code::TOO_FEW_REPLICAS { staged.retries.puts_again() } else { 0 }
+                if failure.code == ErrorCode::TooFewReplicas { staged.retries.puts_again() } else { 0 }
             }
         };
-        if failure.code == code::WRONG_POOL && staged.retries.puts_again() > 1 {
+        if failure.code == ErrorCode::WrongPool && staged.retries.puts_again() > 1 {
             // The file has left the directory in which it was created.
             staged.update.created_in = None;
         }

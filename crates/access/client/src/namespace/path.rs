@@ -461,7 +461,7 @@ mod tests {
         walk.pending.drain(..1024);
         assert_eq!(walk.next_names().len(), 1024);
         let error = FilePath::new("d/".repeat(2048) + "d").unwrap_err();
-        assert_eq!((error.code(), error.kind()), ("path_too_long", ErrorKind::InvalidRequest));
+        assert_eq!((error.code().as_str(), error.kind()), ("path_too_long", ErrorKind::InvalidRequest));
         assert!(error.to_string().contains("4097 bytes"), "{error}");
     }
 

@@ -5,7 +5,7 @@
 
 use prost::Message as _;
 use types::{Change, ErrorKind};
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
 use crate::session::CHANGES_MAX;
 
@@ -57,7 +57,7 @@ fn too_large(length: usize) -> Failure {
         "the file's metadata is {length} bytes, but the limit is {CHANGE_LENGTH_MAX}: remove or shorten its \
          extended attributes"
     );
-    Failure::new(ErrorKind::InvalidRequest, code::TOO_LARGE, text).with("length", length)
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::TooLarge, text).with("length", length)
 }
 
 #[cfg(test)]
@@ -95,6 +95,6 @@ mod tests {
     fn large_change_is_sent_alone_and_oversized_one_keeps_its_position() {
         assert_eq!(counts(&[10, 7 << 20, 10, 9 << 20, 10]), [1, 1, 1, 0, 1]);
         let found = batches(vec![change(9 << 20)]).unwrap();
-        assert!(matches!(&found[..], [Batch::TooLarge(failure)] if failure.code == code::TOO_LARGE), "{found:?}");
+        assert!(matches!(&found[..], [Batch::TooLarge(failure)] if failure.code == ErrorCode::TooLarge), "{found:?}");
     }
 }

@@ -4,7 +4,7 @@
 //! another client's lease, while that client waits for this one's log.
 
 use types::{Change, FileOwner, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
-use wire::{Connection, InvalidMessage, code, v1};
+use wire::{Connection, ErrorCode, InvalidMessage, v1};
 
 use crate::error::check_count;
 use crate::{ChangeResult, Client, ClientError, Session};
@@ -52,7 +52,7 @@ impl Session {
         let count = request.changes.len();
         check_count(action, results.len(), rejected.map_or(count, |index| count.min(index + 1)))?;
         match results.last() {
-            Some(Err(failure)) if failure.code == code::NO_SESSION => {
+            Some(Err(failure)) if failure.code == ErrorCode::NoSession => {
                 return Err(ClientError::SessionExpired { action, session: self.id() });
             }
             Some(Ok(_)) => self.shared.lease.renew(sent),
@@ -79,7 +79,7 @@ impl Session {
 
     fn or_expired(&self, error: ClientError) -> ClientError {
         match error {
-            ClientError::Rejected { action, failure } if failure.code == code::NO_SESSION => {
+            ClientError::Rejected { action, failure } if failure.code == ErrorCode::NoSession => {
                 ClientError::SessionExpired { action, session: self.id() }
             }
             other => other,

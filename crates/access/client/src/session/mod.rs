@@ -17,7 +17,7 @@ use runtime::{OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 use types::{Attributes, Change, Outcome, SessionId};
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
 use crate::error::check_count;
 use crate::session::batch::{Batch, batches};
@@ -244,7 +244,7 @@ impl Session {
             response.results.into_iter().map(ChangeResult::try_from).collect::<Result<Vec<_>, InvalidMessage>>();
         let results = results.map_err(|source| ClientError::InvalidResponse { action, source })?;
         // The first change renews the lease, so either all changes see an expired session or none does.
-        let expired = |result: &ChangeResult| matches!(result, Err(failure) if failure.code == code::NO_SESSION);
+        let expired = |result: &ChangeResult| matches!(result, Err(failure) if failure.code == ErrorCode::NoSession);
         if results.iter().any(expired) {
             return Err(ClientError::SessionExpired { action, session: shared.id });
         }
@@ -274,7 +274,7 @@ async fn keep_alive(session: Weak<Shared>, ended: Shutdown) {
         match ended.unless_cancelled(shared.report_block_mark(shared.blocks.mark())).await {
             None => return,
             Some(Ok(())) => {}
-            Some(Err(error)) if error.code() == code::NO_SESSION => {
+            Some(Err(error)) if error.code() == ErrorCode::NoSession => {
                 warn!(session = %shared.id, "session expired: the client was out of contact for too long");
                 return;
             }

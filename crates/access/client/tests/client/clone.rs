@@ -68,6 +68,6 @@ async fn clone_of_constantly_changing_file_fails() {
 
     let error = session.clone_file(file, None, target("clone")).await.unwrap_err();
 
-    assert_eq!(error.code(), "clone_conflict", "{error}");
+    assert_eq!(error.code().as_str(), "clone_conflict", "{error}");
     assert_eq!(cluster.state().files.len(), 2, "partial clones are removed");
 }

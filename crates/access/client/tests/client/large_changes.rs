@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::SmallFile;
 use types::NewInode;
-use wire::code;
+use wire::ErrorCode;
 
 use crate::cluster::{Cluster, content, small, target};
 
@@ -39,8 +39,9 @@ async fn oversized_file_is_rejected_and_others_are_created() {
 
     let results = session.create_small_files(files).await.unwrap();
 
-    let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map(|failure| &failure.code[..])).collect();
-    assert_eq!(codes, [None, Some(code::TOO_LARGE), None]);
+    let codes: Vec<_> =
+        results.iter().map(|result| result.as_ref().err().map(|failure| failure.code.clone())).collect();
+    assert_eq!(codes, [None, Some(ErrorCode::TooLarge), None]);
     assert_eq!(cluster.state().files.len(), 2);
 }
 
@@ -54,6 +55,6 @@ async fn oversized_streamed_file_is_rejected() {
     let mut writer = session.write_file(target);
     writer.write(0, &content(1, 100_000)).await.unwrap();
     let error = writer.finish().await.unwrap_err();
-    assert_eq!(error.code(), code::TOO_LARGE);
+    assert_eq!(error.code(), ErrorCode::TooLarge);
     assert!(cluster.state().files.is_empty());
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use types::{BlockId, Create, ErrorKind, NewExtent};
-use wire::code;
+use wire::ErrorCode;
 
 use crate::cluster::{Cluster, content, read, small, target};
 
@@ -31,7 +31,7 @@ async fn blocks_are_stored_again_after_group_change() {
     assert!(read(session.client(), created.lin).await == bytes);
     let extents = cluster.state().extents("file");
     assert!(extents.iter().all(|new| new.pg_version.0 == 2), "{extents:?}");
-    assert_eq!(cluster.state().rejected(code::STALE_PLACEMENT), 1);
+    assert_eq!(cluster.state().rejected(ErrorCode::StalePlacement), 1);
     assert_eq!(put(&cluster).len(), 2 * extents.len(), "each block was stored twice, under different IDs");
 }
 
@@ -50,7 +50,7 @@ async fn large_file_resumes_after_rejected_step() {
     }
     let created = writer.finish().await.unwrap();
 
-    assert_ne!(cluster.state().rejected(code::STALE_PLACEMENT), 0);
+    assert_ne!(cluster.state().rejected(ErrorCode::StalePlacement), 0);
     let bytes = read(session.client(), created.lin).await;
     for index in 0..extents {
         let begin = usize::try_from(index).unwrap() * 8192;
@@ -109,8 +109,8 @@ async fn publish_retries_are_bounded() {
     writer.write(0, &content(3, 300_000)).await.unwrap();
     let error = writer.finish().await.unwrap_err();
 
-    assert_eq!(error.code(), code::STALE_PLACEMENT);
-    assert_eq!(cluster.state().rejected(code::STALE_PLACEMENT), 9);
+    assert_eq!(error.code(), ErrorCode::StalePlacement);
+    assert_eq!(cluster.state().rejected(ErrorCode::StalePlacement), 9);
     assert!(cluster.state().files.is_empty());
 }
 
@@ -140,5 +140,5 @@ async fn append_falls_back_to_block_when_tail_is_unavailable() {
     assert_eq!(session.append(lin, Bytes::from_static(b"more")).await.unwrap(), 20_000);
 
     assert!(read(session.client(), lin).await == [content(1, 20_000), b"more".to_vec()].concat());
-    assert_eq!(cluster.state().rejected(code::TAIL_FULL), 1, "there is no tail to flush");
+    assert_eq!(cluster.state().rejected(ErrorCode::TailFull), 1, "there is no tail to flush");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::Client;
 use types::{Lin, SnapshotId};
-use wire::code;
+use wire::ErrorCode;
 
 use crate::cluster::{Cluster, content, small};
 
@@ -47,12 +47,12 @@ async fn read_while_merged(
     client: &Client,
     snapshot: Option<SnapshotId>,
     kept: usize,
-) -> Result<bool, String> {
+) -> Result<bool, ErrorCode> {
     let (bytes, lin) = in_pieces(cluster).await;
     let mut reader = client.read_file(lin, snapshot).await.unwrap();
     merge(cluster, lin, &bytes, kept).await;
     let mut read = Vec::new();
-    while let Some(piece) = reader.next().await.map_err(|error| error.code().to_owned())? {
+    while let Some(piece) = reader.next().await.map_err(|error| error.code())? {
         assert_eq!(piece.offset, read.len() as u64);
         read.extend_from_slice(&piece.bytes);
     }
@@ -73,7 +73,7 @@ async fn missing_snapshot_block_is_an_error() {
     let cluster = Cluster::start();
     let client = cluster.client().await;
     let read = read_while_merged(&cluster, &client, Some(SnapshotId(1)), 0).await;
-    assert_eq!(read, Err(code::NO_BLOCK.to_owned()));
+    assert_eq!(read, Err(ErrorCode::NoBlock));
 }
 
 /// Data past the new end of the file must not be mistaken for a hole.
@@ -96,5 +96,5 @@ async fn truncation_during_read_is_an_error() {
             ended => break ended,
         }
     };
-    assert_eq!(ended.map_err(|error| error.code().to_owned()), Err("file_changed".to_owned()));
+    assert_eq!(ended.map_err(|error| error.code().to_string()), Err("file_changed".to_owned()));
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use wire::code;
+use wire::ErrorCode;
 
 use crate::cluster::{Cluster, content, small, target};
 
@@ -21,7 +21,7 @@ async fn full_session_recovers_by_raising_block_mark() {
         let created = session.create_small_files(vec![small(&format!("file-{number}"), content(number, 20_000))]).await;
         assert!(created.unwrap().iter().all(Result::is_ok));
     }
-    assert!(cluster.state().rejected(code::SESSION_FULL) > 0, "the session was full at least once");
+    assert!(cluster.state().rejected(ErrorCode::SessionFull) > 0, "the session was full at least once");
     assert_eq!(cluster.state().files.len(), 5);
 }
 
@@ -46,7 +46,7 @@ async fn publish_waits_for_older_blocks_when_session_is_full() {
             continue;
         }
         let (created, ()) = tokio::join!(created, async {
-            cluster.until("a rejection", |state| state.rejected(code::SESSION_FULL) > 0).await;
+            cluster.until("a rejection", |state| state.rejected(ErrorCode::SessionFull) > 0).await;
             for writer in older.drain(..) {
                 writer.finish().await.unwrap();
             }

@@ -16,7 +16,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
 use rustix::io::Errno;
 use types::{BlockId, Extent, FileExtent, FileKind, Lin};
-use wire::{Requester, code};
+use wire::{ErrorCode, Requester};
 
 use super::FileHandle;
 use crate::cache::Stamp;
@@ -179,7 +179,7 @@ impl Vfs {
                 self.follow_reader(handle, stat, &range, &parts);
             }
             match self.read_parts(stat.node, &parts, pattern).await {
-                Err(error) if error.code() == code::NO_BLOCK && relists < RELISTS_MAX => {
+                Err(error) if error.code() == ErrorCode::NoBlock && relists < RELISTS_MAX => {
                     self.extents.remove(stat.node);
                     relists += 1;
                 }

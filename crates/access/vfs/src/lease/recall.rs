@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{ClientError, Recalls};
 use types::{Change, LEASE_VALIDITY, LeaseMode, Recall};
-use wire::code;
+use wire::ErrorCode;
 
 use super::{DIRECTORIES_PER_REQUEST, DIRECTORIES_TARGET, ENTRIES_TARGET, Epoch, Local};
 use crate::log::NO_CHANGE;
@@ -76,7 +76,7 @@ impl Vfs {
             return Ok(None);
         }
         let Recalls { epoch: number, recalls } = match session.poll_recalls().await {
-            Err(error) if error.code() == code::NO_SESSION => return Ok(None),
+            Err(error) if error.code() == ErrorCode::NoSession => return Ok(None),
             result => result?,
         };
         let attachment = self.client.current_attachment().await?;

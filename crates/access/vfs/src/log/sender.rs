@@ -12,7 +12,7 @@ use std::time::Duration;
 use client::{ClientError, Session, StagedUpdate};
 use rustix::io::Errno;
 use types::{Change, ErrorKind, LogPosition, Outcome};
-use wire::{Failure, Requester, code};
+use wire::{ErrorCode, Failure, Requester};
 
 use super::NO_CHANGE;
 use super::queue::{Body, Record};
@@ -75,7 +75,7 @@ impl Sender {
             let requester = self.batch.front().and_then(|first| first.record.requester.clone());
             match Requester::scope_of(requester, Box::pin(self.send())).await {
                 Ok(()) => {}
-                Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != code::LOG_FENCED => {
+                Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != ErrorCode::LogFenced => {
                     tracing::warn!(%error, "cannot commit changes; will try again");
                     self.report(Some(Errno::IO.into()));
                     self.vfs.clock.sleep(RETRY_DELAY).await;
@@ -192,7 +192,7 @@ impl Sender {
     /// Prepares to send the first record again, or returns its rejection if that is final.
     async fn repair(&mut self, failure: Failure) -> Result<(), ClientError> {
         let is_repaired = match self.batch.front_mut() {
-            _ if failure.code == code::LOG_FENCED => false,
+            _ if failure.code == ErrorCode::LogFenced => false,
             Some(Outgoing { staged: Some(staged), .. }) => self.session.repair(staged, &failure).await?,
             Some(Outgoing { record: Record { body: Body::Change(change), affected, .. }, .. })
                 if affected.is_empty() =>
@@ -218,7 +218,7 @@ impl Sender {
     fn discard(&mut self, cause: ClientError) {
         let vfs = &self.vfs;
         let message = cause.to_string();
-        let is_revoked = [code::LOG_FENCED, code::NO_SESSION].contains(&cause.code());
+        let is_revoked = [ErrorCode::LogFenced, ErrorCode::NoSession].contains(&cause.code());
         let error = if is_revoked { Errno::IO.into() } else { Error::from(cause) };
         // Writers lock their file before the log, and must not add to the log what follows a discarded write.
         let files = vfs.open_files.lock();

@@ -1,7 +1,7 @@
 use types::{AuditRecord, ErrorKind, Occurrences, Principal, Revision};
 
 use crate::v1::principal::Principal as Kind;
-use crate::{Failure, v1};
+use crate::{ErrorCode, Failure, v1};
 
 impl From<Principal> for v1::Principal {
     fn from(principal: Principal) -> Self {
@@ -24,7 +24,7 @@ impl From<(Revision, AuditRecord)> for v1::AuditRecord {
         let AuditRecord { at, author, event, error, observed } = record;
         let Occurrences { count, address, denial } =
             observed.unwrap_or(Occurrences { count: 1, address: None, denial: None });
-        let denial = denial.map(|reason| Failure::new(ErrorKind::Denied, "denied", reason));
+        let denial = denial.map(|reason| Failure::new(ErrorKind::Denied, ErrorCode::Denied, reason));
         let node = author.as_ref().map_or(0, |author| author.node.0);
         let (principal, request_id) = author.map(|author| (author.principal, author.request_id)).unzip();
         Self {

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use types::{Constraint, ErrorKind, InvalidLabel, Labels, Rank};
 
-use crate::{Failure, InvalidMessage, Numbered as _, duration, duration_message, v1};
+use crate::{ErrorCode, Failure, InvalidMessage, Numbered as _, duration, duration_message, v1};
 
 /// The locations, or the organizations, that a constraint may list.
 const NAMES_MAX: usize = 256;
@@ -69,5 +69,5 @@ fn rank_or(field: &'static str, number: i32, default: Rank) -> Result<Rank, Inva
 }
 
 fn invalid(error: InvalidLabel) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", error.to_string())
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, error.to_string())
 }

@@ -10,7 +10,7 @@ use cluster::ClusterError;
 use namespace::View;
 use rust_decimal::Decimal;
 use types::ErrorKind;
-use wire::{Failure, code, v1};
+use wire::{ErrorCode, Failure, v1};
 
 pub use self::prices::{price_list, quote};
 use crate::books::Books;
@@ -88,13 +88,13 @@ impl<'a> Statement<'a> {
 pub fn disabled() -> Failure {
     Failure::new(
         ErrorKind::Conflict,
-        code::BILLING_DISABLED,
+        ErrorCode::BillingDisabled,
         "billing is off: run `holdfast billing update --enable` to start it",
     )
 }
 
 fn not_found(message: String) -> Failure {
-    Failure::new(ErrorKind::NotFound, "no_statement", message)
+    Failure::new(ErrorKind::NotFound, ErrorCode::NoStatement, message)
 }
 
 const fn timestamp(seconds: i64) -> v1::Timestamp {

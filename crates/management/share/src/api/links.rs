@@ -10,8 +10,8 @@ use types::{
     Stored, Subject, Timestamp,
 };
 use web::name::display;
-use wire::Page;
 use wire::v1;
+use wire::{ErrorCode, Page};
 
 use super::{Actor, Shares, failure, figures, invalid, slots};
 use crate::figures::Figures;
@@ -126,7 +126,7 @@ impl Shares {
         urls.find(|url| !url.is_empty()).ok_or_else(|| {
             let message = "no running node serves share links: add a `[share]` table with `listen = \"0.0.0.0:7403\"` to \
                            the configuration of a node, and restart it";
-            failure(ErrorKind::Conflict, "sharing_disabled", message)
+            failure(ErrorKind::Conflict, ErrorCode::SharingDisabled, message)
         })
     }
 }
@@ -177,7 +177,7 @@ fn make_room(view: &View, creator: &str, now: Timestamp) -> Result<RecordUpdate,
     let (mut ended, others): (Vec<_>, Vec<_>) = links.partition(|link| link.value.ended(now).is_some());
     if others.len() >= LINKS_MAX {
         let message = format!("{creator} already has {LINKS_MAX} share links: revoke some");
-        return Err(failure(ErrorKind::OverQuota, "too_many_shares", message));
+        return Err(failure(ErrorKind::OverQuota, ErrorCode::TooManyShares, message));
     }
     ended.sort_by_key(|link| Reverse(link.value.ended(now)));
     Ok(ended.iter().skip(ENDED_LINKS_MAX).fold(RecordUpdate::default(), |update, link| {

@@ -10,7 +10,7 @@ use control::{By, State};
 use namespace::View;
 use runtime::{Clock, Seed};
 use types::{Condition, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::figures::Figures;
 use crate::link::{Account, Link, current_time};
@@ -65,7 +65,7 @@ impl Actor {
     fn find(&self, view: &View, link: &str) -> Result<Stored<Link>, ClusterError> {
         let id = token::parse_id(link).ok_or_else(|| invalid("expected the ID of a share link, or its URL"))?;
         let found = view.record::<Link>(&id)?.filter(|link| self.may_manage(&link.value));
-        found.ok_or_else(|| failure(ErrorKind::NotFound, "no_share", format!("share link {id} does not exist")))
+        found.ok_or_else(|| failure(ErrorKind::NotFound, ErrorCode::NoShare, format!("share link {id} does not exist")))
     }
 }
 
@@ -105,10 +105,10 @@ fn figures(view: &View, id: &str) -> Result<Figures, ClusterError> {
     Ok(view.record::<Figures>(id)?.map(|stored| stored.value).unwrap_or_default())
 }
 
-fn failure(kind: ErrorKind, code: &str, message: impl Into<String>) -> ClusterError {
+fn failure(kind: ErrorKind, code: ErrorCode, message: impl Into<String>) -> ClusterError {
     Failure::new(kind, code, message).into()
 }
 
 fn invalid(message: impl Into<String>) -> ClusterError {
-    failure(ErrorKind::InvalidRequest, "invalid_setting", message)
+    failure(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
 }

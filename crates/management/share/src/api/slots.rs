@@ -8,7 +8,7 @@ use types::{Action, ErrorKind, RecordUpdate, Stored, Timestamp};
 use url::Url;
 use web::format::time;
 use web::name::display;
-use wire::{RequestId, v1};
+use wire::{ErrorCode, RequestId, v1};
 
 use super::{Actor, Shares, failure, figures, invalid};
 use crate::figures::Figures;
@@ -114,7 +114,7 @@ impl Shares {
             let mut bookings = link.slot.iter_mut().flat_map(|slot| &mut slot.bookings);
             let Some(booking) = bookings.find(|booking| booking.id == wanted) else {
                 let message = format!("slot {id} has no such booking: see `holdfast share slot list`");
-                return Err(failure(ErrorKind::NotFound, "no_booking", message));
+                return Err(failure(ErrorKind::NotFound, ErrorCode::NoBooking, message));
             };
             let update = RecordUpdate::default().audited(Action::CancelBooking, format!("{id}: booking {wanted}"));
             let update = booking.cancel(update, id, link.owner, now);
@@ -139,13 +139,17 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
 
 fn require_active(view: &View, now: Timestamp, id: &str, link: &Link) -> Result<(), ClusterError> {
     link.open(view, now)?.map(drop).map_err(|inactive| {
-        failure(ErrorKind::Conflict, "share_inactive", format!("share link {id} is not active: {}", inactive.name()))
+        failure(
+            ErrorKind::Conflict,
+            ErrorCode::ShareInactive,
+            format!("share link {id} is not active: {}", inactive.name()),
+        )
     })
 }
 
 fn not_offered(id: &str) -> ClusterError {
     let message = format!("share link {id} offers no sponsor slot: its owner can run `holdfast share slot offer`");
-    failure(ErrorKind::NotFound, "no_slot", message)
+    failure(ErrorKind::NotFound, ErrorCode::NoSlot, message)
 }
 
 fn check_period(booking: &Booking, expires: Option<Timestamp>, now: Timestamp) -> Result<(), ClusterError> {
@@ -173,7 +177,7 @@ fn check_vacancy(slot: &Slot, new: &Booking, now: Timestamp) -> Result<(), Clust
         None if slot.upcoming(now).count() >= BOOKINGS_MAX => format!("the slot already has {BOOKINGS_MAX} bookings"),
         None => return Ok(()),
     };
-    Err(failure(ErrorKind::Conflict, "slot_booked", message))
+    Err(failure(ErrorKind::Conflict, ErrorCode::SlotBooked, message))
 }
 
 fn plain_text(what: &str, text: &str) -> Result<String, ClusterError> {

@@ -4,7 +4,7 @@ use auth::{Delegation, PeerCertificate};
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
 use types::{Action, AuditEvent, Auditor as _, ErrorKind, Lin, Observation, OperationError, Principal};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::daemon::Daemon;
 
@@ -72,10 +72,10 @@ impl Origin {
     }
 
     fn audit_failure(&self, daemon: &Daemon, method: &str, failure: Failure) {
-        let reason = match failure.code.as_str() {
+        let reason = match failure.code {
             _ if failure.kind == ErrorKind::Denied => Some(failure.message),
-            code::OVER_LIMIT | "too_many_sessions" => Some(failure.message),
-            "no_inode" if matches!(self.principal(), Principal::Client(_)) => outside_export(daemon, &failure),
+            ErrorCode::OverLimit | ErrorCode::TooManySessions => Some(failure.message),
+            ErrorCode::NoInode if matches!(self.principal(), Principal::Client(_)) => outside_export(daemon, &failure),
             _ => None,
         };
         if reason.is_some() {

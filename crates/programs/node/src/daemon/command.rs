@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 use types::{Labels, Principal};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::NodeError;
 
@@ -35,7 +35,7 @@ impl super::Daemon {
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
     ) -> Result<T, Failure> {
-        let stopping = || Failure::new(types::ErrorKind::Unavailable, "stopping", "node is shutting down");
+        let stopping = || Failure::new(types::ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down");
         let (reply, result) = oneshot::channel();
         self.commands.send(request(reply)).await.map_err(|_| stopping())?;
         Ok(result.await.map_err(|_| stopping())??)

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::Semaphore;
 use types::{ErrorKind, NodeId};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use super::{IoHistory, Platform};
 use crate::NodeError;
@@ -105,7 +105,7 @@ impl Member {
     pub fn backups(&self) -> Result<&BackupServices, Failure> {
         self.backups
             .get()
-            .ok_or_else(|| Failure::new(ErrorKind::Unavailable, code::STARTING, "the node is still starting"))
+            .ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "the node is still starting"))
     }
 
     /// Returns the handle that starts and cancels jobs.
@@ -239,7 +239,7 @@ impl Member {
         }
         let expected = self.identity.bootstrap_expect;
         let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
-        let failure = Failure::new(ErrorKind::Conflict, code::CLUSTER_FORMING, message);
+        let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message);
         Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())
     }
 }

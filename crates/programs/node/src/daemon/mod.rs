@@ -16,7 +16,7 @@ use blockstore::{BlockStoreMetrics, Context};
 use runtime::Tasks;
 use tokio::sync::{mpsc, watch};
 use types::ErrorKind;
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
 use crate::audit::Observations;
@@ -76,10 +76,10 @@ impl Stage {
         }
         self.member.get().ok_or_else(|| match self.is_unjoined.get() {
             // Opening the state store can take minutes, so this error is retryable.
-            None => Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting: try again shortly"),
+            None => Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "node is starting: try again shortly"),
             Some(()) => Failure::new(
                 ErrorKind::Conflict,
-                code::NO_CLUSTER,
+                ErrorCode::NoCluster,
                 "this node does not belong to a cluster yet: run `holdfast cluster init` or \
                  `holdfast cluster join TOKEN`",
             ),
@@ -152,7 +152,7 @@ impl Daemon {
             self.dir.path().display()
         );
         tracing::error!("{message}");
-        self.stage.removed.get_or_init(|| Failure::new(ErrorKind::Conflict, code::NODE_REMOVED, message));
+        self.stage.removed.get_or_init(|| Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message));
         self.serving.send_replace(false);
     }
 
@@ -183,10 +183,10 @@ mod tests {
     fn starting_is_retryable_and_unjoined_is_not() {
         let stage = Stage::default();
         let starting = stage.member().map(drop).unwrap_err();
-        assert_eq!((starting.code.as_str(), starting.is_transient()), (code::STARTING, true));
+        assert_eq!((starting.code.as_str(), starting.is_transient()), ("starting", true));
         stage.is_unjoined.get_or_init(|| ());
         let unjoined = stage.member().map(drop).unwrap_err();
-        assert_eq!((unjoined.code.as_str(), unjoined.is_transient()), (code::NO_CLUSTER, false));
+        assert_eq!((unjoined.code.as_str(), unjoined.is_transient()), ("no_cluster", false));
         assert!(unjoined.message.contains("cluster init"), "{unjoined}");
     }
 }

@@ -11,7 +11,7 @@ use cluster::membership::NodeStates;
 use cluster::net::Traffic;
 use namespace::View;
 use types::{ErrorKind, Labels, NodeId, Rank};
-use wire::{Failure, Numbered as _, peer, v1};
+use wire::{ErrorCode, Failure, Numbered as _, peer, v1};
 
 use self::grades::Reliability;
 use crate::daemon::Member;
@@ -50,7 +50,7 @@ pub async fn diagnose(
         }
     }
     if measurements.is_empty() {
-        return Err(Failure::new(ErrorKind::Unavailable, "diagnosis_failed", failure).into());
+        return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::DiagnosisFailed, failure).into());
     }
     let read =
         move |view: View| Ok::<_, ClusterError>(Reliability::of(NodeStates::read(&view)?.of(id), view.state_time()));

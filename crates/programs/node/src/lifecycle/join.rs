@@ -18,7 +18,7 @@ use cluster::ClusterError;
 use consensus::Status;
 use runtime::blocking;
 use types::{ClusterId, Labels, NodeId, VolumeId};
-use wire::{ClientTls, Connection, Endpoint, peer, v1};
+use wire::{ClientTls, Connection, Endpoint, ErrorCode, peer, v1};
 
 use super::{member, shutdown};
 use crate::NodeError;
@@ -76,7 +76,7 @@ async fn enrol(
 pub fn ensure_unjoined(daemon: &Daemon) -> Result<(), NodeError> {
     match daemon.member() {
         Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
-        Err(removed) if removed.code == wire::code::NODE_REMOVED => Err(ClusterError::from(removed).into()),
+        Err(removed) if removed.code == ErrorCode::NodeRemoved => Err(ClusterError::from(removed).into()),
         Err(_) => Ok(()),
     }
 }

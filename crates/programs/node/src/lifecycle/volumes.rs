@@ -11,7 +11,7 @@ use auth::{AddedVolume, Identity};
 use cluster::ClusterError;
 use runtime::blocking;
 use types::{ErrorKind, Operation, Principal, Registration, VolumeId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use super::background;
 use crate::NodeError;
@@ -43,7 +43,7 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
 async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Result<(), ClusterError> {
     let refuse = |reason: &str| {
         let message = format!("cannot use {} as a disk: {reason}", dir.display());
-        ClusterError::from(Failure::new(ErrorKind::InvalidRequest, "unusable_directory", message))
+        ClusterError::from(Failure::new(ErrorKind::InvalidRequest, ErrorCode::UnusableDirectory, message))
     };
     if !dir.is_absolute() {
         return Err(refuse("the path is not absolute"));

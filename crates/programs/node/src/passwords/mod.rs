@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tonic::Status;
 use types::{ErrorKind, Record, Revision, Stored, Timestamp, User, UserRole};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use self::hash::{Algorithm, PasswordHash};
@@ -90,7 +90,7 @@ impl Passwords {
     ) -> Result<ConsolePassword, Failure> {
         if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
             let message = format!("a password must have {LENGTH_MIN} to {LENGTH_MAX} characters");
-            return Err(Failure::new(ErrorKind::InvalidRequest, "invalid_setting", message));
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message));
         }
         let algorithm = Algorithm::at(member.state.read(|view| cluster::format_level::current(&view)).await?);
         let salt = member.platform.seed.bytes();
@@ -117,13 +117,13 @@ impl Passwords {
         if !self.throttle.lock().charge(&subjects, clock.now()) {
             let minutes = throttle::WINDOW.as_secs() / 60;
             let message = format!("too many wrong passwords: try again in {minutes} minutes");
-            return Err(Failure::new(ErrorKind::Denied, code::OVER_LIMIT, message));
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::OverLimit, message));
         }
         let now = wall_time(clock);
         let account = member.state.read_local(move |view| Account::find(&view, &name, now)).await?;
         let hash = account.as_ref().map_or(PasswordHash::DECOY, |account| account.password.value.hash.clone());
         let is_match = self.run(clock, move || hash.matches(&password)).await?;
-        let wrong = Failure::new(ErrorKind::Denied, "wrong_password", "wrong user name or password");
+        let wrong = Failure::new(ErrorKind::Denied, ErrorCode::WrongPassword, "wrong user name or password");
         match account {
             Some(account) if is_match => {
                 self.throttle.lock().refund(&subjects);
@@ -141,14 +141,19 @@ impl Passwords {
         hash: impl FnOnce() -> Result<T, argon2::Error> + Send + 'static,
     ) -> Result<T, Failure> {
         let Ok(Ok(permit)) = clock.timeout(QUEUE_TIMEOUT, Arc::clone(&self.hashing).acquire_owned()).await else {
-            return Err(Failure::new(ErrorKind::Unavailable, "node", "the node is busy with passwords: try again"));
+            return Err(Failure::new(
+                ErrorKind::Unavailable,
+                ErrorCode::Node,
+                "the node is busy with passwords: try again",
+            ));
         };
         // The thread keeps the permit, because it continues if the request is abandoned.
         let hashing = blocking(move || {
             let _permit = permit;
             hash()
         });
-        let failed = |error| Failure::new(ErrorKind::Internal, "node", format!("cannot hash the password: {error}"));
+        let failed =
+            |error| Failure::new(ErrorKind::Internal, ErrorCode::Node, format!("cannot hash the password: {error}"));
         hashing.await.map_err(failed)
     }
 }

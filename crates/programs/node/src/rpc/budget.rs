@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 use types::ErrorKind;
-use wire::{BULK_LENGTH_MAX, Failure, code};
+use wire::{BULK_LENGTH_MAX, ErrorCode, Failure};
 
 /// The cost of any call. It covers small messages, and bounds the number of idle streams and watches.
 const CALL_BYTES: usize = 64 << 10;
@@ -42,7 +42,7 @@ pub fn charge(allowance: &Allowance, bytes: usize) -> Result<Charge, Failure> {
             exceeded.scope,
             exceeded.limit >> 20
         );
-        Failure::new(ErrorKind::Unavailable, code::OVER_LIMIT, message)
+        Failure::new(ErrorKind::Unavailable, ErrorCode::OverLimit, message)
     })
 }
 

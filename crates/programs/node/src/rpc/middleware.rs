@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument as _;
 use types::ErrorKind;
-use wire::{Failure, REQUEST_HEADER, RequestId, code};
+use wire::{ErrorCode, Failure, REQUEST_HEADER, RequestId};
 
 use crate::audit::Origin;
 use crate::daemon::Daemon;
@@ -23,7 +23,7 @@ const RAFT_PREFIX: &str = "/holdfast.peer.v1.Raft/";
 
 fn stopping() -> Status {
     let message = "node is shutting down: use another node or retry later";
-    Failure::new(ErrorKind::Unavailable, code::STOPPING, message).into()
+    Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, message).into()
 }
 
 /// Returns the ID of the request that a peer is forwarding, if any.

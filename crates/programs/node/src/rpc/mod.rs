@@ -19,7 +19,7 @@ use cluster::ClusterError;
 use namespace::View;
 use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
-use wire::{Failure, InvalidMessage, RequestId};
+use wire::{ErrorCode, Failure, InvalidMessage, RequestId};
 
 use self::admin::AdminService;
 pub use self::fs::SessionCharges;
@@ -50,7 +50,7 @@ use service;
 fn calling_node<T>(request: &Request<T>) -> Result<types::NodeId, Failure> {
     match request.extensions().get::<Caller>() {
         Some(Caller::Node { node }) => Ok(*node),
-        _ => Err(Failure::new(ErrorKind::Denied, "not_a_node", "only nodes may call this method")),
+        _ => Err(Failure::new(ErrorKind::Denied, ErrorCode::NotANode, "only nodes may call this method")),
     }
 }
 
@@ -58,7 +58,7 @@ fn calling_node<T>(request: &Request<T>) -> Result<types::NodeId, Failure> {
 fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     match request.extensions().get::<Caller>() {
         Some(Caller::Anonymous) | None => {
-            Err(Failure::new(ErrorKind::Denied, "unauthenticated", "this method requires authentication"))
+            Err(Failure::new(ErrorKind::Denied, ErrorCode::Unauthenticated, "this method requires authentication"))
         }
         Some(caller) => Ok(caller.principal()),
     }
@@ -116,7 +116,7 @@ fn node_addresses(member: &crate::daemon::Member) -> Vec<String> {
 
 /// Rejects an invalid setting of a policy, schedule, export or user.
 fn invalid_setting(reason: impl ToString) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string())
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
 }
 
 /// Returns the error for a count that is out of range.

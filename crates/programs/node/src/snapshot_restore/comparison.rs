@@ -13,7 +13,7 @@ use control::optional;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
 use namespace::{StoredContent, View};
 use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use super::moves::{Moves, rename, temporary_name};
 
@@ -125,7 +125,7 @@ impl Comparison {
                 && this.live.attributes(lin)?.kind != FileKind::Directory
             {
                 let message = format!("{path}: {above} is no longer a directory: roll back {above} instead");
-                return Err(Failure::new(ErrorKind::InvalidRequest, "not_directory", message).into());
+                return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::NotDirectory, message).into());
             }
             parent = this.subdirectory(&parent, None, found, above)?;
         }

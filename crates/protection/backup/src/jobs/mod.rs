@@ -4,7 +4,7 @@ use namespace::{StoreError, View};
 use types::{ErrorKind, Job, JobPhase, Policy, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
-use wire::{Failure, JobDetails as _, JobName, v1};
+use wire::{ErrorCode, Failure, JobDetails as _, JobName, v1};
 
 pub use crate::prune::Prune;
 pub use crate::rebuild::{Rebuild, RebuildKeys, Rebuilder};
@@ -48,7 +48,7 @@ fn describe(job: Job, policies: &[Policy], now: Timestamp) -> v1::Job {
         JobPhase::Succeeded(_) if job.is_partial() => JobState::Partial,
         JobPhase::Succeeded(_) => JobState::Succeeded,
         JobPhase::Failed(reason) => {
-            described.error = Some(Failure::new(ErrorKind::Internal, "job", reason.clone()).into());
+            described.error = Some(Failure::new(ErrorKind::Internal, ErrorCode::Job, reason.clone()).into());
             JobState::Failed
         }
         JobPhase::Cancelled => JobState::Cancelled,

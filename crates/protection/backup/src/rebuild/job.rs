@@ -10,7 +10,7 @@ use repo::{KeyObject, RecoveryKit};
 use runtime::{OnError, Tasks};
 use serde::{Deserialize, Serialize};
 use types::{Action, ErrorKind, Principal, Site, SiteId};
-use wire::{Failure, JobName, v1};
+use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::sites::maintenance::Maintainer;
 use crate::verify::{ReadData, job_error};
@@ -89,7 +89,7 @@ impl JobKind for Rebuild {
         let Some(RebuildKeys { sources, key_object }) = keys.as_deref().cloned() else {
             let message = "the keys of the other sites were lost with the node that had them: run `holdfast site \
                                rebuild` again, which keeps the backups that have been copied";
-            return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, "no_grant", message)));
+            return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, ErrorCode::NoGrant, message)));
         };
         let report = Box::pin(rebuilder.maintainer.rebuild(self.site, sources, key_object, progress)).await?;
         // This also replaces what the cluster knows about the site's old contents.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use auth::Caller;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, NodeId};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use super::{PeerError, PullRequest, Report, Work, WorkerId, convert, proto};
 
@@ -23,7 +23,7 @@ impl WorkService {
 
     fn work(&self) -> Result<&Arc<dyn Work>, Failure> {
         let message = "node is starting: incarnation not yet registered";
-        self.work.get().ok_or_else(|| Failure::new(ErrorKind::Unavailable, code::STARTING, message))
+        self.work.get().ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, message))
     }
 }
 
@@ -59,7 +59,7 @@ impl proto::work_server::Work for WorkService {
 fn calling_node<T>(request: &Request<T>) -> Result<NodeId, Failure> {
     match request.extensions().get::<Caller>() {
         Some(Caller::Node { node }) => Ok(*node),
-        _ => Err(Failure::new(ErrorKind::Denied, "not_a_node", "only nodes may call this method")),
+        _ => Err(Failure::new(ErrorKind::Denied, ErrorCode::NotANode, "only nodes may call this method")),
     }
 }
 
@@ -69,11 +69,11 @@ fn check_worker(node: NodeId, worker: WorkerId) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("node {node} cannot act for a worker on node {}", worker.node);
-    Err(Failure::new(ErrorKind::Denied, "foreign_worker", message))
+    Err(Failure::new(ErrorKind::Denied, ErrorCode::ForeignWorker, message))
 }
 
 fn to_failure(error: PeerError) -> Failure {
-    Failure::new(error.kind, "work_rejected", error.reason)
+    Failure::new(error.kind, ErrorCode::WorkRejected, error.reason)
 }
 
 #[cfg(test)]
@@ -89,14 +89,14 @@ mod tests {
         for (caller, expected) in [
             (Caller::Local { uid: 0 }, "not_a_node"),
             (Caller::Node { node: NodeId(4) }, "foreign_worker"),
-            (Caller::Node { node: examples::pull().worker.node }, code::STARTING),
+            (Caller::Node { node: examples::pull().worker.node }, ErrorCode::Starting),
         ] {
             let mut pull = Request::new(examples::pull().into());
             pull.extensions_mut().insert(caller.clone());
-            assert_eq!(Failure::from(service.pull(pull).await.unwrap_err()).code, expected);
+            assert_eq!(Failure::from(service.pull(pull).await.unwrap_err()).code.as_str(), expected);
             let mut report = Request::new(examples::report().into());
             report.extensions_mut().insert(caller);
-            assert_eq!(Failure::from(service.report(report).await.unwrap_err()).code, expected);
+            assert_eq!(Failure::from(service.report(report).await.unwrap_err()).code.as_str(), expected);
         }
     }
 }

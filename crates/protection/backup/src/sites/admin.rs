@@ -15,7 +15,7 @@ use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
-use wire::{Failure, InvalidMessage, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
 use super::maintenance::session::ClaimedSite;
 use super::maintenance::{Maintainer, MaintenanceError};
@@ -70,7 +70,7 @@ impl SiteAdmin {
         };
         if keys.fingerprint() != record.keys_fingerprint {
             let message = "the keys do not match the site's fingerprint";
-            return Err(Failure::new(ErrorKind::InvalidRequest, "wrong_keys", message));
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongKeys, message));
         }
         Ok(keys)
     }
@@ -95,7 +95,7 @@ impl SiteAdmin {
         }
         if let Some((name, _)) = objects.iter().find(|(name, _)| !is_initial_object(name)) {
             let message = format!("{name:?} is not one of the first objects of a repository");
-            return Err(Failure::new(ErrorKind::InvalidRequest, "invalid_setting", message));
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message));
         }
         // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
         let site = self.open_unless_occupied(&record, credentials.clone()).await?;
@@ -220,7 +220,11 @@ impl SiteAdmin {
     async fn register(&self, registration: Registration) -> Result<types::Site, Failure> {
         match self.context().state.submit(Some(self.principal.clone()), Operation::Register(registration)).await? {
             Outcome::Site(site) => Ok(site),
-            other => Err(Failure::new(ErrorKind::Internal, "site", format!("registering a site returned {other:?}"))),
+            other => Err(Failure::new(
+                ErrorKind::Internal,
+                ErrorCode::Site,
+                format!("registering a site returned {other:?}"),
+            )),
         }
     }
 
@@ -291,7 +295,7 @@ impl SiteAdmin {
 
     /// Names this node, since the others may well reach the site.
     fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
-        Failure::new(kind, "site", format!("node {}: {error}", self.context().node))
+        Failure::new(kind, ErrorCode::Site, format!("node {}: {error}", self.context().node))
     }
 }
 
@@ -299,7 +303,7 @@ fn occupied(url: &str) -> Failure {
     let message = format!(
         "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
     );
-    Failure::new(ErrorKind::Conflict, "site", message)
+    Failure::new(ErrorKind::Conflict, ErrorCode::Site, message)
 }
 
 /// Other names could plant commits in a repository, with the nodes' access to it.

@@ -13,7 +13,7 @@ use types::{
     Action, ClusterId, CommitReference, Condition, Epoch, Generation, JobOperation, MaintenanceStep, Operation, Record,
     RecordUpdate, SiteId,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use super::SiteAdmin;
 use super::maintenance::{Maintainer, MaintenanceError};
@@ -46,7 +46,8 @@ impl UnfencedSite {
             return Ok(());
         }
         let open = move || {
-            let record = view.site(self.site).map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+            let record =
+                view.site(self.site).map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))?;
             let site = sites.open(&record).map_err(|error| failed(error.into()))?;
             Ok::<_, Failure>((site, record.repository))
         };
@@ -84,7 +85,7 @@ impl SiteAdmin {
         }
         if record.generation == former {
             let keys = self.repositories().keys(record).await;
-            let keys = keys.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+            let keys = keys.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))?;
             let step = Box::pin(self.readopt(record, &site, &keys)).await?;
             return self.record_adoption(record, step).await;
         }
@@ -120,7 +121,7 @@ impl SiteAdmin {
 
     async fn commit_adoption(&self, site: SiteId) -> Result<(), Failure> {
         let committed = Box::pin(self.maintainer.commit_adoption(site)).await;
-        committed.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))
+        committed.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))
     }
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.
@@ -200,5 +201,5 @@ async fn take_over(
 
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failed(error: RepoError) -> Failure {
-    Failure::new(error.kind(), "site", error.to_string())
+    Failure::new(error.kind(), ErrorCode::Site, error.to_string())
 }

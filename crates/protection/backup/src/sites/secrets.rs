@@ -18,7 +18,7 @@ use runtime::{Clock, blocking};
 use site::{Config, Credentials, Site, SiteError};
 use tokio::time::Instant;
 use types::RepositoryId;
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use super::{ReadKey, TieringKey};
 use crate::{Keys, Sites};
@@ -261,5 +261,5 @@ fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {
 
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failure(error: KeystoreError) -> Failure {
-    Failure::new(error.kind(), "keystore", error.to_string())
+    Failure::new(error.kind(), ErrorCode::Keystore, error.to_string())
 }

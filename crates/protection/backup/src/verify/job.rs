@@ -3,7 +3,7 @@
 use control::job::{JobError, JobKind, Progress};
 use serde::{Deserialize, Serialize};
 use types::{Action, Site, SiteId};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::ReadData;
 use crate::{Maintainer, MaintenanceError};
@@ -45,6 +45,6 @@ pub(crate) fn job_error(error: MaintenanceError) -> JobError {
     match error {
         MaintenanceError::State(cause) => Failure::from(cause).into(),
         MaintenanceError::Heal(cause) if cause.is_interruption() => (*cause).into(),
-        _ => JobError::Failed(Failure::new(error.kind(), "verification", error.to_string())),
+        _ => JobError::Failed(Failure::new(error.kind(), ErrorCode::Verification, error.to_string())),
     }
 }

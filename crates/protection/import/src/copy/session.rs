@@ -14,7 +14,7 @@ use types::{
     BlockId, CloudCopy, Content, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode, Operation, OperationError,
     Outcome, PlacementGroup, SessionId,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
@@ -113,7 +113,7 @@ impl<'a> Publisher<'a> {
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
         let Some(key) = blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
         let mut result =
-            Err(Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group is writable").into());
+            Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group is writable").into());
         for attempt in 0..GROUPS_TRIED {
             let Some(group) = targets.choose(key, attempt) else { break };
             result = self.put_in(group, blocks).await;

@@ -4,7 +4,7 @@ use namespace::{StoreError, View};
 use types::{ErrorKind, Timestamp};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
-use wire::{Failure, JobDetails as _, JobName};
+use wire::{ErrorCode, Failure, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
 
@@ -69,7 +69,7 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
         let what = if details.incomplete { "the recovery is incomplete" } else { "the restore failed" };
         problems.push(format!("{what}: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"));
     }
-    let error = || Failure::new(error_kind, "job", details.problem.clone()).into();
+    let error = || Failure::new(error_kind, ErrorCode::Job, details.problem.clone()).into();
     Ok(v1::Job {
         name: name.to_string(),
         kind: name.kind,

@@ -5,6 +5,7 @@ use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
+use wire::ErrorCode;
 
 /// An error while tiering a block or reading a tiered one.
 #[derive(Debug, Error)]
@@ -44,10 +45,10 @@ impl TierError {
 impl From<TierError> for wire::Failure {
     fn from(error: TierError) -> Self {
         let (kind, code) = match &error {
-            TierError::State(error) => (error.kind(), "tiering"),
-            TierError::Busy { .. } => (ErrorKind::Conflict, "tiering"),
-            error if error.is_damage() => (ErrorKind::Corrupt, "site"),
-            _ => (ErrorKind::Unavailable, "site"),
+            TierError::State(error) => (error.kind(), ErrorCode::Tiering),
+            TierError::Busy { .. } => (ErrorKind::Conflict, ErrorCode::Tiering),
+            error if error.is_damage() => (ErrorKind::Corrupt, ErrorCode::Site),
+            _ => (ErrorKind::Unavailable, ErrorCode::Site),
         };
         Self::new(kind, code, format!("cannot access tiered data: {error}"))
     }

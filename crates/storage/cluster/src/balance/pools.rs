@@ -8,7 +8,7 @@ use types::{
     Action, Condition, Constraint, ErrorKind, Node, NodeVolume, Operation, OperationError, Pool, PoolId, PoolOperation,
     Principal, RecordKind, RecordUpdate, RecoverySettings, VolumeId,
 };
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::observe::{observe, read_topology, with_space};
 use crate::erasure::requested_policy;
@@ -46,7 +46,7 @@ pub async fn ensure_pool(
 /// `Conflict` with the reason if one has not; there is no leader.
 pub async fn check_drain(state: &ReplicatedState, survey: &Survey, volumes: &[VolumeId]) -> Result<(), ClusterError> {
     let Some(error) = observe(state, survey).await?.drain_error(volumes) else { return Ok(()) };
-    Err(Failure::new(ErrorKind::Conflict, "cannot_drain", format!("cannot move the replicas: {error}")).into())
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, format!("cannot move the replicas: {error}")).into())
 }
 
 /// Applies an administrator's changes to a pool.
@@ -121,7 +121,7 @@ fn check_settings(settings: RecoverySettings) -> Result<(), ClusterError> {
 }
 
 pub(crate) fn invalid_setting(message: &str) -> ClusterError {
-    Failure::new(ErrorKind::InvalidRequest, "bad_pool_setting", message).into()
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::BadPoolSetting, message).into()
 }
 
 fn no_pool(name: &str) -> OperationError {

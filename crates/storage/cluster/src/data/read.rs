@@ -29,7 +29,7 @@ use types::{
     BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
     PlacementGroup,
 };
-use wire::{Failure, code, peer, v1};
+use wire::{ErrorCode, Failure, peer, v1};
 
 use super::VerifiedBlock;
 use crate::net::{Peers, Traffic, timed_out};
@@ -195,7 +195,7 @@ impl BlockReader {
     }
 
     async fn read_cloud(&self, copy: &CloudCopy, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
-        let tiered = || Failure::new(ErrorKind::Unavailable, "tiered", format!("block {} is tiered", part.id));
+        let tiered = || Failure::new(ErrorKind::Unavailable, ErrorCode::Tiered, format!("block {} is tiered", part.id));
         let stored = self.cloud.as_ref().ok_or_else(tiered)?.read(copy, part.range).await?;
         Ok(v1::StoredBlock { id: Some(part.id.into()), digest: Bytes::copy_from_slice(&copy.digest.0), stored })
     }
@@ -274,7 +274,7 @@ impl BlockReader {
 fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
     let Some(error) = failure else {
         let text = format!("block {id} of placement group {pg} is lost: it is in use but no node has it");
-        return Failure::new(ErrorKind::Corrupt, code::LOST_BLOCK, text).with("block", id);
+        return Failure::new(ErrorKind::Corrupt, ErrorCode::LostBlock, text).with("block", id);
     };
     let failure = Failure::from(error);
     let kind = match failure.kind {
@@ -287,12 +287,12 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
 }
 
 fn moving(id: BlockId) -> Failure {
-    Failure::new(ErrorKind::Unavailable, "block_moved", format!("block {id} moved while it was read"))
+    Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, format!("block {id} moved while it was read"))
 }
 
 pub(super) fn not_found(id: BlockId, pg: PgId) -> Failure {
     let text = format!("no node has block {id} of placement group {pg}");
-    Failure::new(ErrorKind::NotFound, code::NO_BLOCK, text).with("block", id)
+    Failure::new(ErrorKind::NotFound, ErrorCode::NoBlock, text).with("block", id)
 }
 
 /// Remembers a failure, preferring a retryable one over corruption.
@@ -375,12 +375,12 @@ impl Sources {
 
 fn offline_node_error(node: NodeId) -> Failure {
     let text = format!("no reachable replica is intact; offline node {node} may hold a stray replica");
-    Failure::new(ErrorKind::Unavailable, "no_answer", text)
+    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text)
 }
 
 fn search_timeout() -> Failure {
     let text = "timed out searching other nodes for a stray replica";
-    Failure::new(ErrorKind::Unavailable, "no_answer", text)
+    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text)
 }
 
 async fn first_found(
@@ -499,9 +499,9 @@ mod tests {
     #[test]
     fn used_block_is_lost_only_if_all_nodes_responded() {
         let error = |failure| unreadable(BlockId::default(), PgId(1), failure);
-        let failed = |kind| ClusterError::from(Failure::new(kind, "test", "it failed"));
+        let failed = |kind| ClusterError::from(Failure::new(kind, ErrorCode::Node, "it failed"));
         let lost = error(None);
-        assert_eq!((lost.kind, lost.code.as_str()), (ErrorKind::Corrupt, code::LOST_BLOCK));
+        assert_eq!((lost.kind, lost.code), (ErrorKind::Corrupt, ErrorCode::LostBlock));
         assert!(error(Some(failed(ErrorKind::Internal))).is_transient());
         assert_eq!(error(Some(failed(ErrorKind::Corrupt))).kind, ErrorKind::Corrupt);
 

@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runtime::blocking;
 use types::{BlockId, BlockPart, BlockRange, Digest, ErasureScheme, NodeId, PlacementGroup};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::read::{not_found, record_failure};
 use super::{BlockReader, SearchScope, StoredBlock};
@@ -217,5 +217,5 @@ impl<'a> ShardReader<'a> {
 }
 
 pub(super) fn invalid_block(block: BlockId, error: &BlockError) -> Failure {
-    Failure::new(error.kind(), "corrupt_block", format!("block {block}: {error}"))
+    Failure::new(error.kind(), ErrorCode::CorruptBlock, format!("block {block}: {error}"))
 }

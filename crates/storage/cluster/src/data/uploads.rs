@@ -7,7 +7,7 @@ use std::sync::Arc;
 use namespace::View;
 use parking_lot::Mutex;
 use types::{BlockId, Digest, ErrorKind};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use super::StoredBlock;
 use crate::ClusterError;
@@ -60,7 +60,7 @@ pub async fn verify_blocks(blocks: &[StoredBlock]) -> Result<Vec<VerifiedBlock>,
 
 fn bad_block(id: BlockId, error: &block::BlockError) -> ClusterError {
     let text = format!("block {id} is rejected: {error}");
-    Failure::new(ErrorKind::InvalidRequest, "bad_block", text).with("block", id).into()
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::BadBlock, text).with("block", id).into()
 }
 
 /// Limits the blocks that each user has uploaded through this node and may still publish. No quota counts them yet, and
@@ -104,7 +104,7 @@ impl Uploads {
                 "client {user:?} has too many blocks that are not part of a file yet: write fewer files at once, or raise \
                  `sessions.unpublished_mib` on the nodes"
             );
-            return Err(Failure::new(ErrorKind::Unavailable, code::SESSION_FULL, text).into());
+            return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::SessionFull, text).into());
         }
         for &(id, length) in blocks {
             let charge = BLOCK_CHARGE_MIN.max(length as u64);

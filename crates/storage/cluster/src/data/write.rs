@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
 use types::{NodeId, PgId, Pool};
-use wire::{Failure, InvalidMessage, code, peer, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
 use super::in_flight::{InFlight, ReplicaWrites};
 use crate::net::{Peers, Traffic, timed_out};
@@ -331,7 +331,7 @@ impl Tally {
             Some(failure) if self.active == 0 => Err(failure.into()),
             // Retrying does not help when the volumes are full.
             None if self.failed == 0 => {
-                Err(Failure::new(ErrorKind::NoSpace, "no_space", no_space_message(&last)).into())
+                Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, no_space_message(&last)).into())
             }
             _ => {
                 let rejected = OperationError::TooFewReplicas { block, acknowledged: self.active, needed: self.needed };
@@ -339,7 +339,7 @@ impl Tally {
                 if let Some(failure) = last {
                     message = format!("{message}; last error: {failure}");
                 }
-                Err(Failure::new(ErrorKind::Unavailable, code::TOO_FEW_REPLICAS, message).into())
+                Err(Failure::new(ErrorKind::Unavailable, ErrorCode::TooFewReplicas, message).into())
             }
         }
     }
@@ -366,7 +366,7 @@ mod tests {
     }
 
     fn rejected(kind: ErrorKind) -> Result<(), ClusterError> {
-        Err(Failure::new(kind, "test", "refused").into())
+        Err(Failure::new(kind, ErrorCode::Node, "refused").into())
     }
 
     /// Three active replicas whose volume IDs equal their node IDs.
@@ -482,7 +482,7 @@ mod tests {
         tally.count(1, &replica(ReplicaState::Active), rejected(ErrorKind::NoSpace));
         tally.count(2, &replica(ReplicaState::Active), rejected(ErrorKind::Unavailable));
         let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
-        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, code::TOO_FEW_REPLICAS));
+        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, "too_few_replicas"));
     }
 
     #[test]

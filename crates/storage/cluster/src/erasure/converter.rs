@@ -16,7 +16,7 @@ use types::{
     BlockId, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool, PoolId,
     PoolOperation, RecordUpdate, Revision, Timestamp,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use super::{choose_group, find_pool};
 use crate::balance::{observe, recovery_settings};
@@ -277,7 +277,7 @@ impl Converter {
         self.turn += 1;
         let chosen = if target.shards.is_none() && space.free_bytes < space.capacity_bytes / RESERVE_DIVISOR {
             let text = format!("pool {} has too little free space for more replicas", target.name());
-            Err(Failure::new(ErrorKind::NoSpace, "no_space", text))
+            Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text))
         } else {
             choose_group(&topology, target, self.turn)
         };

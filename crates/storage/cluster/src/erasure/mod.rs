@@ -13,7 +13,7 @@ pub use converter::{BackedUp, Converter, ConverterContext};
 use placement::Topology;
 pub(crate) use settings::requested_policy;
 use types::{BlockLocation, ErrorKind, PgId, Pool, PoolId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::balance::observe;
 use crate::data::{BlockMover, StoredBlock};
@@ -35,7 +35,7 @@ pub async fn heal(
     let group = topology.groups.iter().find(|group| Some(group.id) == from.pg());
     let pool = group.and_then(|group| find_pool(&topology, group.pool));
     let pool = pool.and_then(|pool| find_pool(&topology, pool.owner()));
-    let moved = || Failure::new(ErrorKind::Unavailable, "block_moved", "the block moved while it was healed");
+    let moved = || Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, "the block moved while it was healed");
     let pg = choose_group(&topology, pool.ok_or_else(moved)?, block.id.sequence)?;
     if Box::pin(mover.replace(from, pg, block)).await? { Ok(()) } else { Err(moved().into()) }
 }
@@ -49,5 +49,7 @@ fn choose_group(topology: &Topology, pool: &Pool, turn: u64) -> Result<PgId, Fai
     let groups: Vec<_> = topology.groups_of(pool).filter(|group| topology.is_writable(pool, group)).collect();
     let chosen = turn.checked_rem(groups.len() as u64).and_then(|index| groups.get(usize::try_from(index).ok()?));
     let unwritable = || format!("pool {} has no writable placement group", pool.name());
-    chosen.map(|group| group.id).ok_or_else(|| Failure::new(ErrorKind::Unavailable, "no_placement", unwritable()))
+    chosen
+        .map(|group| group.id)
+        .ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, unwritable()))
 }

@@ -1,7 +1,7 @@
 //! Checks a request to change the erasure coding of a pool.
 
 use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::balance::{invalid_setting, observe};
 use crate::net::Survey;
@@ -56,5 +56,5 @@ fn unplaceable(pool: &Pool, scheme: ErasureScheme, nodes: usize) -> Failure {
         scheme.shards(),
         pool.name()
     );
-    Failure::new(ErrorKind::Conflict, "scheme_unsatisfiable", text)
+    Failure::new(ErrorKind::Conflict, ErrorCode::SchemeUnsatisfiable, text)
 }

@@ -11,7 +11,7 @@ use namespace::{StoreError, View};
 use types::{
     Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
 };
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::{Mode, NodeState, NodeStates, voters};
 use crate::balance::check_drain;
@@ -45,7 +45,7 @@ impl NodeAdmin<'_> {
         if cluster.states.of(self.node).fenced {
             let reason = format!("node {} was fenced by --force-new-cluster", cluster.node.name);
             let advice = "it is removed once the files with lost blocks are healed or deleted; see docs/runbooks.md";
-            return Err(refusal("fenced", format!("{reason}: {advice}")));
+            return Err(refusal(ErrorCode::Fenced, format!("{reason}: {advice}")));
         }
         let resource = format!("{}: {mode}", cluster.node.name);
         let mut accept_loss = BTreeSet::new();
@@ -75,13 +75,16 @@ impl NodeAdmin<'_> {
         let cluster = self.inspect().await?;
         let Node { name, volumes, .. } = &cluster.node;
         if !volumes.contains(&volume) {
-            return Err(
-                Failure::new(ErrorKind::NotFound, "no_volume", format!("node {name} has no disk {volume}")).into()
-            );
+            return Err(Failure::new(
+                ErrorKind::NotFound,
+                ErrorCode::NoVolume,
+                format!("node {name} has no disk {volume}"),
+            )
+            .into());
         }
         if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).retiring.contains(other)) {
             let advice = "add another with `holdfast disk add`, or use `holdfast node remove`";
-            return Err(refusal("last_volume", format!("this is the last disk of node {name}: {advice}")));
+            return Err(refusal(ErrorCode::LastVolume, format!("this is the last disk of node {name}: {advice}")));
         }
         let accept_loss = self.check_data_can_move(&cluster, &[volume], accept_loss).await?;
         check_drain(self.state, self.survey, &[volume]).await?;
@@ -204,7 +207,7 @@ impl ClusterView {
         let reason = format!(
             "node {name} is needed for quorum: {needed} of the other nodes must be up and in service, not {online}"
         );
-        Err(refusal("quorum", format!("{reason}; join a node or bring one back first")))
+        Err(refusal(ErrorCode::Quorum, format!("{reason}; join a node or bring one back first")))
     }
 
     /// Checks that the working volumes suffice to rebuild what is on the `failed` ones.
@@ -225,7 +228,10 @@ impl ClusterView {
             (groups, _) => format!("the only replica or an essential shard of blocks in {groups} placement groups"),
         };
         let reason = format!("node {} has {what}, and cannot serve it", self.node.name);
-        Err(refusal("last_replicas", format!("{reason}: bring it back, or use --accept-loss to lose that data")))
+        Err(refusal(
+            ErrorCode::LastReplicas,
+            format!("{reason}: bring it back, or use --accept-loss to lose that data"),
+        ))
     }
 
     /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
@@ -250,7 +256,7 @@ impl ClusterView {
         let voters = self.voters();
         let refuse = |what: String| {
             let advice = "wait for the other nodes, or use --force to accept the interruption";
-            Err(refusal("quorum", format!("stopping node {name} would leave {what}: {advice}")))
+            Err(refusal(ErrorCode::Quorum, format!("stopping node {name} would leave {what}: {advice}")))
         };
         let left = available.iter().filter(|status| voters.contains(&node_id(status))).count();
         if voters.contains(&self.node.id) && 2 * left <= voters.len() {
@@ -286,7 +292,7 @@ impl ClusterView {
     }
 }
 
-fn refusal(code: &'static str, message: String) -> ClusterError {
+fn refusal(code: ErrorCode, message: String) -> ClusterError {
     Failure::new(ErrorKind::Conflict, code, message).into()
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use runtime::Clock;
 use tonic::{Response, Status};
 use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
-use wire::{Authority, ChannelPool, ConnectError, Connection, Failure, Identity};
+use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity};
 
 use super::{Links, Liveness, Registry};
 use crate::ClusterError;
@@ -146,5 +146,5 @@ impl Peers {
 
 /// Returns the error for a node that did not respond in time.
 pub fn timed_out(node: NodeId) -> Failure {
-    Failure::new(ErrorKind::Unavailable, "no_answer", format!("node {node} did not respond in time"))
+    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, format!("node {node} did not respond in time"))
 }

@@ -16,7 +16,7 @@ use types::{
     BlockId, Condition, Digest, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
     PoolOperation, RecordUpdate, Stored,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::data::BlockMover;
 use crate::pacing::transfer_time;
@@ -114,7 +114,7 @@ impl RuleEnforcer {
         clock: &Clock,
     ) -> Result<(), ClusterError> {
         let unwritable =
-            || Failure::new(ErrorKind::Unavailable, "no_placement", "the pool has no writable placement group");
+            || Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "the pool has no writable placement group");
         let pg = target.ok_or_else(unwritable)?;
         let mut result = Ok(());
         for batch in blocks.chunks(BATCH_BLOCKS) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use namespace::{StoreError, View};
 use placement::Topology;
 use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::ClusterError;
 use crate::balance::read_topology;
@@ -37,7 +37,7 @@ pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, 
     let rule = format!("the placement rule ({constraint}) of pool {}", pool.name());
     if allowed >= usize::from(needed) {
         let text = format!("{rule} excludes nodes whose replicas are still being moved: see `holdfast placement list`");
-        return Ok(Failure::new(ErrorKind::Unavailable, code::RULE_NOT_MET, text));
+        return Ok(Failure::new(ErrorKind::Unavailable, ErrorCode::RuleNotMet, text));
     }
     let rules = view.records::<PlacementRule>()?;
     let mut rules = rules.iter().map(|stored| stored.value).filter(|rule| rule.pool == pool.id);
@@ -48,7 +48,7 @@ pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, 
         "{rule} allows {allowed}, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
          nodes, or set the rule with --best-effort"
     );
-    Ok(Failure::new(kind, code::RULE_NOT_MET, text))
+    Ok(Failure::new(kind, ErrorCode::RuleNotMet, text))
 }
 
 /// Returns whether a pool's constraint allows too few nodes for a write to one of its groups.

@@ -16,7 +16,7 @@ use types::{
     Action, Condition, Constraint, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule, Pool,
     PoolId, Principal, RecordUpdate,
 };
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 pub use self::enforcer::RuleEnforcer;
 pub(crate) use self::exclusion::{excluded_members, refusal, refuses_writes, with_rule};
@@ -82,7 +82,7 @@ pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin
     match state.propose_for(principal, update.into()).await {
         Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {
             let text = format!("{path} has no placement rule of its own: see `holdfast placement list`");
-            Err(Failure::new(ErrorKind::NotFound, "no_rule", text).into())
+            Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoRule, text).into())
         }
         result => result.map(drop),
     }
@@ -97,7 +97,7 @@ fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterEr
     let rules = view.records::<PlacementRule>()?;
     if rules.len() >= RULES_MAX && rules.iter().all(|rule| rule.name != directory.to_string()) {
         let text = format!("a cluster can have at most {RULES_MAX} placement rules: set one on a common parent");
-        return Err(Failure::new(ErrorKind::Conflict, "too_many_rules", text).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooManyRules, text).into());
     }
     report::printable_path(view, directory)
 }
@@ -121,11 +121,11 @@ async fn check_feasible(
         && online().any(|a| online().any(|b| topology.distances.between(a, b).is_none()))
     {
         let text = "the distances between the nodes have not been measured yet: try again shortly";
-        return Err(Failure::new(ErrorKind::Unavailable, "not_measured", text).into());
+        return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NotMeasured, text).into());
     }
     let text = format!(
         "the rule ({constraint}) cannot be met (replicas: {replicas}, qualifying nodes: {eligible}): see `holdfast \
          node list`, then add or relabel nodes, relax the rule, or use --best-effort"
     );
-    Err(Failure::new(ErrorKind::Conflict, "rule_unsatisfiable", text).into())
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
 }

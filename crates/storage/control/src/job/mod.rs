@@ -27,7 +27,7 @@ use runtime::Clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{Action, Condition, ErrorKind, NodeId, Principal, RecordUpdate, Timestamp};
-use wire::{Failure, JobDetails, JobName, RequestId, v1};
+use wire::{ErrorCode, Failure, JobDetails, JobName, RequestId, v1};
 
 pub use self::progress::Progress;
 use self::record::{Job, Open, Report, Stage};
@@ -89,7 +89,7 @@ impl From<Failure> for JobError {
     fn from(failure: Failure) -> Self {
         // A site that is unavailable has been retried already.
         if failure.kind == ErrorKind::Unavailable
-            && ["consensus", wire::code::QUORUM_LOST].contains(&failure.code.as_str())
+            && matches!(failure.code, ErrorCode::Consensus | ErrorCode::QuorumLost)
         {
             return Self::Interrupted(failure.message);
         }
@@ -193,7 +193,7 @@ impl Jobs {
             }
             if jobs.iter().filter(|other| other.ended.is_none()).count() >= OPEN_MAX {
                 let message = format!("{OPEN_MAX} {} jobs are open: wait for them, or cancel some", job.kind);
-                return Err(Failure::new(ErrorKind::Conflict, "too_many_jobs", message));
+                return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooManyJobs, message));
             }
             // The newest job is never dropped, so numbers are not reused.
             let job = Job { number: jobs.first().map_or(1, |newest| newest.number + 1), ..job.clone() };

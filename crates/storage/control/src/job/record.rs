@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use types::{ErrorKind, NodeId, Record, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
-use wire::{Failure, JobName, v1};
+use wire::{ErrorCode, Failure, JobName, v1};
 
 use super::progress::Phase;
 
@@ -91,7 +91,7 @@ impl Stage {
 
     pub fn failed(Failure { kind, code, mut message, .. }: Failure) -> Self {
         message.truncate(message.floor_char_boundary(MESSAGE_LENGTH_MAX));
-        Self::Failed { kind, code, message }
+        Self::Failed { kind, code: code.to_string(), message }
     }
 }
 
@@ -179,7 +179,7 @@ impl Job {
                 JobState::Partial
             }
             Stage::Failed { kind, code, message } => {
-                job.error = Some(Failure::new(*kind, code, message.clone()).into());
+                job.error = Some(Failure::new(*kind, ErrorCode::from_name(code), message.clone()).into());
                 if self.needs_attention(jobs) {
                     job.problems = vec![
                         format!("{} of {} failed: {message}", self.kind, self.subject),

@@ -10,7 +10,7 @@ use runtime::{Clock, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{ErrorKind, NodeId};
-use wire::{Failure, JobDetails as _, JobName};
+use wire::{ErrorCode, Failure, JobDetails as _, JobName};
 
 use super::progress::Phase;
 use super::record::{Job, Report, Stage};
@@ -167,7 +167,7 @@ impl Runner {
     async fn run(&self, job: &Job, progress: Progress) -> Result<(Stage, Report), JobError> {
         if job.attempts > ATTEMPTS_MAX {
             let message = format!("the job was interrupted {ATTEMPTS_MAX} times: see the logs of the nodes");
-            return Err(JobError::Failed(Failure::new(ErrorKind::Unavailable, "interrupted", message)));
+            return Err(JobError::Failed(Failure::new(ErrorKind::Unavailable, ErrorCode::Interrupted, message)));
         }
         let handler = self.handlers.get(job.kind.as_str()).ok_or_else(unsupported)?;
         handler(job.parameters.clone(), progress).await
@@ -220,5 +220,5 @@ impl Runner {
 
 fn unsupported() -> JobError {
     let message = "the node does not support this job: upgrade all nodes to the same release";
-    JobError::Failed(Failure::new(ErrorKind::Unsupported, "unsupported_job", message))
+    JobError::Failed(Failure::new(ErrorKind::Unsupported, ErrorCode::UnsupportedJob, message))
 }

@@ -3,6 +3,7 @@
 use runtime::Tasks;
 use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
+use wire::ErrorCode;
 use wire::v1::JobState;
 
 use super::runner::ATTEMPTS_MAX;
@@ -49,7 +50,9 @@ impl Attempt {
     }
 
     fn fail(self) {
-        self.outcome.send(Err(JobError::Failed(Failure::new(ErrorKind::Denied, "site", "access denied")))).unwrap();
+        self.outcome
+            .send(Err(JobError::Failed(Failure::new(ErrorKind::Denied, ErrorCode::Site, "access denied"))))
+            .unwrap();
     }
 }
 
@@ -248,7 +251,7 @@ async fn open_and_ended_jobs_are_bounded_but_a_failure_stays() {
         open.push(fixture.start(1, "cloud").await);
     }
     let jobs = fixture.jobs(1);
-    assert_eq!(jobs.start(ADMIN, &Manual("cloud".to_owned())).await.unwrap_err().code, "too_many_jobs");
+    assert_eq!(jobs.start(ADMIN, &Manual("cloud".to_owned())).await.unwrap_err().code.as_str(), "too_many_jobs");
     for name in open {
         jobs.cancel(ADMIN, name).await.unwrap();
     }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use runtime::blocking;
 use tracing::debug;
 use types::{Change, Extent, FileExtent, Lin, NewExtent, Revision, Rewrite};
-use wire::code;
+use wire::ErrorCode;
 
 use self::plan::{Listing, WINDOW_EXTENTS_MAX, WINDOW_LENGTH, window_of};
 use crate::blocks::pack::{chunk_pieces, concatenate, pack};
@@ -137,7 +137,7 @@ impl Session {
             Change::Rewrite(Rewrite { lin, offset, length, as_of, extents })
         };
         match self.publish("rewrite extents", stored, rewrite, key).await {
-            Err(ClientError::Rejected { failure, .. }) if failure.code == code::RANGE_CHANGED => Ok(()),
+            Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::RangeChanged => Ok(()),
             rewritten => rewritten.map(drop),
         }
     }

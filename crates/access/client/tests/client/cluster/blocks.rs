@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 use types::{BlockRange, ErrorKind, PgId, PgVersion};
 use wire::v1::blocks_server::Blocks;
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::Node;
 
@@ -32,7 +32,7 @@ impl Blocks for Node {
         let state = self.state();
         let remaining = ids.len().saturating_sub(RESPONSE_BLOCKS);
         let blocks = ids.into_iter().zip(ranges).take(RESPONSE_BLOCKS).map(|(id, range)| {
-            let missing = || Failure::new(ErrorKind::NotFound, "no_block", format!("no node has {id:?}"));
+            let missing = || Failure::new(ErrorKind::NotFound, ErrorCode::NoBlock, format!("no node has {id:?}"));
             state.replica(id.into(), PgId(pg)).map(|block| part_of(block, range)).ok_or_else(missing)
         });
         let blocks = blocks.collect::<Result<_, _>>()?;

@@ -8,7 +8,7 @@ use types::{
     Account, Append, Attributes, BlockId, CLONE_ALIGNMENT, Change, CloneFault, CloneRange, Content, Create, ErrorKind,
     FileKind, Lin, NewExtent, OperationError, Outcome, PgId, PgVersion, Resource, SessionId, Timestamp,
 };
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 /// A file in the root directory.
 #[derive(Clone, Debug, PartialEq)]
@@ -134,8 +134,8 @@ impl State {
     }
 
     /// Returns how many changes were rejected with `code`.
-    pub fn rejected(&self, code: &str) -> usize {
-        self.rejections.get(code).copied().unwrap_or_default()
+    pub fn rejected(&self, code: ErrorCode) -> usize {
+        self.rejections.get(code.as_str()).copied().unwrap_or_default()
     }
 
     /// Applies a change, or returns its cached result.
@@ -146,7 +146,7 @@ impl State {
         }
         let result = self.apply(session, change);
         if let Err(rejected) = &result {
-            *self.rejections.entry(Failure::from(rejected).code).or_default() += 1;
+            *self.rejections.entry(Failure::from(rejected).code.to_string()).or_default() += 1;
         }
         self.sessions.get_mut(&session).unwrap().results.insert(sequence, result.clone());
         result
@@ -316,7 +316,7 @@ impl State {
         }
         if self.puts_without_quorum > 0 {
             self.puts_without_quorum -= 1;
-            return Err(Failure::new(ErrorKind::Unavailable, wire::code::TOO_FEW_REPLICAS, "injected failure"));
+            return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::TooFewReplicas, "injected failure"));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::Client;
 use runtime::Clock;
-use wire::{code, v1};
+use wire::{ErrorCode, v1};
 
 use crate::error::CliError;
 use crate::ui::output::Output;
@@ -36,7 +36,7 @@ impl Drain {
         let incomplete = |reason: String| CliError::NotDrained { subject: self.subject.clone(), reason };
         loop {
             let progress = match client.drain_progress(self.request.clone()).await {
-                Err(error) if self.asks_subject && error.code() == code::NODE_REMOVED => return Ok(()),
+                Err(error) if self.asks_subject && error.code() == ErrorCode::NodeRemoved => return Ok(()),
                 result => result?,
             };
             let is_empty = progress.placement_groups == 0 && !progress.voter;

@@ -11,7 +11,7 @@ use client::{Client, FilePath, LastLink, printable};
 use runtime::Clock;
 use serde_json::{Value, json};
 use types::{Constraint, Lin, Rank};
-use wire::v1;
+use wire::{ErrorCode, v1};
 
 use crate::commands::cluster::labels;
 use crate::commands::examples;
@@ -167,7 +167,7 @@ async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<
     }
     let text =
         format!("the rule of {} is set but not met, and the cluster keeps trying: {}", path(&rule), rule.problem);
-    let failure = wire::Failure::new(types::ErrorKind::Unavailable, "rule_not_met", text);
+    let failure = wire::Failure::new(types::ErrorKind::Unavailable, ErrorCode::RuleNotMet, text);
     Err(client::ClientError::Rejected { action: "move the data", failure }.into())
 }
 

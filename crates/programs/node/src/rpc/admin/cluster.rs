@@ -6,7 +6,7 @@ use cluster::status::{Scope, cluster_status};
 use tonic::{Request, Response};
 use types::{ErrorKind, Operation, Timestamp};
 use wire::v1::cluster_server::Cluster;
-use wire::{Failure, RpcResult, v1};
+use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use super::fsck;
 use crate::daemon::Command;
@@ -64,7 +64,7 @@ impl Cluster for AdminService {
                 "there is no clock jump to accept, and cluster time is {ahead} s ahead of the given time: if that is \
                  the current time, set cluster time back with --rewind"
             );
-            return Err(Failure::new(ErrorKind::Conflict, "time_ahead", reason).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TimeAhead, reason).into());
         }
         member.state.propose_for(principal, Operation::AcceptTime { shown }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
@@ -117,7 +117,7 @@ impl Cluster for AdminService {
 
 /// Fails unless the clocks of all reachable nodes show the actual time, and cluster time is ahead of them.
 fn check_rewind(status: &v1::ClusterStatus, actual: Timestamp) -> Result<(), Failure> {
-    let refuse = |reason: String| Err(Failure::new(ErrorKind::Conflict, "time_not_rewound", reason));
+    let refuse = |reason: String| Err(Failure::new(ErrorKind::Conflict, ErrorCode::TimeNotRewound, reason));
     let state_time = status.state_time.unwrap_or_default();
     let mut is_ahead = false;
     for (node, clock) in status.nodes.iter().filter_map(|status| Some((status.node.as_ref()?, status.clock?.now?))) {

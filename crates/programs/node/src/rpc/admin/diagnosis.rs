@@ -3,7 +3,7 @@
 use tonic::{Request, Response};
 use types::{ErrorKind, NodeId, OperationError};
 use wire::v1::diagnosis_server::Diagnosis;
-use wire::{Failure, RpcResult, code, peer, v1};
+use wire::{ErrorCode, Failure, RpcResult, peer, v1};
 
 use crate::diagnosis;
 use crate::rpc::AdminService;
@@ -38,9 +38,9 @@ impl Diagnosis for AdminService {
 }
 
 fn suggest_token(failure: Failure) -> Failure {
-    if failure.code != code::NO_CLUSTER {
+    if failure.code != ErrorCode::NoCluster {
         return failure;
     }
     let text = "this node does not belong to a cluster yet: pass --token with a token from `holdfast cluster token`";
-    Failure::new(ErrorKind::Conflict, code::NO_CLUSTER, text)
+    Failure::new(ErrorKind::Conflict, ErrorCode::NoCluster, text)
 }

@@ -9,7 +9,7 @@ use types::{
     Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot, Stored,
 };
 use wire::v1::exports_server::Exports;
-use wire::{EXPORT_HEADER, Failure, InvalidMessage, Page, RpcResult, v1};
+use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::fs::admission::{Admission, admit, check};
@@ -219,7 +219,7 @@ fn check_new(view: &View, new: &Export) -> Result<(), ClusterError> {
         return Ok(());
     };
     let text = format!("{} is already exported as {:?}: update or delete that export", new.path, other.name);
-    Err(Failure::new(ErrorKind::AlreadyExists, "path_exported", text).into())
+    Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::PathExported, text).into())
 }
 
 fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> {
@@ -229,8 +229,11 @@ fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> 
         _ => {
             let text =
                 format!("the directory of export {export:?} has been removed: delete the export and create it again");
-            Err(Failure { errno: Some(Errno::ESTALE), ..Failure::new(ErrorKind::NotFound, "export_removed", text) }
-                .into())
+            Err(Failure {
+                errno: Some(Errno::ESTALE),
+                ..Failure::new(ErrorKind::NotFound, ErrorCode::ExportRemoved, text)
+            }
+            .into())
         }
     }
 }

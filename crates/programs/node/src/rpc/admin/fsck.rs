@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{ErrorKind, NodeId};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 pub type ReportStream = ReceiverStream<Result<v1::FsckReport, Status>>;
 
@@ -22,7 +22,7 @@ pub fn start(state: &ReplicatedState, tasks: &Tasks, slot: &Arc<Semaphore>) -> R
     let node = state.node;
     let permit = Arc::clone(slot).try_acquire_owned().map_err(|_| {
         let message = format!("a check is already running on node {node}: wait for it to finish");
-        Failure::new(ErrorKind::Conflict, "fsck_running", message)
+        Failure::new(ErrorKind::Conflict, ErrorCode::FsckRunning, message)
     })?;
     let (sender, reports) = mpsc::channel(1);
     let state = state.clone();

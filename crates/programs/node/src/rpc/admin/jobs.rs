@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, JobId, JobOperation, Principal, Timestamp};
 use wire::v1::jobs_server::Jobs;
-use wire::{Failure, JobName, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, JobName, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::admin::protection::verification::spawn_until_closed;
@@ -77,7 +77,7 @@ impl Jobs for AdminService {
         let name: JobName = request.get_ref().name.parse()?;
         if matches!(principal, Principal::Operator(_)) && !OPERATOR_KINDS.contains(&name.kind.as_str()) {
             let message = format!("only an admin may cancel a {} job", name.kind);
-            return Err(Failure::new(ErrorKind::Denied, "admin_only", message).into());
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::AdminOnly, message).into());
         }
         match name.kind.as_str() {
             JobName::BACKUP => {
@@ -99,7 +99,7 @@ impl Jobs for AdminService {
         let name: JobName = request.get_ref().name.parse()?;
         if !read_job(member, name.clone()).await?.has_ended() {
             let message = format!("job {name} is still running: wait for it, or cancel it");
-            return Err(Failure::new(ErrorKind::Conflict, "job_running", message).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::JobRunning, message).into());
         }
         match name.kind.as_str() {
             JobName::BACKUP => {

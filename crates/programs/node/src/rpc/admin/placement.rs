@@ -5,7 +5,7 @@ use namespace::{StoreError, View};
 use tonic::{Request, Response};
 use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
 use wire::v1::placement_server::Placement;
-use wire::{Failure, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use crate::rpc::fs::admission::admit;
 use crate::rpc::{AdminService, principal, too_many};
@@ -44,7 +44,7 @@ impl Placement for AdminService {
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
         member.state.flush_holders().await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
-        let removed = || Failure::new(ErrorKind::Conflict, "no_rule", "the rule was removed concurrently");
+        let removed = || Failure::new(ErrorKind::Conflict, ErrorCode::NoRule, "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
     }
 

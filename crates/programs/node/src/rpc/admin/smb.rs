@@ -3,7 +3,7 @@
 use tonic::{Request, Response};
 use types::ErrorKind;
 use wire::v1::smb_server::Smb;
-use wire::{Failure, RpcResult, code, v1};
+use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::rpc::{AdminService, principal};
 
@@ -34,7 +34,7 @@ impl Smb for AdminService {
         // Samba, which runs as root, would connect to any host that the caller names, and trust it.
         if self.daemon.config.confinement.of_caller(&request).is_some() {
             let message = "a remote admin may not join a domain: run the command on a node with --socket";
-            return Err(Failure::new(ErrorKind::Denied, code::CONFINED, message).into());
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message).into());
         }
         let principal = principal(&request)?;
         Ok(Response::new(self.daemon.member()?.smb().join(principal, request.into_inner()).await?))

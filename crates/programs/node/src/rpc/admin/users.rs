@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
-use wire::{Failure, Numbered as _, Page, RequestId, RpcResult, v1};
+use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
@@ -216,7 +216,7 @@ fn password_owner(view: &View, caller: &Caller, name: &str, now: Timestamp) -> R
     }
     if !stored.value.is_active(now) {
         let text = format!("user {name:?} has been revoked, or the account has ended: see `holdfast user show`");
-        return Err(Failure::new(ErrorKind::Conflict, "revoked", text).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Revoked, text).into());
     }
     if user_name(caller) != Some(name) {
         add_certifier(view, caller, &mut stored.value, now)?;
@@ -279,7 +279,7 @@ fn check_end(view: &View, caller: &Caller, user: &User) -> Result<(), ClusterErr
 }
 
 fn denied(message: String) -> ClusterError {
-    Failure::new(ErrorKind::Denied, "denied", message).into()
+    Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }
 
 /// A verified signing request, and the CA that will sign it.
@@ -425,11 +425,11 @@ fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result
     let mut stored = existing::<User>(view, name)?;
     if stored.value.revoked {
         let text = format!("user {name:?} has been revoked: create it again to issue a new certificate");
-        return Err(Failure::new(ErrorKind::Conflict, "revoked", text).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Revoked, text).into());
     }
     if stored.value.has_ended(now) {
         let text = format!("the account of user {name:?} has ended: extend it with `holdfast user update`");
-        return Err(Failure::new(ErrorKind::Conflict, "account_ended", text).into());
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AccountEnded, text).into());
     }
     add_certifier(view, caller, &mut stored.value, now)?;
     Ok(stored)

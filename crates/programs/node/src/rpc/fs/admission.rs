@@ -14,7 +14,7 @@ use tonic::Request;
 use types::{
     Credentials, Errno, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole,
 };
-use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, Failure, code};
+use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
 use crate::daemon::Member;
 use crate::rpc::principal;
@@ -91,7 +91,7 @@ impl Claim {
             return Ok(None);
         }
         let credentials = header(CREDENTIALS_HEADER).map_or(Ok(Credentials::NOBODY), |text| text.parse());
-        let invalid = |error| Failure::new(ErrorKind::InvalidRequest, code::INVALID_MESSAGE, format!("{error}"));
+        let invalid = |error| Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, format!("{error}"));
         Ok(Some(Self {
             caller: caller.clone(),
             principal: principal(request)?,
@@ -188,5 +188,5 @@ fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
 }
 
 fn denied(message: String) -> ClusterError {
-    Failure::new(ErrorKind::Denied, "denied", message).into()
+    Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }

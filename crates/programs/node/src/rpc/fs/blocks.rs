@@ -11,7 +11,7 @@ use types::{
     BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, SnapshotId,
 };
 use wire::v1::blocks_server::Blocks;
-use wire::{Failure, InvalidMessage, RpcResult, code, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::{Admission, admit, check, check_cached};
 use crate::daemon::{IoKind, Member};
@@ -130,7 +130,7 @@ fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &
         if !matches!(extents.first(), Some(FileExtent::Block(extent)) if extent.block == *id) {
             // An honest client has a stale extent map, and reacts to this code by listing the extents again.
             let text = format!("block {id} is not at offset {offset} of inode {lin}");
-            return Err(Failure::new(ErrorKind::NotFound, code::NO_BLOCK, text).with("block", id).into());
+            return Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoBlock, text).with("block", id).into());
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use namespace::{DirectoryEntry, Need, View};
 use runtime::blocking;
 use tonic::Status;
 use types::{Attributes, ErrorKind, FileKind, Lin, Name, Subject};
-use wire::{Failure, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use super::admission::Admission;
 
@@ -120,7 +120,7 @@ impl Walk {
         }
         if self.links.len() > OPEN_LINKS_MAX {
             let message = format!("more than {OPEN_LINKS_MAX} files have hard links: sum a smaller directory");
-            return Err(Failure::new(ErrorKind::InvalidRequest, "out_of_range", message));
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::OutOfRange, message));
         }
         Ok(left.is_none())
     }

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use types::{AttributeChanges, ErrorKind, FileKind, Permissions, Removal};
 use vfs::{Creator, NewFile, Node, Stat};
 use wire::v1::files_server::Files;
-use wire::{Failure, InvalidMessage, RpcResult, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::admit;
 use crate::daemon::Member;
@@ -237,6 +237,6 @@ fn status(path: &str, vfs::Error(errno): vfs::Error) -> Status {
         _ => ErrorKind::InvalidRequest,
     };
     let path: String = path.chars().take(1024).collect();
-    let failure = Failure::new(kind, "file_error", format!("{path:?}: {errno}"));
+    let failure = Failure::new(kind, ErrorCode::FileError, format!("{path:?}: {errno}"));
     Failure { errno: types::Errno::from_number(errno.raw_os_error()), ..failure }.into()
 }

@@ -12,7 +12,7 @@ use types::{
 };
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
-use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
+use wire::{ErrorCode, InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::{Admission, admit};
 use super::{disk_usage, reads, sessions};
@@ -109,7 +109,7 @@ impl Namespace for NamespaceService {
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
             // Closing is idempotent.
-            Err(status) if wire::Failure::from(status.clone()).code != wire::code::NO_SESSION => Err(status),
+            Err(status) if wire::Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
             _ => {
                 self.daemon.limits.sessions.release(session);
                 Ok(Response::new(v1::CloseSessionResponse {}))

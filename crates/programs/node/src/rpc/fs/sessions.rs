@@ -14,7 +14,7 @@ use runtime::OnError;
 use runtime::limits::Charge;
 use tokio::time::Instant;
 use types::{ErrorKind, Operation, Outcome, Principal, SessionId};
-use wire::{Failure, code};
+use wire::{ErrorCode, Failure};
 
 use crate::daemon::Daemon;
 
@@ -59,7 +59,7 @@ impl SessionCharges {
         self.release_ended(daemon).await?;
         allowance.sessions.charge(1).map_err(|exceeded| {
             let message = format!("too many sessions: {exceeded}; close some, or raise limits.sessions");
-            Failure::new(ErrorKind::Conflict, "too_many_sessions", message).into()
+            Failure::new(ErrorKind::Conflict, ErrorCode::TooManySessions, message).into()
         })
     }
 }
@@ -86,5 +86,5 @@ pub async fn open(
         }
         let _cancelled = sender.send(result);
     });
-    receiver.await.map_err(|_| Failure::new(ErrorKind::Unavailable, code::STOPPING, "node is shutting down"))?
+    receiver.await.map_err(|_| Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down"))?
 }

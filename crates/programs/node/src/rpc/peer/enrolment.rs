@@ -15,7 +15,7 @@ use types::{
     VolumeId,
 };
 use wire::peer::enrolment_server::Enrolment;
-use wire::{Failure, InvalidMessage, RpcResult, peer, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
 use crate::daemon::{Invitation, Member};
 use crate::rpc::admin::certifiers;
@@ -82,7 +82,7 @@ impl Enrolment for EnrolmentService {
         let peer::RenewRequest { certificate_request_pem: request, lifetime_seconds } = request.into_inner();
         let key = Authority::verify_request(&request).map_err(NodeError::from)?;
         let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
-        let unknown = || Failure::new(ErrorKind::Denied, "unknown_key", "no node of this cluster has that key");
+        let unknown = || Failure::new(ErrorKind::Denied, ErrorCode::UnknownKey, "no node of this cluster has that key");
         let node = node.ok_or_else(unknown)?.id;
         let certificate_pem = certify(member, node, request, Duration::from_secs(lifetime_seconds)).await?;
         Ok(Response::new(peer::RenewResponse { certificate_pem }))
@@ -153,7 +153,7 @@ async fn refuse_removed(member: &Member, invitation: &Invitation) -> Result<(), 
 
 fn rejected(reason: &str) -> ClusterError {
     let message = format!("{reason}: create a new token with `holdfast cluster token`");
-    Failure::new(ErrorKind::Denied, "token_rejected", message).into()
+    Failure::new(ErrorKind::Denied, ErrorCode::TokenRejected, message).into()
 }
 
 async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint, NodeError> {

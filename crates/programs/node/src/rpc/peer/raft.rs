@@ -4,7 +4,7 @@ use cluster::ClusterError;
 use tonic::{Request, Response};
 use types::ErrorKind;
 use wire::peer::raft_server::Raft;
-use wire::{Failure, RpcResult, peer};
+use wire::{ErrorCode, Failure, RpcResult, peer};
 
 use crate::rpc::{calling_node, service};
 
@@ -17,7 +17,7 @@ impl Raft for RaftService {
         let message = request.into_inner();
         if message.from != caller.0 || message.group != 0 {
             let text = format!("node {caller} sent a message as node {} of group {}", message.from, message.group);
-            return Err(Failure::new(ErrorKind::Denied, "false_sender", text).into());
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::FalseSender, text).into());
         }
         let member = self.daemon.member()?;
         let payload = member.state.consensus.serve(message.payload).await.map_err(ClusterError::from)?;

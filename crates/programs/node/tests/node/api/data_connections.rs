@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::{TlsConnector, rustls};
 use types::{Credentials, ErrorKind};
 use wire::data::{ALPN, Body, Frame, Method as _};
-use wire::{Connection, Failure, Requester, code, peer, v1};
+use wire::{Connection, ErrorCode, Failure, Requester, peer, v1};
 
 use super::listeners::{admin, endpoint_at};
 use crate::harness::{Daemons, content, get, put};
@@ -51,14 +51,14 @@ async fn roles_exports_and_errors_apply_as_with_grpc() {
         assert!(denied.kind == ErrorKind::Denied && denied.message.contains("may not call"), "{denied}");
         let outside = confined.clone().scope(fetch_unknown_block(&connection)).await;
         assert!(outside.message.contains("missing"), "{outside}");
-        assert_eq!(fetch_unknown_block(&connection).await.code, code::NO_BLOCK);
+        assert_eq!(fetch_unknown_block(&connection).await.code, ErrorCode::NoBlock);
     }
     assert!(data_requests(&daemons, 0).await >= 2 * CALLS);
 
     assert!(daemons.terminate(0).success(), "an idle connection does not delay the shutdown");
     daemons.spawn(0);
     daemons.ready(0).await;
-    assert_eq!(fetch_unknown_block(&connection).await.code, code::NO_BLOCK, "a closed connection is not used");
+    assert_eq!(fetch_unknown_block(&connection).await.code, ErrorCode::NoBlock, "a closed connection is not used");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
 use types::ErrorKind;
-use wire::{Authority, ClientTls, Endpoint, Failure, Identity, peer, v1};
+use wire::{Authority, ClientTls, Endpoint, ErrorCode, Failure, Identity, peer, v1};
 use zeroize::Zeroizing;
 
 use crate::harness::Daemons;
@@ -66,7 +66,7 @@ async fn unauthenticated_request_is_size_limited_and_token_checked_first() {
 
     let long = peer::JoinRequest { certificate_request_pem: "x".repeat(65 << 10), ..garbage };
     let rejected = Failure::from(peer.enrolment().join(long).await.unwrap_err());
-    assert_eq!(rejected.code, wire::code::TRANSPORT, "{rejected}");
+    assert_eq!(rejected.code, ErrorCode::Transport, "{rejected}");
     assert!(rejected.message.contains("65536"), "{rejected}");
 }
 

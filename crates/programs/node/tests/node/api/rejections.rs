@@ -1,7 +1,7 @@
 //! Rejected requests, their error messages, and what logs may contain.
 
 use types::ErrorKind;
-use wire::{Endpoint, v1};
+use wire::{Endpoint, ErrorCode, v1};
 
 use crate::backup::secrets;
 use crate::harness::{Daemons, contains_text};
@@ -26,7 +26,7 @@ async fn forming_cluster_rejects_sessions_and_reports_progress() {
     let connection = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
     let request = v1::OpenSessionRequest { label: "test".to_owned() };
     let rejected = wire::Failure::from(connection.namespace().open_session(request).await.unwrap_err());
-    assert_eq!(rejected.code, wire::code::CLUSTER_FORMING);
+    assert_eq!(rejected.code, ErrorCode::ClusterForming);
     assert!(rejected.message.contains("1 of 3"), "{rejected}");
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::{Client, Parts, StoredContent};
 use types::{BlockId, ErrorKind, FileExtent};
-use wire::{Endpoint, Failure, code, v1};
+use wire::{Endpoint, ErrorCode, Failure, v1};
 
 use super::repair::lose_volume;
 use crate::harness::{Daemons, content, find, get, put, remove};
@@ -83,7 +83,7 @@ async fn unpublished_block_is_unavailable_until_session_closes() {
     let failure = fetch(&daemons, request.clone()).await.unwrap_err();
     assert!(failure.is_transient(), "{failure:?}");
     session.close().await.unwrap();
-    assert_eq!(fetch(&daemons, request).await.unwrap_err().code, code::NO_BLOCK);
+    assert_eq!(fetch(&daemons, request).await.unwrap_err().code, ErrorCode::NoBlock);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,7 +98,7 @@ async fn deleted_block_is_not_found_despite_offline_replica() {
     remove(&session, "file").await.unwrap();
     let is_deleted = || async {
         match fetch(&daemons, request.clone()).await {
-            Err(failure) if failure.code == code::NO_BLOCK => Ok(()),
+            Err(failure) if failure.code == ErrorCode::NoBlock => Ok(()),
             other => Err(format!("{:?}", other.map(drop))),
         }
     };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use types::{BlockId, SessionId};
-use wire::{Endpoint, Failure, code, v1};
+use wire::{Endpoint, ErrorCode, Failure, v1};
 
 use crate::harness::Daemons;
 
@@ -22,7 +22,7 @@ async fn put_with_wrong_placement_version_is_rejected() {
     for version in [0, 2] {
         let rejected = connection.blocks().replicate(put(version)).await;
         let failure = Failure::from(rejected.expect_err("the current version is 1"));
-        assert_eq!(failure.code, code::STALE_PLACEMENT, "{failure}");
+        assert_eq!(failure.code, ErrorCode::StalePlacement, "{failure}");
         assert_eq!(failure.fields.get("current").map(String::as_str), Some("1"));
     }
     let done = connection.blocks().replicate(put(1)).await.unwrap().into_inner();

@@ -5,7 +5,7 @@ use auth::Keystore;
 use bytes::Bytes;
 use runtime::Files;
 use types::{BlockId, SessionId};
-use wire::{Failure, Identity, code, peer, v1};
+use wire::{ErrorCode, Failure, Identity, peer, v1};
 use zeroize::Zeroizing;
 
 use crate::api::listeners::endpoint_at;
@@ -49,13 +49,13 @@ async fn put_requires_replica_in_current_placement() {
 
     let moved = || async {
         let rejected = put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned())?;
-        assert_eq!(rejected.code, code::STALE_PLACEMENT, "{rejected}");
+        assert_eq!(rejected.code, ErrorCode::StalePlacement, "{rejected}");
         let current = rejected.fields["current"].parse().unwrap();
         for target in [0, 3] {
             put(&daemons, &cluster, target, current).await.map_err(|failure| failure.to_string())?;
         }
         match put(&daemons, &cluster, 2, current).await {
-            Err(failure) if failure.code == "no_replica" => Ok(()),
+            Err(failure) if failure.code.as_str() == "no_replica" => Ok(()),
             other => Err(format!("{other:?}")),
         }
     };

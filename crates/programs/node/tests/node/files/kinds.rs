@@ -91,7 +91,7 @@ async fn clones_share_data_and_outlive_their_source() {
     let changed = [&bytes[2 << 20..3 << 20], &vec![0; 1 << 20], &bytes[2 << 20..]].concat();
     assert!(read(&client, file).await == changed);
     let rejected = session.clone_range(CloneRange { to_offset: 1, ..range.clone() }).await.unwrap_err();
-    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::InvalidRequest, "not_cloneable"), "{rejected}");
+    assert_eq!((rejected.kind(), rejected.code().as_str()), (ErrorKind::InvalidRequest, "not_cloneable"), "{rejected}");
     let rejected = session.clone_range(CloneRange { to: file, from: file, to_offset: from_offset, ..range }).await;
     assert_eq!(rejected.unwrap_err().kind(), ErrorKind::InvalidRequest, "overlapping ranges");
 

@@ -7,7 +7,7 @@ use types::{
     Account, Change, Create, FileKind, Headroom, LeaseMode, Limits, Lin, LogPosition, Name, NewInode, Outcome, Recall,
     Rename, RenameMode, Timestamp,
 };
-use wire::code;
+use wire::ErrorCode;
 
 use crate::harness::{Daemons, new_file};
 
@@ -126,7 +126,7 @@ async fn log_stops_at_a_rejection_and_ignores_repeats() {
     let mut holder = Holder::new(daemons.client(0).await).await;
     let start = holder.position;
     let results = holder.log(["a", "a", "c"].map(|text| create(Lin::ROOT, text)).into()).await;
-    assert!(matches!(&results[..], [Ok(Outcome::Inode(_)), Err(failure)] if failure.code == "entry_exists"));
+    assert!(matches!(&results[..], [Ok(Outcome::Inode(_)), Err(failure)] if failure.code.as_str() == "entry_exists"));
     assert_eq!(names(holder.session.client(), None).await, ["a"]);
     holder.position = start;
     let results = holder.log(["a", "b", "c"].map(|text| create(Lin::ROOT, text)).into()).await;
@@ -138,8 +138,8 @@ async fn log_stops_at_a_rejection_and_ignores_repeats() {
     assert_eq!(holder.session.client().leases().await.unwrap(), []);
     holder.session.clone().close().await.unwrap();
     let logged = holder.session.apply_logged(holder.position, vec![(now(), create(Lin::ROOT, "d"))]).await;
-    assert_eq!(logged.unwrap_err().code(), code::NO_SESSION);
-    assert_eq!(holder.session.poll_recalls().await.unwrap_err().code(), code::NO_SESSION);
+    assert_eq!(logged.unwrap_err().code(), ErrorCode::NoSession);
+    assert_eq!(holder.session.poll_recalls().await.unwrap_err().code(), ErrorCode::NoSession);
 }
 
 /// The new leader starts the timeout again, so the request outlasts what a node waits for.
@@ -159,7 +159,7 @@ async fn silent_holder_is_revoked_and_fenced_across_a_leader_change() {
     assert!(listed.is_empty());
     assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 1, recalls: Vec::new() });
     let late = holder.log(vec![create(Lin::ROOT, "late")]).await;
-    assert!(matches!(&late[..], [Err(failure)] if failure.code == code::LOG_FENCED), "{late:?}");
+    assert!(matches!(&late[..], [Err(failure)] if failure.code == ErrorCode::LogFenced), "{late:?}");
     holder.position = LogPosition { epoch: 1, index: 0 };
     assert!(holder.log(vec![create(Lin::ROOT, "again")]).await[0].is_ok());
 }

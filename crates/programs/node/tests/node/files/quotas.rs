@@ -42,7 +42,7 @@ async fn quota_is_counted_in_background_then_enforced() {
     let quota = client.quota(account).await.unwrap().quota;
     assert_eq!((quota.used_bytes, quota.used_inodes), (1000, 2));
     let rejected = make(&session, below, "more", FileKind::File, 501).await.unwrap_err();
-    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::OverQuota, "over_quota"), "{rejected}");
+    assert_eq!((rejected.kind(), rejected.code().as_str()), (ErrorKind::OverQuota, "over_quota"), "{rejected}");
     let full = client.stat_fs(Some(below)).await.unwrap();
     assert_eq!((full.quota, full.capacity_bytes, full.available_bytes), (Some(directory), 1500, 500));
     assert_eq!(client.stat_fs(Some(Lin::ROOT)).await.unwrap().quota, None);

@@ -73,7 +73,7 @@ async fn locks_and_pins_are_visible_and_end_with_session() {
     assert_eq!(other.conflicting_lock(lin, lock).await.unwrap(), Some(taken));
     assert_eq!(client.locks(lin).await.unwrap(), [NamedLock { held: taken, label: "one".into() }]);
     let rejected = other.lock(lin, lock).await.unwrap_err();
-    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::Conflict, "locked"), "{rejected}");
+    assert_eq!((rejected.kind(), rejected.code().as_str()), (ErrorKind::Conflict, "locked"), "{rejected}");
     one.unlock(lin, LockKind::Range, 7, LockRange { start: 10, end: 12 }).await.unwrap();
     other.lock(lin, Lock { range: LockRange { start: 0, end: 12 }, ..lock }).await.unwrap();
 
@@ -81,7 +81,7 @@ async fn locks_and_pins_are_visible_and_end_with_session() {
     one.pin_snapshot(snapshot, "a long walk").await.unwrap();
     assert_eq!(client.snapshots().await.unwrap()[0].pins, 1);
     let rejected = client.delete_snapshot(snapshot).await.unwrap_err();
-    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::Conflict, "snapshot_pinned"), "{rejected}");
+    assert_eq!((rejected.kind(), rejected.code().as_str()), (ErrorKind::Conflict, "snapshot_pinned"), "{rejected}");
     assert!(rejected.to_string().contains("a long walk"), "{rejected}");
     one.close().await.unwrap();
     other.lock(lin, lock).await.unwrap();

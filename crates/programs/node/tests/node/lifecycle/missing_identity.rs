@@ -30,7 +30,11 @@ async fn missing_identity_blocks_bootstrap_and_join_until_restored() {
     // The marker file alone is enough to block it.
     files.rename(&log, &home.join("raft")).unwrap();
     for rejected in [bootstrapping, joining, bootstrap().await.unwrap_err()] {
-        assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::Conflict, "unexplained_data"), "{rejected}");
+        assert_eq!(
+            (rejected.kind(), rejected.code().as_str()),
+            (ErrorKind::Conflict, "unexplained_data"),
+            "{rejected}"
+        );
         assert!(rejected.to_string().contains(log.to_str().unwrap()), "{rejected}");
     }
 

@@ -116,7 +116,7 @@ impl From<SiteError> for MaintenanceError {
 
 impl From<MaintenanceError> for wire::Failure {
     fn from(error: MaintenanceError) -> Self {
-        Self::new(error.kind(), "maintenance_failed", error.to_string())
+        Self::new(error.kind(), wire::ErrorCode::MaintenanceFailed, error.to_string())
     }
 }
 

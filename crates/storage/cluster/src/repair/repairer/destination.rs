@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use blockstore::NewBlock;
 use blockstore::volumes::Volumes;
 use types::{BLOCK_LENGTH_MAX, BlockId, ErrorKind, PgId, VolumeId};
-use wire::Failure;
+use wire::{ErrorCode, Failure};
 
 use crate::ClusterError;
 
@@ -77,7 +77,7 @@ impl<'a> Destination<'a> {
             return Ok(());
         }
         let text = format!("volume {} has no free space for another block", self.volume);
-        Err(Failure::new(ErrorKind::NoSpace, "no_space", text).into())
+        Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text).into())
     }
 }
 

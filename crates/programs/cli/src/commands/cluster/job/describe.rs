@@ -108,8 +108,8 @@ fn duration(job: &v1::Job) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use types::{ErrorKind, Timestamp};
-    use wire::Failure;
     use wire::v1::JobState;
+    use wire::{ErrorCode, Failure};
 
     use super::*;
 
@@ -134,7 +134,7 @@ mod tests {
             state: JobState::Failed.into(),
             progress: None,
             end_time: Some(at(5).into()),
-            error: Some(Failure::new(ErrorKind::NotFound, "site", "the mount is gone").into()),
+            error: Some(Failure::new(ErrorKind::NotFound, ErrorCode::Site, "the mount is gone").into()),
             ..running
         };
         assert_eq!(
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn list_shows_why_a_job_has_failed() {
-        let error = Some(Failure::new(ErrorKind::NotFound, "site", "the mount\nis gone").into());
+        let error = Some(Failure::new(ErrorKind::NotFound, ErrorCode::Site, "the mount\nis gone").into());
         let failed =
             v1::Job { name: "prune-3".to_owned(), state: JobState::Failed.into(), error, ..v1::Job::default() };
         assert_eq!(cells(&failed, &[]).last().unwrap(), r"the mount\nis gone");

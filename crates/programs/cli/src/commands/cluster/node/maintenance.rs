@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::Client;
 use runtime::Clock;
-use wire::v1;
+use wire::{ErrorCode, v1};
 
 use crate::error::CliError;
 use crate::ui::output::{Output, notify};
@@ -29,7 +29,7 @@ pub async fn enter(client: &Client, request: v1::SetNodeModeRequest, output: &Ou
     // A node can fail while it catches up, so every wait is followed by another check of the quorum.
     loop {
         while let Err(error) = client.set_node_mode(request).await {
-            if error.code() != "quorum" || !can_have_quorum {
+            if error.code() != ErrorCode::Quorum || !can_have_quorum {
                 return Err(error.into());
             }
             pause("the other nodes have no quorum without this one; see `holdfast node list`".to_owned()).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use types::{ErrorKind, Rank};
-use wire::{Numbered as _, code, v1};
+use wire::{ErrorCode, Numbered as _, v1};
 
 use crate::accounts;
 use crate::commands::examples;
@@ -170,7 +170,7 @@ async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::I
 /// Refuses a currency that differs from that of the open month, whose amounts would be shown in it unconverted.
 async fn check_currency(client: &Client, new: &str) -> Result<(), CliError> {
     let period = match client.invoices(v1::InvoicesRequest::default()).await {
-        Err(error) if error.code() == code::BILLING_DISABLED => None,
+        Err(error) if error.code() == ErrorCode::BillingDisabled => None,
         list => list?.period,
     };
     match period {

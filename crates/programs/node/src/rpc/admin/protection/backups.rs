@@ -4,7 +4,7 @@ use cluster::ClusterError;
 use tonic::{Request, Response};
 use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
-use wire::{Failure, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use crate::rpc::{AdminService, idempotency_key, principal};
 
@@ -25,7 +25,7 @@ impl Backups for AdminService {
             sites.eligible().is_empty() && sites.all.iter().any(|to| to.site.state.kit_exported)
         };
         if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
-            return Err(Failure::new(ErrorKind::Conflict, "too_few_sites", reason).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooFewSites, reason).into());
         }
         member.state.flush_holders().await?;
         let start = JobOperation::Start { policy, coordinator, shrinkage, full };

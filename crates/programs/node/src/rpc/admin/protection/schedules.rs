@@ -5,7 +5,7 @@ use policy::schedule;
 use tonic::{Request, Response, Status};
 use types::{Operation, Principal, RecordKind, Retention, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;
-use wire::{Failure, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use super::snapshots::{admin_only, check_lock_period};
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, no_record, principal};
@@ -84,7 +84,7 @@ impl Schedules for AdminService {
             let list = if status.is_policy() { &mut response.policies } else { &mut response.snapshot_schedules };
             list.push(status.into());
         }
-        let failed = |error: backup::PlanError| Failure::new(error.kind(), "exposure", error.to_string());
+        let failed = |error: backup::PlanError| Failure::new(error.kind(), ErrorCode::Exposure, error.to_string());
         response.exposures =
             self.daemon.member()?.state.read(move |view| backup::exposures(&view, now).map_err(failed)).await?;
         Ok(Response::new(response))

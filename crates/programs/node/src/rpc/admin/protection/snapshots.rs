@@ -10,7 +10,7 @@ use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Change, ErrorKind, Lin, Operation, Outcome, Principal, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
-use wire::{Failure, Numbered as _, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, Numbered as _, Page, RpcResult, v1};
 
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
 
@@ -36,7 +36,7 @@ impl Snapshots for AdminService {
             && self.daemon.member()?.state.read(|view| view.snapshots()).await?.len() >= OPERATOR_SNAPSHOTS_MAX
         {
             let reason = format!("there are {OPERATOR_SNAPSHOTS_MAX} snapshots or more: ask an admin to delete some");
-            return Err(Failure::new(ErrorKind::Conflict, "too_many_snapshots", reason).into());
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Limit(types::Quantity::Snapshots), reason).into());
         }
         self.daemon.member()?.state.flush_holders().await?;
         let change = Change::CreateSnapshot { name };
@@ -137,7 +137,7 @@ pub(super) fn check_lock_period(principal: &Principal, period: Duration) -> Resu
 
 /// Returns the error for something that an operator asked for.
 pub(super) fn admin_only(action: &str) -> Failure {
-    Failure::new(ErrorKind::Denied, "admin_only", format!("only an admin may {action}"))
+    Failure::new(ErrorKind::Denied, ErrorCode::AdminOnly, format!("only an admin may {action}"))
 }
 
 /// Counts the sessions that read a snapshot among its pins.

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{Action, ErrorKind, Extent, Name, SiteId, SnapshotId};
 use wire::v1::verification_server::Verification;
-use wire::{Failure, InvalidMessage, RpcResult, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::{AdminService, principal};
@@ -100,7 +100,7 @@ impl Verification for AdminService {
         };
         let (root, view) = member.state.read(read).await?;
         let missing = || format!("{} does not exist", String::from_utf8_lossy(&path));
-        let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, "no_entry", missing()))?;
+        let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, ErrorCode::NoEntry, missing()))?;
         let (sender, blocks) = mpsc::channel(QUEUE);
         spawn_until_closed(member, "find lost blocks", sender.clone(), async move {
             if let Err(error) = verify::find_lost_blocks(&context, view, root, quick, &sender).await {
@@ -116,8 +116,13 @@ impl Verification for AdminService {
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
         let read = move |view: namespace::View| {
             let Extent { block, digest, .. } = extent;
-            let invalid =
-                || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {block}"));
+            let invalid = || {
+                Failure::new(
+                    ErrorKind::InvalidRequest,
+                    ErrorCode::WrongDigest,
+                    format!("the data is not block {block}"),
+                )
+            };
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
             // A block that has been freed or tiered meanwhile needs no healing.
             let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(block)? else { return Ok(None) };
@@ -152,7 +157,7 @@ pub fn spawn_until_closed<T: Send + 'static>(
             () = work => {}
             () = sender.closed() => {}
             () = shutdown.cancelled() => {
-                let stopping = Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down");
+                let stopping = Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down");
                 let _gone = sender.send(Err(stopping.into())).await;
             }
         }
@@ -160,10 +165,11 @@ pub fn spawn_until_closed<T: Send + 'static>(
 }
 
 fn components(path: &[u8]) -> Result<Vec<Name>, Failure> {
-    let invalid = |error| Failure::new(ErrorKind::InvalidRequest, "invalid_path", format!("invalid path: {error}"));
+    let invalid =
+        |error| Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidPath, format!("invalid path: {error}"));
     types::RelativePath::parse(path).map(|path| path.names()).map_err(invalid)
 }
 
 fn failed(kind: ErrorKind, error: &impl ToString) -> Failure {
-    Failure::new(kind, "verification", error.to_string())
+    Failure::new(kind, ErrorCode::Verification, error.to_string())
 }
