@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use nfs3_types::mount::{self, dirpath, mountres3};
+use nfs3_types::mount::{self, MOUNT_PROGRAM, dirpath, mountres3};
 use nfs3_types::nfs3::{self, NFS_PROGRAM, Nfs3Option, Nfs3Result, nfs_fh3, nfsstat3, sattr3, stable_how};
 use nfs3_types::rpc::{accept_stat_data, auth_unix, call_body, msg_body, opaque_auth, reply_body, rpc_msg};
 use nfs3_types::xdr_codec::{Opaque, Pack, Unpack};
@@ -81,8 +81,8 @@ impl Client {
     }
 
     pub fn mount(&self, path: &str) -> std::result::Result<nfs_fh3, String> {
-        match self.call(&self.record([mount::PROGRAM, mount::VERSION, 1], &dirpath(Opaque::borrowed(path.as_bytes()))))
-        {
+        let procedure = [mount::PROGRAM, mount::VERSION, MOUNT_PROGRAM::MOUNTPROC3_MNT as u32];
+        match self.call(&self.record(procedure, &dirpath(Opaque::borrowed(path.as_bytes())))) {
             mountres3::Ok(mounted) => Ok(nfs_fh3 { data: mounted.fhandle.0 }),
             mountres3::Err(status) => Err(status.to_string()),
         }

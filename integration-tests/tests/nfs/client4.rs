@@ -13,6 +13,53 @@ pub const READ: u32 = 1;
 pub const WRITE: u32 = 2;
 pub const BOTH: u32 = 3;
 
+/// The program, version and procedure.
+pub const COMPOUND: [u32; 3] = [nfs3::PROGRAM, 4, 1];
+
+const OPEN4_NOCREATE: u32 = 0;
+const OPEN4_CREATE: u32 = 1;
+const UNCHECKED4: u32 = 0;
+const CLAIM_NULL: u32 = 0;
+const CLAIM_PREVIOUS: u32 = 1;
+const OPEN_DELEGATE_NONE: u32 = 0;
+const WRITE_LT: u32 = 2;
+const UNSTABLE4: u32 = 0;
+const FATTR4_MODE: u32 = 33;
+
+/// `nfs_opnum4`. The server's constants are not used, so that a wrong number there fails the tests.
+pub mod opcode {
+    pub const ACCESS: u32 = 3;
+    pub const CLOSE: u32 = 4;
+    pub const COMMIT: u32 = 5;
+    pub const GETFH: u32 = 10;
+    pub const LOCK: u32 = 12;
+    pub const LOCKU: u32 = 14;
+    pub const LOOKUP: u32 = 15;
+    pub const LOOKUPP: u32 = 16;
+    pub const OPEN: u32 = 18;
+    pub const PUTFH: u32 = 22;
+    pub const PUTROOTFH: u32 = 24;
+    pub const READ: u32 = 25;
+    pub const READDIR: u32 = 26;
+    pub const REMOVE: u32 = 28;
+    pub const RENAME: u32 = 29;
+    pub const SAVEFH: u32 = 32;
+    pub const SETATTR: u32 = 34;
+    pub const WRITE: u32 = 38;
+    pub const EXCHANGE_ID: u32 = 42;
+    pub const CREATE_SESSION: u32 = 43;
+    pub const LAYOUTGET: u32 = 50;
+    pub const SEQUENCE: u32 = 53;
+    pub const TEST_STATEID: u32 = 55;
+    pub const RECLAIM_COMPLETE: u32 = 58;
+    pub const DEALLOCATE: u32 = 62;
+    pub const SEEK: u32 = 69;
+    pub const CLONE: u32 = 71;
+    pub const GETXATTR: u32 = 72;
+    pub const SETXATTR: u32 = 73;
+    pub const REMOVEXATTR: u32 = 75;
+}
+
 /// An encoded operation.
 #[derive(Clone)]
 pub struct Op(pub Vec<u8>);
@@ -39,10 +86,15 @@ impl Op {
         let bytes = bytes.as_ref();
         self.words(&[bytes.len() as u32]).raw(bytes).raw(&[0; 3][..bytes.len().next_multiple_of(4) - bytes.len()])
     }
+
+    /// Appends attributes that consist of the mode: a bitmap of two words, and the value.
+    pub fn mode(self, mode: u32) -> Self {
+        self.words(&[2, 0, 1 << (FATTR4_MODE - 32)]).opaque(mode.to_be_bytes())
+    }
 }
 
 pub fn put(handle: &[u8]) -> Op {
-    op(22).opaque(handle)
+    op(opcode::PUTFH).opaque(handle)
 }
 
 /// Encoded results.
@@ -72,8 +124,8 @@ impl Results {
 
 /// Sends a `COMPOUND`, and returns the results from the first operation's code on.
 pub fn compound(rpc: &Client, minor_version: u32, operations: &[Op]) -> Result<Results> {
-    let mut record = rpc.record([nfs3::PROGRAM, 4, 1], &Void);
-    record.extend(op(0).words(&[minor_version, operations.len() as u32]).0);
+    let mut record = rpc.record(COMPOUND, &Void);
+    record.extend(Op(Vec::new()).opaque("").words(&[minor_version, operations.len() as u32]).0);
     record.extend(operations.iter().flat_map(|operation| &operation.0));
     let mut results = Results(rpc.exchange(&record).unwrap().1);
     let status = results.word();
@@ -100,13 +152,19 @@ pub struct Session {
 impl Session {
     /// Registers a client that has been running since `boot`, and may reclaim its state.
     pub fn register(rpc: Client, owner: &str, boot: u64) -> Result<Self> {
-        let mut results = compound(&rpc, 2, &[op(42).longs(&[boot]).opaque(owner).words(&[0, 0, 0])])?.skip(1);
+        let mut results =
+            compound(&rpc, 2, &[op(opcode::EXCHANGE_ID).longs(&[boot]).opaque(owner).words(&[0, 0, 0])])?.skip(1);
         let client_and_sequence = results.take(12);
         results.take(16);
         let _server_owner = results.opaque();
         let scope = results.opaque();
         let channel = [0, 1 << 20, 1 << 20, 4096, 16, 4, 0];
-        let create = op(43).raw(&client_and_sequence).words(&[0]).words(&channel).words(&channel).words(&[0, 0]);
+        let create = op(opcode::CREATE_SESSION)
+            .raw(&client_and_sequence)
+            .words(&[0])
+            .words(&channel)
+            .words(&channel)
+            .words(&[0, 0]);
         let id = compound(&rpc, 2, &[create])?.skip(1).take(16);
         Ok(Self { rpc, scope, id, sequence: 0 })
     }
@@ -118,7 +176,7 @@ impl Session {
     }
 
     pub fn reclaim_complete(&mut self) {
-        self.call(&[op(58).words(&[0])]).unwrap();
+        self.call(&[op(opcode::RECLAIM_COMPLETE).words(&[0])]).unwrap();
     }
 
     /// Sends operations, of which only the last may have results, and returns those.
@@ -128,7 +186,7 @@ impl Session {
 
     fn call_all(&mut self, operations: &[Op]) -> Result<Results> {
         self.sequence += 1;
-        let sequence = op(53).raw(&self.id).words(&[self.sequence, 0, 0, 0]);
+        let sequence = op(opcode::SEQUENCE).raw(&self.id).words(&[self.sequence, 0, 0, 0]);
         let mut results = compound(&self.rpc, 2, &[&[sequence], operations].concat())?.skip(1);
         results.take(36);
         Ok(results)
@@ -136,13 +194,15 @@ impl Session {
 
     /// Looks up a path from the root.
     pub fn lookup(&mut self, path: &str) -> Result<Handle> {
-        let lookups = path.split_terminator('/').map(|name| op(15).opaque(name));
-        let operations: Vec<_> = [op(24)].into_iter().chain(lookups).chain([op(10)]).collect();
+        let lookups = path.split_terminator('/').map(|name| op(opcode::LOOKUP).opaque(name));
+        let operations: Vec<_> =
+            [op(opcode::PUTROOTFH)].into_iter().chain(lookups).chain([op(opcode::GETFH)]).collect();
         Ok(self.call(&operations)?.opaque())
     }
 
     pub fn list(&mut self, directory: &[u8]) -> Vec<String> {
-        let mut results = self.call(&[put(directory), op(26).longs(&[0, 0]).words(&[4096, 4096, 0])]).unwrap();
+        let mut results =
+            self.call(&[put(directory), op(opcode::READDIR).longs(&[0, 0]).words(&[4096, 4096, 0])]).unwrap();
         results.take(8);
         let mut names = Vec::new();
         while results.word() == 1 {
@@ -155,45 +215,49 @@ impl Session {
 
     /// Opens a file, creating it with mode 644 if necessary.
     pub fn open(&mut self, directory: &[u8], name: &str, access: u32, deny: u32) -> Result<File> {
-        let unchecked = [1, 0, 2, 0, 2, 4, 0o644];
-        let open = op(18).words(&[0, access, deny]).longs(&[0]).opaque("opener").words(&unchecked);
-        let mut results = self.call_all(&[put(directory), open.words(&[0]).opaque(name), op(10)])?.skip(2);
+        let open = op(opcode::OPEN).words(&[0, access, deny]).longs(&[0]).opaque("opener");
+        let open = open.words(&[OPEN4_CREATE, UNCHECKED4]).mode(0o644).words(&[CLAIM_NULL]).opaque(name);
+        let mut results = self.call_all(&[put(directory), open, op(opcode::GETFH)])?.skip(2);
         let state = results.take(16);
         let handle = results.0.split_off(results.0.len() - 32);
         Ok(File { handle, state })
     }
 
     pub fn reclaim(&mut self, file: &File, access: u32) -> Result<File> {
-        let open = op(18).words(&[0, access, 0]).longs(&[0]).opaque("opener").words(&[0, 1, 0]);
+        let open = op(opcode::OPEN).words(&[0, access, 0]).longs(&[0]).opaque("opener");
+        let open = open.words(&[OPEN4_NOCREATE, CLAIM_PREVIOUS, OPEN_DELEGATE_NONE]);
         Ok(File { state: self.call(&[put(&file.handle), open])?.take(16), handle: file.handle.clone() })
     }
 
     pub fn close(&mut self, file: &File) {
-        self.call(&[put(&file.handle), op(4).words(&[0]).raw(&file.state)]).unwrap();
+        self.call(&[put(&file.handle), op(opcode::CLOSE).words(&[0]).raw(&file.state)]).unwrap();
     }
 
     /// Locks ten bytes exclusively, and returns the state ID of the locks.
     pub fn lock(&mut self, file: &File, offset: u64, is_reclaim: bool) -> Result<Vec<u8>> {
-        let lock = op(12).words(&[2, is_reclaim.into()]).longs(&[offset, 10]).words(&[1, 0]).raw(&file.state);
+        let lock =
+            op(opcode::LOCK).words(&[WRITE_LT, is_reclaim.into()]).longs(&[offset, 10]).words(&[1, 0]).raw(&file.state);
         Ok(self.call(&[put(&file.handle), lock.words(&[0]).longs(&[0]).opaque("locker")])?.take(16))
     }
 
     pub fn unlock(&mut self, file: &File, locks: &[u8], offset: u64) -> Result<()> {
-        self.call(&[put(&file.handle), op(14).words(&[2, 0]).raw(locks).longs(&[offset, 10])]).map(drop)
+        self.call(&[put(&file.handle), op(opcode::LOCKU).words(&[WRITE_LT, 0]).raw(locks).longs(&[offset, 10])])
+            .map(drop)
     }
 
     /// Writes without committing, and returns the write verifier.
     pub fn write(&mut self, file: &File, offset: u64, data: &[u8]) -> Result<Vec<u8>> {
-        let write = op(38).raw(&file.state).longs(&[offset]).words(&[0]).opaque(data);
+        let write = op(opcode::WRITE).raw(&file.state).longs(&[offset]).words(&[UNSTABLE4]).opaque(data);
         Ok(self.call(&[put(&file.handle), write])?.0.split_off(8))
     }
 
     pub fn commit(&mut self, file: &File) -> Result<()> {
-        self.call(&[put(&file.handle), op(5).longs(&[0]).words(&[0])]).map(drop)
+        self.call(&[put(&file.handle), op(opcode::COMMIT).longs(&[0]).words(&[0])]).map(drop)
     }
 
     pub fn read(&mut self, file: &File) -> Result<Vec<u8>> {
-        let mut results = self.call(&[put(&file.handle), op(25).raw(&file.state).longs(&[0]).words(&[1 << 20])])?;
+        let mut results =
+            self.call(&[put(&file.handle), op(opcode::READ).raw(&file.state).longs(&[0]).words(&[1 << 20])])?;
         assert_eq!(results.word(), 1, "the file must fit in one reply");
         Ok(results.opaque())
     }

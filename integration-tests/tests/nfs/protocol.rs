@@ -7,7 +7,7 @@ use std::process::Command;
 use nfs3_types::nfs3::nfsstat3::{NFS3ERR_DQUOT, NFS3ERR_NOENT};
 use nfs3_types::nfs3::stable_how::UNSTABLE;
 use nfs3_types::nfs3::{self, NFS_PROGRAM, nfs_fh3};
-use nfs3_types::portmap::{self, mapping};
+use nfs3_types::portmap::{self, PMAP_PROG, mapping};
 use nfs3_types::xdr_codec::Void;
 
 use super::Fixture;
@@ -86,8 +86,9 @@ fn malformed_calls_are_rejected(fixture: &Fixture, home: &nfs_fh3) {
         assert!(client.exchange(&record).is_some());
     }
     let query = mapping { prog: nfs3::PROGRAM, vers: 3, prot: portmap::IPPROTO_TCP, port: 0 };
-    assert_eq!(client.call::<u32>(&client.record([portmap::PROGRAM, 2, 3], &query)), u32::from(fixture.ports[0]));
-    let null = client.record([nfs3::PROGRAM, 3, 0], &Void);
+    let get_port = [portmap::PROGRAM, portmap::VERSION, PMAP_PROG::PMAPPROC_GETPORT as u32];
+    assert_eq!(client.call::<u32>(&client.record(get_port, &query)), u32::from(fixture.ports[0]));
+    let null = client.record([nfs3::PROGRAM, 3, NFS_PROGRAM::NFSPROC3_NULL as u32], &Void);
     client.send_fragment(&null[..10], false);
     client.call::<Void>(&null[10..]);
 }

@@ -1,12 +1,11 @@
 //! NFSv4.1 and 4.2: sessions, confinement, opens and locks, and their move to another node.
 
-use nfs3_types::nfs3;
 use nfs3_types::xdr_codec::Void;
 use testkit::cluster::{eventually, free_ports};
 
 use super::Fixture;
 use super::client::Client;
-use super::client4::{BOTH, File, READ, Session, WRITE, compound, op, put};
+use super::client4::{BOTH, COMPOUND, File, READ, Session, WRITE, compound, op, opcode, put};
 
 const NOENT: u32 = 2;
 const NXIO: u32 = 6;
@@ -51,12 +50,12 @@ fn one_node_serves_version_4() {
 
 fn a_slot_replays_its_reply(session: &mut Session, home: &[u8]) {
     session.open(home, "once", WRITE, 0).unwrap();
-    let remove = [put(home), op(28).opaque("once")];
+    let remove = [put(home), op(opcode::REMOVE).opaque("once")];
     let first = session.call(&remove).unwrap();
     session.sequence -= 1;
     assert_eq!(session.call(&remove), Ok(first));
     session.sequence -= 1;
-    assert_eq!(session.call(&[put(home), op(28).opaque("other")]), Err(SEQ_FALSE_RETRY));
+    assert_eq!(session.call(&[put(home), op(opcode::REMOVE).opaque("other")]), Err(SEQ_FALSE_RETRY));
     assert_eq!(session.call(&remove), Err(NOENT));
     session.sequence += 1;
     assert_eq!(session.call(&remove), Err(SEQ_MISORDERED));
@@ -64,35 +63,42 @@ fn a_slot_replays_its_reply(session: &mut Session, home: &[u8]) {
 }
 
 fn holes_clones_and_extended_attributes(fixture: &Fixture, session: &mut Session, home: &[u8]) {
+    const DATA: u32 = 0;
+    const HOLE: u32 = 1;
+    const SETXATTR4_EITHER: u32 = 0;
     const KIB_128: u64 = 128 << 10;
     let file = session.open(home, "sparse", BOTH, 0).unwrap();
     let mut data = vec![7; 3 * KIB_128 as usize];
     session.write(&file, 0, &data).unwrap();
-    session.call(&[put(&file.handle), op(62).raw(&file.state).longs(&[KIB_128, KIB_128])]).unwrap();
+    session.call(&[put(&file.handle), op(opcode::DEALLOCATE).raw(&file.state).longs(&[KIB_128, KIB_128])]).unwrap();
     data[KIB_128 as usize..2 * KIB_128 as usize].fill(0);
     let mut seek = |offset, what| {
-        let results = session.call(&[put(&file.handle), op(69).raw(&file.state).longs(&[offset]).words(&[what])])?;
+        let results =
+            session.call(&[put(&file.handle), op(opcode::SEEK).raw(&file.state).longs(&[offset]).words(&[what])])?;
         Ok(u64::from_be_bytes(results.0[4..].try_into().unwrap()))
     };
-    assert_eq!([seek(0, 1), seek(KIB_128, 0), seek(3 * KIB_128, 0)], [Ok(KIB_128), Ok(2 * KIB_128), Err(NXIO)]);
+    assert_eq!(
+        [seek(0, HOLE), seek(KIB_128, DATA), seek(3 * KIB_128, DATA)],
+        [Ok(KIB_128), Ok(2 * KIB_128), Err(NXIO)]
+    );
 
     let copy = session.open(home, "copy", BOTH, 0).unwrap();
     let clone = |offset| {
-        let clone = op(71).raw(&file.state).raw(&copy.state).longs(&[offset, 0, 0]);
-        [put(&file.handle), op(32), put(&copy.handle), clone]
+        let clone = op(opcode::CLONE).raw(&file.state).raw(&copy.state).longs(&[offset, 0, 0]);
+        [put(&file.handle), op(opcode::SAVEFH), put(&copy.handle), clone]
     };
     assert_eq!(session.call(&clone(1)), Err(INVAL));
     session.call(&clone(0)).unwrap();
     assert!(session.read(&copy).unwrap() == data);
 
-    let get = [put(&file.handle), op(72).opaque("color")];
-    let set = [put(&file.handle), op(73).words(&[0]).opaque("color").opaque("blue")];
+    let get = [put(&file.handle), op(opcode::GETXATTR).opaque("color")];
+    let set = [put(&file.handle), op(opcode::SETXATTR).words(&[SETXATTR4_EITHER]).opaque("color").opaque("blue")];
     assert_eq!(session.call(&get), Err(NOXATTR));
     session.call(&set).unwrap();
     let mut other = Session::new(fixture.client(1, 2000), "other");
     assert_eq!(other.call(&get).unwrap().opaque(), b"blue");
     assert_eq!(other.call(&set), Err(ACCESS));
-    let mode_600 = op(34).raw(&[0; 16]).words(&[2, 0, 2, 4, 0o600]);
+    let mode_600 = op(opcode::SETATTR).raw(&[0; 16]).mode(0o600);
     session.call(&[put(&file.handle), mode_600]).unwrap();
     assert_eq!(other.call(&get), Err(ACCESS));
     assert_eq!(other.open(home, "sparse", READ, 0), Err(ACCESS));
@@ -102,7 +108,7 @@ fn holes_clones_and_extended_attributes(fixture: &Fixture, session: &mut Session
     let read_only = other.open(home, "copy", READ, 0).unwrap();
     assert_eq!(other.write(&read_only, 0, b"x"), Err(OPENMODE));
     session.close(&copy);
-    session.call(&[put(home), op(28).opaque("copy")]).unwrap();
+    session.call(&[put(home), op(opcode::REMOVE).opaque("copy")]).unwrap();
     assert!(other.read(&read_only).unwrap() == data, "an open file outlives its name");
     other.close(&read_only);
     assert_eq!(other.read(&File { state: vec![0; 16], ..read_only }), Err(STALE));
@@ -128,7 +134,7 @@ fn exports_confine_clients(fixture: &Fixture, session: &mut Session, home: &[u8]
         assert_eq!(root.lookup(hidden), Err(NOENT), "{hidden}");
     }
     assert_eq!(root.lookup("home/.."), Err(BADNAME));
-    assert_eq!(root.call(&[put(home), op(16), op(10)]).unwrap().opaque(), top);
+    assert_eq!(root.call(&[put(home), op(opcode::LOOKUPP), op(opcode::GETFH)]).unwrap().opaque(), top);
     let squashed = root.lookup("deep/squashed").unwrap();
     let inner = root.lookup("home/inner").unwrap();
     let snapshot = root.lookup("home/.snapshot/monday").unwrap();
@@ -137,7 +143,10 @@ fn exports_confine_clients(fixture: &Fixture, session: &mut Session, home: &[u8]
     assert_eq!(root.open(&snapshot, "sparse", WRITE, 0), Err(ROFS));
     let old = root.open(&snapshot, "sparse", READ, 0).unwrap();
     assert_eq!(root.read(&old).unwrap().len(), 384 << 10);
-    assert_eq!(root.call(&[put(home), op(32), put(&squashed), op(29).opaque("sparse").opaque("x")]), Err(XDEV));
+    assert_eq!(
+        root.call(&[put(home), op(opcode::SAVEFH), put(&squashed), op(opcode::RENAME).opaque("sparse").opaque("x")]),
+        Err(XDEV)
+    );
 
     let file = session.open(home, "leaving", BOTH, 0).unwrap();
     cli.ok("fs mv /home/leaving /plain/left");
@@ -150,13 +159,13 @@ fn exports_confine_clients(fixture: &Fixture, session: &mut Session, home: &[u8]
 }
 
 fn malformed_requests_are_rejected(session: &mut Session, home: &[u8]) {
-    assert_eq!(compound(&session.rpc, 0, &[op(24)]), Err(MINOR_VERS_MISMATCH));
-    assert_eq!(compound(&session.rpc, 1, &[op(24)]), Err(OP_NOT_IN_SESSION));
-    assert_eq!(session.call(&[op(76)]), Err(OP_ILLEGAL));
-    assert_eq!(session.call(&[op(50)]), Err(NOTSUPP));
-    assert_eq!(session.call(&[op(22).words(&[u32::MAX])]), Err(BADXDR));
-    assert_eq!(session.call(&[op(55).words(&[u32::MAX])]), Err(BADXDR));
-    let truncated = session.rpc.record([nfs3::PROGRAM, 4, 1], &Void);
+    assert_eq!(compound(&session.rpc, 0, &[op(opcode::PUTROOTFH)]), Err(MINOR_VERS_MISMATCH));
+    assert_eq!(compound(&session.rpc, 1, &[op(opcode::PUTROOTFH)]), Err(OP_NOT_IN_SESSION));
+    assert_eq!(session.call(&[op(opcode::REMOVEXATTR + 1)]), Err(OP_ILLEGAL));
+    assert_eq!(session.call(&[op(opcode::LAYOUTGET)]), Err(NOTSUPP));
+    assert_eq!(session.call(&[op(opcode::PUTFH).words(&[u32::MAX])]), Err(BADXDR));
+    assert_eq!(session.call(&[op(opcode::TEST_STATEID).words(&[u32::MAX])]), Err(BADXDR));
+    let truncated = session.rpc.record(COMPOUND, &Void);
     assert!(format!("{:?}", session.rpc.exchange(&truncated).unwrap().0).contains("GARBAGE_ARGS"));
 
     let file = session.open(home, "target", BOTH, 0).unwrap();
@@ -164,8 +173,10 @@ fn malformed_requests_are_rejected(session: &mut Session, home: &[u8]) {
     for round in 0..400 {
         let words: Vec<_> = (0..seed.below(24)).map(|_| [0, 0, 1, 2, 4, u32::MAX][seed.below(6) as usize]).collect();
         let state: &[u8] = if round % 2 == 0 { &file.state } else { &[] };
-        let operation = op(3 + seed.below(73) as u32).raw(state).words(&words);
-        let _ = session.call(&[put(if round % 4 == 1 { home } else { &file.handle }), op(32), operation]);
+        let operation = op(opcode::ACCESS + seed.below((opcode::REMOVEXATTR - opcode::ACCESS + 1).into()) as u32)
+            .raw(state)
+            .words(&words);
+        let _ = session.call(&[put(if round % 4 == 1 { home } else { &file.handle }), op(opcode::SAVEFH), operation]);
     }
     assert_eq!(session.lookup("home").unwrap(), home);
 }
@@ -196,7 +207,9 @@ fn locks_end_with_their_export(fixture: &Fixture) {
 
 fn clients_are_limited_for_each_address(fixture: &Fixture) {
     let rpc = fixture.client(1, 0);
-    let register = |number: u32| compound(&rpc, 2, &[op(42).longs(&[1]).opaque(number.to_string()).words(&[0, 0, 0])]);
+    let register = |number: u32| {
+        compound(&rpc, 2, &[op(opcode::EXCHANGE_ID).longs(&[1]).opaque(number.to_string()).words(&[0, 0, 0])])
+    };
     assert_eq!((0..=256).find_map(|number| register(number).err()), Some(DELAY));
 }
 

@@ -13,6 +13,8 @@ use crate::{TRANSFER_BYTES_MAX, v4};
 
 /// The largest reply to `READDIR` or `READDIRPLUS`, in bytes.
 pub const DIRECTORY_BYTES_MAX: u32 = 128 << 10;
+/// Every RPC program has it.
+const NULL_PROCEDURE: u32 = 0;
 
 #[derive(Debug)]
 pub enum Call {
@@ -65,7 +67,7 @@ impl Call {
             return Err(Rejection::ProgramVersion { low: *supported.start(), high: *supported.end() });
         }
         match program {
-            _ if procedure == 0 => Ok(Self::Null),
+            _ if procedure == NULL_PROCEDURE => Ok(Self::Null),
             mount::PROGRAM => Ok(match MOUNT_PROGRAM::try_from(procedure).map_err(|_| Rejection::Procedure)? {
                 MOUNT_PROGRAM::MOUNTPROC3_MNT => Self::Mount { path: input.opaque()? },
                 MOUNT_PROGRAM::MOUNTPROC3_DUMP => Self::ListMounts,

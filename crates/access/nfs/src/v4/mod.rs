@@ -2,7 +2,7 @@
 //!
 //! | module | responsibility |
 //! | --- | --- |
-//! | `request`, `attributes`, `xdr`, `status` | decoding and encoding |
+//! | `request`, `opcode`, `attributes`, `xdr`, `status` | decoding and encoding |
 //! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
 //! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
 //! | `operations` | the execution of a `COMPOUND` |
@@ -13,6 +13,7 @@
 mod attributes;
 mod client;
 mod files;
+pub mod opcode;
 mod operations;
 mod registry;
 mod request;

@@ -7,7 +7,7 @@ use vfs::{Node, View};
 use super::Compound;
 use crate::procedures::Context;
 use crate::v4::files::{Kind, READ, WRITE};
-use crate::v4::request;
+use crate::v4::request::{self, READ_LT, WRITE_LT};
 use crate::v4::status::{Result, Status};
 use crate::v4::xdr::StateId;
 
@@ -126,8 +126,6 @@ impl Compound<'_> {
 
     /// Appends `LOCK4denied`. It does not reveal the holder.
     fn deny(&mut self, Lock { range, mode, .. }: Lock) -> Status {
-        const READ_LT: u32 = 1;
-        const WRITE_LT: u32 = 2;
         let length = if range.end == u64::MAX { u64::MAX } else { range.end - range.start };
         self.output.u64(range.start).u64(length).u32(if mode == LockMode::Shared { READ_LT } else { WRITE_LT });
         self.output.u64(0).opaque(b"");

@@ -20,7 +20,8 @@ use vfs::{Node, Stat};
 
 use self::pseudo::Path;
 use super::client::Client;
-use super::request::{Operation, Request, SETATTR, Sequence};
+use super::opcode;
+use super::request::{Operation, Request, Sequence};
 use super::session::Session;
 use super::status::{Result, Status};
 use super::xdr::{Bitmap, Encoder, StateId};
@@ -134,7 +135,7 @@ impl<'a> Compound<'a> {
         if status != Status::DENIED {
             self.output.0.truncate(start);
         }
-        if code == SETATTR {
+        if code == opcode::SETATTR {
             self.output.bitmap(Bitmap::default());
         }
         self.output.set_u32(start - 4, status.0);

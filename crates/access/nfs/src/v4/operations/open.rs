@@ -152,15 +152,18 @@ impl Compound<'_> {
     }
 
     fn decline_delegation(&mut self, wanted: u8) {
+        const WANT_NO_PREFERENCE: u8 = 0;
+        const WANT_NO_DELEG: u8 = 4;
+        const WANT_CANCEL: u8 = 5;
         const NONE: u32 = 0;
         const NONE_WITH_REASON: u32 = 3;
         const NOT_WANTED: u32 = 0;
         const NOT_SUPPORTED: u32 = 3;
         const CANCELLED: u32 = 7;
         match wanted {
-            0 => self.output.u32(NONE),
-            4 => self.output.u32(NONE_WITH_REASON).u32(NOT_WANTED),
-            5 => self.output.u32(NONE_WITH_REASON).u32(CANCELLED),
+            WANT_NO_PREFERENCE => self.output.u32(NONE),
+            WANT_NO_DELEG => self.output.u32(NONE_WITH_REASON).u32(NOT_WANTED),
+            WANT_CANCEL => self.output.u32(NONE_WITH_REASON).u32(CANCELLED),
             _ => self.output.u32(NONE_WITH_REASON).u32(NOT_SUPPORTED),
         };
     }

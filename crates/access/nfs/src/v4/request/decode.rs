@@ -1,4 +1,4 @@
-//! The arguments of `COMPOUND` and its operations (RFC 8881, section 18; RFC 7862, section 15; RFC 8276, section 8.4).
+//! The decoding of a `COMPOUND`.
 //!
 //! Decoding stops at the first operation that is invalid or unsupported, as execution will. Fields are evaluated in the order
 //! written, which is that of the RFCs.
@@ -7,244 +7,23 @@ use bytes::Bytes;
 use types::{Clearing, Device, FileKind, LockMode, LockRange, Seek, XattrMode};
 use vfs::Fallocate;
 
-use super::attributes::{NewAttributes, OF_EXCLUSIVE_CREATE};
-use super::files::Share;
-use super::session::{Channel, SessionKey};
-use super::status::{Result, Status};
-use super::xdr::{Bitmap, StateId};
+use super::{Claim, Create, CreateMode, Lock, OPERATIONS_MAX, Open, Operation, READ_LT, Request, Sequence, WRITE_LT};
 use crate::TRANSFER_BYTES_MAX;
 use crate::call::DIRECTORY_BYTES_MAX;
 use crate::rpc::{Decoder, Rejection, decode_auth_sys};
+use crate::v4::attributes::{NewAttributes, OF_EXCLUSIVE_CREATE};
+use crate::v4::files::Share;
+use crate::v4::opcode;
+use crate::v4::session::{Channel, SessionKey};
+use crate::v4::status::{Result, Status};
+use crate::v4::xdr::{Bitmap, StateId};
 
-pub const OPERATIONS_MAX: u32 = 64;
-pub const SETATTR: u32 = 34;
-const ILLEGAL: u32 = 10_044;
 /// `NFS4_OPAQUE_LIMIT`, for tags and owners.
 const OPAQUE_BYTES_MAX: usize = 1024;
 const TESTED_IDS_MAX: u32 = 256;
 const CALLBACK_FLAVORS_MAX: u32 = 16;
-const XATTR_BYTES_MAX: u32 = 64 << 10;
-const LINK_TARGET_BYTES_MAX: u32 = 4096;
 /// Enough to tell a retransmission from another request, without hashing the data of a write.
 const FINGERPRINT_BYTES: usize = 1024;
-
-#[derive(Debug)]
-pub struct Request {
-    pub tag: Bytes,
-    pub minor_version: u32,
-    /// The number of operations that the client announced.
-    pub count: u32,
-    /// Each with its code.
-    pub operations: Vec<(u32, Operation)>,
-    /// The size of the arguments.
-    pub bytes: usize,
-    /// The start of what follows the first operation.
-    pub fingerprint: Bytes,
-}
-
-#[derive(Debug)]
-pub enum Operation {
-    /// Fails with this status.
-    Invalid(Status),
-
-    ExchangeId {
-        verifier: u64,
-        owner: Bytes,
-        is_update: bool,
-    },
-    CreateSession {
-        client: u64,
-        sequence: u32,
-        fore: Channel,
-        back: Channel,
-    },
-    BindConnection {
-        session: SessionKey,
-    },
-    DestroySession {
-        session: SessionKey,
-    },
-    DestroyClient {
-        client: u64,
-    },
-    Sequence(Sequence),
-    ReclaimComplete {
-        is_one_file_system: bool,
-    },
-
-    PutRootHandle,
-    PutHandle {
-        handle: Bytes,
-    },
-    GetHandle,
-    SaveHandle,
-    RestoreHandle,
-    Lookup {
-        name: Bytes,
-    },
-    LookupParent,
-    SecurityInfo {
-        name: Bytes,
-    },
-    SecurityInfoNoName {
-        of_parent: bool,
-    },
-
-    Access {
-        requested: u32,
-    },
-    GetAttributes {
-        wanted: Bitmap,
-    },
-    SetAttributes {
-        state: StateId,
-        new: NewAttributes,
-    },
-    Verify {
-        mask: Bitmap,
-        values: Bytes,
-        expects_same: bool,
-    },
-    GetXattr {
-        name: Bytes,
-    },
-    SetXattr {
-        mode: XattrMode,
-        name: Bytes,
-        value: Bytes,
-    },
-    ListXattrs {
-        cookie: u64,
-        count: u32,
-    },
-    RemoveXattr {
-        name: Bytes,
-    },
-
-    Create(Create),
-    Link {
-        name: Bytes,
-    },
-    Remove {
-        name: Bytes,
-    },
-    Rename {
-        from: Bytes,
-        to: Bytes,
-    },
-    ReadDirectory {
-        cookie: u64,
-        count: u32,
-        wanted: Bitmap,
-    },
-    ReadLink,
-
-    Open(Open),
-    Downgrade {
-        state: StateId,
-        share: Share,
-    },
-    Close {
-        state: StateId,
-    },
-    Lock(Lock),
-    TestLock {
-        mode: LockMode,
-        range: LockRange,
-        owner: Bytes,
-    },
-    Unlock {
-        state: StateId,
-        range: LockRange,
-    },
-    TestStateIds {
-        states: Vec<StateId>,
-    },
-    FreeStateId {
-        state: StateId,
-    },
-
-    Read {
-        state: StateId,
-        offset: u64,
-        count: u32,
-    },
-    Write {
-        state: StateId,
-        offset: u64,
-        is_stable: bool,
-        data: Bytes,
-    },
-    Commit,
-    Fallocate {
-        state: StateId,
-        offset: u64,
-        length: u64,
-        mode: Fallocate,
-    },
-    Seek {
-        state: StateId,
-        offset: u64,
-        what: Seek,
-    },
-    Clone {
-        states: [StateId; 2],
-        offsets: [u64; 2],
-        length: u64,
-    },
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct Sequence {
-    pub session: SessionKey,
-    pub number: u32,
-    pub slot: u32,
-    pub must_cache: bool,
-}
-
-#[derive(Debug)]
-pub struct Create {
-    pub kind: FileKind,
-    pub target: Bytes,
-    pub device: Option<Device>,
-    pub name: Bytes,
-    pub new: NewAttributes,
-}
-
-#[derive(Debug)]
-pub struct Open {
-    pub share: Share,
-    /// `OPEN4_SHARE_ACCESS_WANT_*`, shifted down.
-    pub wanted_delegation: u8,
-    pub owner: Bytes,
-    pub create: Option<(CreateMode, NewAttributes)>,
-    pub claim: Claim,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum CreateMode {
-    Unchecked,
-    Guarded,
-    Exclusive { verifier: u64 },
-}
-
-#[derive(Debug)]
-pub enum Claim {
-    Name(Bytes),
-    Handle,
-    /// The file was open before the client lost its server.
-    Previous,
-}
-
-#[derive(Debug)]
-pub struct Lock {
-    pub mode: LockMode,
-    pub is_reclaim: bool,
-    pub range: LockRange,
-    /// That of the open file if there is a new owner, and otherwise that of the owner's locks.
-    pub state: StateId,
-    pub new_owner: Option<Bytes>,
-}
 
 impl Request {
     pub fn decode(input: &mut Decoder) -> Result<Self, Rejection> {
@@ -256,9 +35,8 @@ impl Request {
         let mut fingerprint = Bytes::new();
         for index in 0..count.min(OPERATIONS_MAX) {
             let code = input.fixed()?;
-            let last = if minor_version == 1 { 58 } else { 75 };
-            if !(3..=last).contains(&code) {
-                operations.push((ILLEGAL, Operation::Invalid(Status::OP_ILLEGAL)));
+            if !opcode::defined(minor_version).contains(&code) {
+                operations.push((opcode::ILLEGAL, Operation::Invalid(Status::OP_ILLEGAL)));
                 break;
             }
             operations.push((code, Operation::decode(code, minor_version, input).unwrap_or_else(Operation::Invalid)));
@@ -271,19 +49,6 @@ impl Request {
         }
         Ok(Self { tag, minor_version, count, operations, bytes, fingerprint })
     }
-
-    /// Returns how many bytes of file or directory data the reply may carry.
-    pub fn reply_bytes(&self) -> usize {
-        let bytes = self.operations.iter().map(|(_, operation)| match operation {
-            Operation::Read { count, .. }
-            | Operation::ReadDirectory { count, .. }
-            | Operation::ListXattrs { count, .. } => *count,
-            Operation::GetXattr { .. } => XATTR_BYTES_MAX,
-            Operation::ReadLink => LINK_TARGET_BYTES_MAX,
-            _ => 0,
-        });
-        bytes.fold(0, u32::saturating_add).min(TRANSFER_BYTES_MAX) as usize
-    }
 }
 
 impl Operation {
@@ -291,49 +56,55 @@ impl Operation {
         // Sessions have replaced the sequence numbers of owners.
         let skip_word = |input: &mut Decoder| input.fixed::<u32>().map(drop);
         Ok(match code {
-            3 => Self::Access { requested: input.fixed()? },
-            4 => {
+            opcode::ACCESS => Self::Access { requested: input.fixed()? },
+            opcode::CLOSE => {
                 skip_word(input)?;
                 Self::Close { state: StateId::decode(input)? }
             }
-            5 => {
+            opcode::COMMIT => {
                 // The whole file is committed, whatever the range.
                 let _offset = input.fixed::<u64>()?;
                 let _count = input.fixed::<u32>()?;
                 Self::Commit
             }
-            6 => Self::Create(decode_create(input)?),
-            9 => Self::GetAttributes { wanted: Bitmap::decode(input)? },
-            10 => Self::GetHandle,
-            11 => Self::Link { name: name(input)? },
-            12 => Self::Lock(decode_lock(input)?),
-            13 => Self::TestLock { mode: lock_mode(input)?, range: lock_range(input)?, owner: owner(input)? },
-            14 => {
+            opcode::CREATE => Self::Create(decode_create(input)?),
+            opcode::GETATTR => Self::GetAttributes { wanted: Bitmap::decode(input)? },
+            opcode::GETFH => Self::GetHandle,
+            opcode::LINK => Self::Link { name: name(input)? },
+            opcode::LOCK => Self::Lock(decode_lock(input)?),
+            opcode::LOCKT => {
+                Self::TestLock { mode: lock_mode(input)?, range: lock_range(input)?, owner: owner(input)? }
+            }
+            opcode::LOCKU => {
                 lock_mode(input)?;
                 skip_word(input)?;
                 Self::Unlock { state: StateId::decode(input)?, range: lock_range(input)? }
             }
-            15 => Self::Lookup { name: name(input)? },
-            16 => Self::LookupParent,
-            17 | 37 => Self::Verify { mask: Bitmap::decode(input)?, values: input.opaque()?, expects_same: code == 37 },
-            18 => {
+            opcode::LOOKUP => Self::Lookup { name: name(input)? },
+            opcode::LOOKUPP => Self::LookupParent,
+            opcode::NVERIFY | opcode::VERIFY => Self::Verify {
+                mask: Bitmap::decode(input)?,
+                values: input.opaque()?,
+                expects_same: code == opcode::VERIFY,
+            },
+            opcode::OPEN => {
                 skip_word(input)?;
                 Self::Open(decode_open(input)?)
             }
-            21 => {
+            opcode::OPEN_DOWNGRADE => {
                 let state = StateId::decode(input)?;
                 skip_word(input)?;
                 Self::Downgrade { state, share: Share::new(input.fixed()?, input.fixed()?)? }
             }
-            22 => Self::PutHandle { handle: input.opaque()? },
+            opcode::PUTFH => Self::PutHandle { handle: input.opaque()? },
             // The public file handle is the root.
-            23 | 24 => Self::PutRootHandle,
-            25 => Self::Read {
+            opcode::PUTPUBFH | opcode::PUTROOTFH => Self::PutRootHandle,
+            opcode::READ => Self::Read {
                 state: StateId::decode(input)?,
                 offset: input.fixed()?,
                 count: TRANSFER_BYTES_MAX.min(input.fixed()?),
             },
-            26 => {
+            opcode::READDIR => {
                 // Cookies never expire, so their verifier is unused. `dircount` is only a hint.
                 let cookie = input.fixed()?;
                 let _verifier = input.fixed::<u64>()?;
@@ -341,59 +112,63 @@ impl Operation {
                 let count = DIRECTORY_BYTES_MAX.min(input.fixed()?);
                 Self::ReadDirectory { cookie, count, wanted: Bitmap::decode(input)? }
             }
-            27 => Self::ReadLink,
-            28 => Self::Remove { name: name(input)? },
-            29 => Self::Rename { from: name(input)?, to: name(input)? },
-            31 => Self::RestoreHandle,
-            32 => Self::SaveHandle,
-            33 => Self::SecurityInfo { name: name(input)? },
-            SETATTR => Self::SetAttributes { state: StateId::decode(input)?, new: NewAttributes::decode(input)? },
-            38 => Self::Write {
+            opcode::READLINK => Self::ReadLink,
+            opcode::REMOVE => Self::Remove { name: name(input)? },
+            opcode::RENAME => Self::Rename { from: name(input)?, to: name(input)? },
+            opcode::RESTOREFH => Self::RestoreHandle,
+            opcode::SAVEFH => Self::SaveHandle,
+            opcode::SECINFO => Self::SecurityInfo { name: name(input)? },
+            opcode::SETATTR => {
+                Self::SetAttributes { state: StateId::decode(input)?, new: NewAttributes::decode(input)? }
+            }
+            opcode::WRITE => Self::Write {
                 state: StateId::decode(input)?,
                 offset: input.fixed()?,
                 is_stable: choice(input, &[false, true, true])?,
                 data: input.opaque()?,
             },
-            41 => decode_bind_connection(input)?,
-            42 => decode_exchange_id(minor_version, input)?,
-            43 => decode_create_session(input)?,
-            44 => Self::DestroySession { session: SessionKey::decode(input)? },
-            45 => Self::FreeStateId { state: StateId::decode(input)? },
-            52 => Self::SecurityInfoNoName { of_parent: input.fixed()? },
-            53 => {
+            opcode::BIND_CONN_TO_SESSION => decode_bind_connection(input)?,
+            opcode::EXCHANGE_ID => decode_exchange_id(minor_version, input)?,
+            opcode::CREATE_SESSION => decode_create_session(input)?,
+            opcode::DESTROY_SESSION => Self::DestroySession { session: SessionKey::decode(input)? },
+            opcode::FREE_STATEID => Self::FreeStateId { state: StateId::decode(input)? },
+            opcode::SECINFO_NO_NAME => Self::SecurityInfoNoName { of_parent: input.fixed()? },
+            opcode::SEQUENCE => {
                 let session = SessionKey::decode(input)?;
                 let number = input.fixed()?;
                 let slot = input.fixed()?;
                 let _highest_slot = input.fixed::<u32>()?;
                 Self::Sequence(Sequence { session, number, slot, must_cache: input.fixed()? })
             }
-            55 => Self::TestStateIds { states: array(input, TESTED_IDS_MAX, StateId::decode)? },
-            57 => Self::DestroyClient { client: input.fixed()? },
-            58 => Self::ReclaimComplete { is_one_file_system: input.fixed()? },
-            59 | 62 => Self::Fallocate {
+            opcode::TEST_STATEID => Self::TestStateIds { states: array(input, TESTED_IDS_MAX, StateId::decode)? },
+            opcode::DESTROY_CLIENTID => Self::DestroyClient { client: input.fixed()? },
+            opcode::RECLAIM_COMPLETE => Self::ReclaimComplete { is_one_file_system: input.fixed()? },
+            opcode::ALLOCATE | opcode::DEALLOCATE => Self::Fallocate {
                 state: StateId::decode(input)?,
                 offset: input.fixed()?,
                 length: input.fixed()?,
-                mode: if code == 59 { Fallocate::Extend } else { Fallocate::Clear(Clearing::KeepLength) },
+                mode: if code == opcode::ALLOCATE { Fallocate::Extend } else { Fallocate::Clear(Clearing::KeepLength) },
             },
-            69 => Self::Seek {
+            opcode::SEEK => Self::Seek {
                 state: StateId::decode(input)?,
                 offset: input.fixed()?,
                 what: choice(input, &[Seek::Data, Seek::Hole]).map_err(|_| Status::UNION_NOTSUPP)?,
             },
-            71 => Self::Clone {
+            opcode::CLONE => Self::Clone {
                 states: [StateId::decode(input)?, StateId::decode(input)?],
                 offsets: [input.fixed()?, input.fixed()?],
                 length: input.fixed()?,
             },
-            72 => Self::GetXattr { name: xattr_name(input)? },
-            73 => Self::SetXattr {
+            opcode::GETXATTR => Self::GetXattr { name: xattr_name(input)? },
+            opcode::SETXATTR => Self::SetXattr {
                 mode: choice(input, &[XattrMode::Any, XattrMode::Create, XattrMode::Replace])?,
                 name: xattr_name(input)?,
                 value: input.opaque()?,
             },
-            74 => Self::ListXattrs { cookie: input.fixed()?, count: DIRECTORY_BYTES_MAX.min(input.fixed()?) },
-            75 => Self::RemoveXattr { name: xattr_name(input)? },
+            opcode::LISTXATTRS => {
+                Self::ListXattrs { cookie: input.fixed()?, count: DIRECTORY_BYTES_MAX.min(input.fixed()?) }
+            }
+            opcode::REMOVEXATTR => Self::RemoveXattr { name: xattr_name(input)? },
             _ => return Err(Status::NOTSUPP),
         })
     }
@@ -401,7 +176,11 @@ impl Operation {
 
 fn decode_exchange_id(minor_version: u32, input: &mut Decoder) -> Result<Operation> {
     const UPDATE: u32 = 0x4000_0000;
-    const FLAGS_OF_4_1: u32 = UPDATE | 0x0007_0103;
+    const SUPP_MOVED_REFER: u32 = 0x1;
+    const SUPP_MOVED_MIGR: u32 = 0x2;
+    const BIND_PRINC_STATEID: u32 = 0x100;
+    const MASK_PNFS: u32 = 0x0007_0000;
+    const FLAGS_OF_4_1: u32 = UPDATE | SUPP_MOVED_REFER | SUPP_MOVED_MIGR | BIND_PRINC_STATEID | MASK_PNFS;
     const SUPPORTS_FENCE_OPERATIONS: u32 = 0x4;
     let verifier = input.fixed()?;
     let owner = short_opaque(input)?;
@@ -422,7 +201,10 @@ fn decode_exchange_id(minor_version: u32, input: &mut Decoder) -> Result<Operati
 }
 
 fn decode_create_session(input: &mut Decoder) -> Result<Operation> {
-    const DEFINED_FLAGS: u32 = 0x7;
+    const PERSIST: u32 = 0x1;
+    const CONN_BACK_CHAN: u32 = 0x2;
+    const CONN_RDMA: u32 = 0x4;
+    const DEFINED_FLAGS: u32 = PERSIST | CONN_BACK_CHAN | CONN_RDMA;
     let client = input.fixed()?;
     let sequence = input.fixed()?;
     let flags = input.fixed::<u32>()?;
@@ -467,13 +249,19 @@ fn decode_bind_connection(input: &mut Decoder) -> Result<Operation> {
 }
 
 fn decode_create(input: &mut Decoder) -> Result<Create> {
+    const NF4DIR: u32 = 2;
+    const NF4BLK: u32 = 3;
+    const NF4CHR: u32 = 4;
+    const NF4LNK: u32 = 5;
+    const NF4SOCK: u32 = 6;
+    const NF4FIFO: u32 = 7;
     let kind = match input.fixed::<u32>()? {
-        2 => FileKind::Directory,
-        3 => FileKind::BlockDevice,
-        4 => FileKind::CharDevice,
-        5 => FileKind::Symlink,
-        6 => FileKind::Socket,
-        7 => FileKind::Pipe,
+        NF4DIR => FileKind::Directory,
+        NF4BLK => FileKind::BlockDevice,
+        NF4CHR => FileKind::CharDevice,
+        NF4LNK => FileKind::Symlink,
+        NF4SOCK => FileKind::Socket,
+        NF4FIFO => FileKind::Pipe,
         _ => return Err(Status::BADTYPE),
     };
     let target = if kind == FileKind::Symlink { input.opaque()? } else { Bytes::new() };
@@ -485,20 +273,26 @@ fn decode_create(input: &mut Decoder) -> Result<Create> {
 }
 
 fn decode_open(input: &mut Decoder) -> Result<Open> {
+    const CLAIM_NULL: u32 = 0;
+    const CLAIM_PREVIOUS: u32 = 1;
+    const CLAIM_DELEGATE_CUR: u32 = 2;
+    const CLAIM_DELEGATE_PREV: u32 = 3;
+    const CLAIM_FH: u32 = 4;
+    const CLAIM_DELEG_CUR_FH: u32 = 5;
+    const CLAIM_DELEG_PREV_FH: u32 = 6;
     let access = input.fixed::<u32>()?;
     let share = Share::new(access, input.fixed()?)?;
     let owner = owner(input)?;
     let create = if input.fixed()? { Some(decode_create_mode(input)?) } else { None };
     let claim = match input.fixed::<u32>()? {
-        0 => Claim::Name(name(input)?),
-        1 => {
+        CLAIM_NULL => Claim::Name(name(input)?),
+        CLAIM_PREVIOUS => {
             let _delegation = input.fixed::<u32>()?;
             Claim::Previous
         }
-        4 => Claim::Handle,
-        // The others claim delegations.
-        2 | 5 => return Err(Status::BAD_STATEID),
-        3 | 6 => return Err(Status::NOTSUPP),
+        CLAIM_FH => Claim::Handle,
+        CLAIM_DELEGATE_CUR | CLAIM_DELEG_CUR_FH => return Err(Status::BAD_STATEID),
+        CLAIM_DELEGATE_PREV | CLAIM_DELEG_PREV_FH => return Err(Status::NOTSUPP),
         _ => return Err(Status::BADXDR),
     };
     if create.is_some() && matches!(claim, Claim::Handle) {
@@ -508,11 +302,15 @@ fn decode_open(input: &mut Decoder) -> Result<Open> {
 }
 
 fn decode_create_mode(input: &mut Decoder) -> Result<(CreateMode, NewAttributes)> {
+    const UNCHECKED4: u32 = 0;
+    const GUARDED4: u32 = 1;
+    const EXCLUSIVE4: u32 = 2;
+    const EXCLUSIVE4_1: u32 = 3;
     Ok(match input.fixed::<u32>()? {
-        0 => (CreateMode::Unchecked, NewAttributes::decode(input)?),
-        1 => (CreateMode::Guarded, NewAttributes::decode(input)?),
-        2 => (CreateMode::Exclusive { verifier: input.fixed()? }, NewAttributes::default()),
-        3 => {
+        UNCHECKED4 => (CreateMode::Unchecked, NewAttributes::decode(input)?),
+        GUARDED4 => (CreateMode::Guarded, NewAttributes::decode(input)?),
+        EXCLUSIVE4 => (CreateMode::Exclusive { verifier: input.fixed()? }, NewAttributes::default()),
+        EXCLUSIVE4_1 => {
             let verifier = input.fixed()?;
             let new = NewAttributes::decode(input)?;
             if !new.mask.without(Bitmap::of(OF_EXCLUSIVE_CREATE)).is_empty() {
@@ -537,9 +335,11 @@ fn decode_lock(input: &mut Decoder) -> Result<Lock> {
 
 /// A client that wants to wait for a lock polls for it.
 fn lock_mode(input: &mut Decoder) -> Result<LockMode> {
+    const READW_LT: u32 = 3;
+    const WRITEW_LT: u32 = 4;
     match input.fixed::<u32>()? {
-        1 | 3 => Ok(LockMode::Shared),
-        2 | 4 => Ok(LockMode::Exclusive),
+        READ_LT | READW_LT => Ok(LockMode::Shared),
+        WRITE_LT | WRITEW_LT => Ok(LockMode::Exclusive),
         _ => Err(Status::BADXDR),
     }
 }
