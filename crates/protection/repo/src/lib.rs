@@ -17,59 +17,45 @@
 //!
 //! The format needs no locks, no clock and no index that must be loaded into memory.
 
-mod check;
-mod coalesce;
-mod compaction;
-mod copy;
 mod error;
+mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod history;
-mod inventory;
 mod journal;
-mod json;
-mod keys;
-mod merge;
-mod metadata;
-pub mod mirror;
-pub mod names;
-mod object;
-mod prune;
+mod maintenance;
 mod read;
 mod repository;
 mod requests;
-mod resume;
-mod rows;
-mod run;
-pub mod sort;
+mod tables;
+mod write;
 
-pub use check::{CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key};
-pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
-pub use compaction::compact;
-pub use copy::BackupCopier;
 pub use error::RepoError;
-pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
-pub use journal::{Chain, JournalEntry, JournalObject, Journals};
-pub use keys::{
+pub use format::keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit,
     SealedSecrets, Secret, WrappedKey, WriterKeys,
 };
-pub use metadata::bootstrap::Bootstrap;
-pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
-pub use metadata::head::{Head, NewCommit};
-pub use metadata::head_copy::{Corrupt, HeadCopy};
-pub use metadata::manifest::{
+pub use format::metadata::bootstrap::Bootstrap;
+pub use format::metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
+pub use format::metadata::head::{Head, NewCommit};
+pub use format::metadata::head_copy::{Corrupt, HeadCopy};
+pub use format::metadata::manifest::{
     BackupInfo, CommitTotals, Manifest, ManifestReference, Origin, RootRecord, StateReference, definition_hash,
 };
-pub use metadata::owner::OwnerObject;
-pub use metadata::soft_delete::{Deletion, SoftDelete};
-pub use names::{Interval, JournalId, Writer};
-pub use object::{
+pub use format::metadata::owner::OwnerObject;
+pub use format::metadata::soft_delete::{Deletion, SoftDelete};
+pub use format::names::{Interval, JournalId, Writer};
+pub use format::object::{
     BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
     STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
 };
-pub use prune::{
+pub use format::{mirror, names};
+pub use journal::{Chain, JournalEntry, JournalObject, Journals};
+pub use maintenance::check::{
+    CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key,
+};
+pub use maintenance::inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
+pub use maintenance::prune::{
     Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SecondRecipient, SweepOptions,
     SweepReport,
 };
@@ -78,21 +64,25 @@ pub use repository::{
     Backup, FileRows, Listed, LostBackup, NewPassphrase, NewRepository, NewSite, Opened, Preflight, RebuildOptions,
     Rebuilt, Repository, RowStream, StoredKey, Unlock, adopt, check_owner, extend_locks, newest_commit,
 };
-pub use resume::Resumable;
-pub use rows::{
+pub use tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,
 };
-pub use run::{RunOptions, RunReference};
+pub use tables::run::{RunOptions, RunReference};
+pub use tables::sort;
+pub use write::coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
+pub use write::compaction::compact;
+pub use write::copy::BackupCopier;
+pub use write::resume::Resumable;
 
 /// The repository formats and their versions, for `--version`. Blocks use the cluster's block format.
 pub const FORMATS: [(&str, u32); 8] = [
-    ("repository", metadata::bootstrap::VERSION),
-    ("repository key", keys::KEY_VERSION),
-    ("repository owner", metadata::owner::VERSION),
+    ("repository", format::metadata::bootstrap::VERSION),
+    ("repository key", format::keys::KEY_VERSION),
+    ("repository owner", format::metadata::owner::VERSION),
     ("upload object", OBJECT_VERSION as u32),
     ("commit", COMMIT_VERSION as u32),
-    ("manifest", metadata::manifest::MANIFEST_VERSION as u32),
+    ("manifest", format::metadata::manifest::MANIFEST_VERSION as u32),
     ("journal entry", journal::VERSION as u32),
     block::FORMATS[0],
 ];

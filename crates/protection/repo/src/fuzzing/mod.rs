@@ -12,10 +12,10 @@ use runtime::Seed;
 use types::RepositoryId;
 use uuid::Uuid;
 
-use crate::keys::WriterKeys;
-use crate::metadata::commit::{Commit, KIND};
-use crate::metadata::manifest::StoredManifest;
-use crate::object::CopiedSlot;
+use crate::format::keys::WriterKeys;
+use crate::format::metadata::commit::{Commit, KIND};
+use crate::format::metadata::manifest::StoredManifest;
+use crate::format::object::CopiedSlot;
 
 const NAME: &str = "commits/decoded";
 

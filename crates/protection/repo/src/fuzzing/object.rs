@@ -5,10 +5,10 @@ use types::RepositoryId;
 use types::encoding::{decode, encode};
 use uuid::Uuid;
 
-use crate::keys::WriterKeys;
-use crate::object::Trailer;
-use crate::object::directory::{Directory, PagePlace, SlotPlace};
-use crate::object::footer::{DIRECTORY_NONCE, FooterKey};
+use crate::format::keys::WriterKeys;
+use crate::format::object::Trailer;
+use crate::format::object::directory::{Directory, PagePlace, SlotPlace};
+use crate::format::object::footer::{DIRECTORY_NONCE, FooterKey};
 use crate::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Table};
 
 const NAME: &str = "objects/decoded";

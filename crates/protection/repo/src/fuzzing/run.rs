@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use types::{Epoch, FileKind, Lin, Name, SetId, Timestamp};
 
-use crate::keys::{Secret, WrappedKey};
+use crate::format::keys::{Secret, WrappedKey};
 use crate::names::Writer;
-use crate::rows::{
+use crate::tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table,
 };
-use crate::run::decrypt::{END_LENGTH, Modules, crypto_metadata, footer_length, with_data_length};
-use crate::run::reader::{bounds, chunk_range, decode_group, decode_metadata, range_of};
-use crate::run::writer::{open_parquet, write_group};
+use crate::tables::run::decrypt::{END_LENGTH, Modules, crypto_metadata, footer_length, with_data_length};
+use crate::tables::run::reader::{bounds, chunk_range, decode_group, decode_metadata, range_of};
+use crate::tables::run::writer::{open_parquet, write_group};
 
 const PAGE_LENGTH: usize = 300;
 
@@ -200,8 +200,8 @@ fn objects() -> Vec<ObjectRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::reader::TOO_LARGE;
-    use crate::run::thrift::take_page;
+    use crate::tables::run::reader::TOO_LARGE;
+    use crate::tables::run::thrift::take_page;
 
     #[test]
     fn bit_flips_never_panic() {

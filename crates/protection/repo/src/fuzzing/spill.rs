@@ -3,8 +3,8 @@
 use runtime::File;
 
 use super::run::{Encoding, examples};
-use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row, Table};
 use crate::sort::{SpillReader, encode};
+use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row, Table};
 
 /// Smaller than a row, so that rows span several reads.
 const READ_LENGTH: u64 = 16;

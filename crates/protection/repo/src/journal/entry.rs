@@ -7,7 +7,7 @@ use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use types::{Lin, RepositoryId, Revision, SetDefinition, encoding};
 
-use crate::metadata::sealed::Kind;
+use crate::format::metadata::sealed::Kind;
 use crate::names::{Interval, Name, Writer};
 use crate::{RepoError, RootRecord, WriterKeys};
 

@@ -11,8 +11,8 @@ use site::Site;
 use types::{Epoch, Incarnation, NodeId, ObjectReport};
 
 use super::{Chain, JournalObject, Journals};
-use crate::coalesce::{ObjectList, coalesce_list};
 use crate::names::{Interval, Writer};
+use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
     BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, RebuildOptions, RepoError, Repository,
     RunReference,

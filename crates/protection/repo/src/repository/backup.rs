@@ -12,14 +12,14 @@ use super::rebuild::LocalRuns;
 use super::stream::{RowStream, Visibility};
 use super::{Listed, LostBackup, Repository, Shared};
 use crate::error::unless_damaged;
+use crate::format::object::{ObjectKey, OpenedSlot};
 use crate::journal::Overlay;
-use crate::merge::{RowMerge, RowSource};
-use crate::object::{ObjectKey, OpenedSlot};
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::rows::{
+use crate::tables::merge::{RowMerge, RowSource};
+use crate::tables::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
-use crate::run::{RunCursor, RunReader, RunReference};
+use crate::tables::run::{RunCursor, RunReader, RunReference};
 use crate::{BackupInfo, Interval, RepoError};
 
 /// Capacity of the object row and key cache. A restore reads objects mostly in order.

@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
 use super::{Listed, Repository};
-use crate::rows::{Table, schema_of};
-use crate::run::RunReference;
+use crate::tables::rows::{Table, schema_of};
+use crate::tables::run::RunReference;
 
 impl Repository<Listed> {
     /// Returns DuckDB statements that expose every table as of the newest commit: a key per run, a view per table, the

@@ -35,7 +35,7 @@ use site::Site;
 use types::RepositoryId;
 
 use crate::mirror::{Damage, DamageLog};
-use crate::run::GroupCache;
+use crate::tables::run::GroupCache;
 use crate::{PrivateKey, WriterKeys};
 
 /// A repository at a site. `S` is its state: [`Opened`] or [`Listed`].

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::verify::{Verifier, fetch_series};
 use super::{Listed, Repository, Shared};
 use crate::error::unless_damaged;
-use crate::keys::KeyObject;
+use crate::format::keys::KeyObject;
 use crate::mirror::{self, Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, OWNER_PREFIX};
 use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, WriterKeys};

@@ -19,13 +19,14 @@ use types::{Epoch, ErrorKind, NodeId, ObjectReport};
 use super::backup::{Access, RunSet};
 use super::verify::Verifier;
 use super::{Listed, Repository, Shared};
-use crate::coalesce::{ObjectList, coalesce_list};
 use crate::error::unless_damaged;
+use crate::format::object::ObjectReader;
 use crate::names::{Name, OBJECTS_PREFIX, Writer};
-use crate::object::ObjectReader;
-use crate::rows::{ObjectRow, Table};
-use crate::run::RunReference;
-use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests, resume};
+use crate::tables::rows::{ObjectRow, Table};
+use crate::tables::run::RunReference;
+use crate::write::coalesce::{ObjectList, coalesce_list};
+use crate::write::resume;
+use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests};
 
 /// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use types::{Epoch, Lin, SetId};
 
 use super::Backup;
 use crate::RepoError;
-use crate::merge::RowMerge;
-use crate::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Row, Version};
+use crate::tables::merge::RowMerge;
+use crate::tables::rows::{ExtentRecord, ExtentRow, InodeRecord, InodeRow, Row, Version};
 
 /// Selects the row versions that are visible in one backup.
 #[derive(Clone, Debug)]

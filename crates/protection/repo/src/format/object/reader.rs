@@ -1,0 +1,139 @@
+//! Reading one upload object.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use site::Site;
+use types::RepositoryId;
+
+use super::directory::Directory;
+use super::footer::FooterKey;
+use super::trailer::{STRIPE_LENGTH, Trailer};
+use crate::names::{Name, Writer};
+use crate::requests::slice_of_tail;
+use crate::tables::rows::{ObjectNumber, ObjectRow};
+use crate::{RepoError, WriterKeys};
+
+/// Stripes fetched per request by [`ObjectReader::check`].
+const STRIPES_PER_READ: usize = 8;
+
+/// An upload object whose trailer has been read and verified.
+#[derive(Clone, Debug)]
+pub struct ObjectReader {
+    site: Site,
+    writer: Writer,
+    name: String,
+    trailer: Trailer,
+    /// The last bytes of the object, fetched together with the trailer.
+    tail: Bytes,
+}
+
+impl ObjectReader {
+    /// Reads an object's trailer. Needs no key.
+    pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
+        let size = site.size(&Name::Object(writer).to_string()).await;
+        Self::open_sized(site, writer, repository, size.map_err(|error| RepoError::missing(error, "a commit"))?, 0)
+            .await
+    }
+
+    /// Opens an object of known size with one request, which also fetches `read_ahead` bytes of the footer.
+    pub(crate) async fn open_sized(
+        site: &Site,
+        writer: Writer,
+        repository: RepositoryId,
+        size: u64,
+        read_ahead: u64,
+    ) -> Result<Self, RepoError> {
+        let name = Name::Object(writer).to_string();
+        let short = || RepoError::damaged(&name, "too short to hold a trailer");
+        let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
+        let tail = site.get_range(&name, trailer_start.saturating_sub(read_ahead)..size).await;
+        let tail = tail.map_err(|error| RepoError::missing(error, "a commit"))?;
+        let trailer =
+            Trailer::parse(&name, size, &slice_of_tail(&tail, size, &(trailer_start..size)).ok_or_else(short)?)?;
+        if trailer.repository != repository {
+            return Err(RepoError::Foreign { name, found: trailer.repository, expected: repository });
+        }
+        Ok(Self { site: site.clone(), writer, name, trailer, tail })
+    }
+
+    /// Returns the object's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the trailer.
+    pub const fn trailer(&self) -> &Trailer {
+        &self.trailer
+    }
+
+    /// Returns the object's row in the `objects` table.
+    pub fn row(&self, number: ObjectNumber, hash: [u8; 32]) -> ObjectRow {
+        ObjectRow {
+            number,
+            writer: self.writer,
+            size: self.trailer.length,
+            hash,
+            salt: self.trailer.salt,
+            wrapped_key: self.trailer.wrapped_key.clone(),
+        }
+    }
+
+    /// Verifies the CRC of every stripe and returns the object's BLAKE3. Needs no key.
+    pub async fn check(&self) -> Result<[u8; 32], RepoError> {
+        let mut hasher = blake3::Hasher::new();
+        let body = self.trailer.body_length();
+        let mut offset = 0;
+        for crcs in self.trailer.stripes.chunks(STRIPES_PER_READ) {
+            let end = body.min(offset + (crcs.len() * STRIPE_LENGTH) as u64);
+            let bytes = self.read(offset..end).await?;
+            if !bytes.chunks(STRIPE_LENGTH).map(crc32fast::hash).eq(crcs.iter().copied()) {
+                return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
+            }
+            hasher.update(&bytes);
+            offset = end;
+        }
+        hasher.update(&self.trailer.encode());
+        Ok(*hasher.finalize().as_bytes())
+    }
+
+    /// Like [`Self::check`], but also verifies the object's BLAKE3.
+    pub(crate) async fn check_hash(&self, expected: [u8; 32]) -> Result<(), RepoError> {
+        if self.check().await? == expected { Ok(()) } else { Err(RepoError::damaged(&self.name, "hash mismatch")) }
+    }
+
+    /// Reads a range and verifies the CRCs of the stripes that it touches. Also returns the number of bytes fetched.
+    pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64), RepoError> {
+        let stripe = STRIPE_LENGTH as u64;
+        let start = range.start - range.start % stripe;
+        let end = range.end.div_ceil(stripe).saturating_mul(stripe).min(self.trailer.body_length()).max(start);
+        let bytes = self.read(start..end).await?;
+        let expected = self.trailer.stripes.iter().skip(usize::try_from(start / stripe).unwrap_or(usize::MAX));
+        if !bytes.chunks(STRIPE_LENGTH).zip(expected).all(|(bytes, crc)| crc32fast::hash(bytes) == *crc) {
+            return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
+        }
+        let slice = slice_of_tail(&bytes, end, &range)
+            .ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
+        Ok((slice, end - start))
+    }
+
+    /// Reads the directory of the footer.
+    pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory, RepoError> {
+        let start = self.trailer.directory_offset;
+        let sealed = self.read(start..start.saturating_add(u64::from(self.trailer.directory_length))).await?;
+        self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
+    }
+
+    pub(super) fn footer_key(&self, keys: &WriterKeys) -> FooterKey {
+        FooterKey::new(keys, self.trailer.repository, &self.trailer.salt, &self.name)
+    }
+
+    /// Reads a range of the object.
+    pub(super) async fn read(&self, range: Range<u64>) -> Result<Bytes, RepoError> {
+        if let Some(bytes) = slice_of_tail(&self.tail, self.trailer.length, &range) {
+            return Ok(bytes);
+        }
+        let bytes = self.site.get_range(&self.name, range).await;
+        bytes.map_err(|error| RepoError::missing(error, "a commit"))
+    }
+}

@@ -1,0 +1,474 @@
+//! Building an upload object.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use runtime::Seed;
+use types::{Digest, RepositoryId};
+
+use super::directory::{Directory, SlotPlace};
+use super::footer::{FooterKey, PageWriter};
+use super::key::key_context;
+use super::slot::{SlotCodec, SlotContext};
+use super::stored_block::{BlockIdentity, StoredBlock};
+use super::trailer::{STRIPE_LENGTH, Trailer};
+use super::{CopiedSlot, OBJECT_VERSION, SlotKey};
+use crate::format::keys::{Secret, WrappedKey, wrap_object_key};
+use crate::names::{Name, Writer};
+use crate::tables::rows::{
+    BUNDLED_LENGTH_MAX, BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec,
+    ObjectNumber, ObjectRow, Row, SLOT_LENGTH_MAX,
+};
+use crate::{RepoError, WriterKeys};
+
+const MAGIC: &[u8; 7] = b"HFobjct";
+/// Estimated size of a row in bytes, excluding names, link targets and extended attributes.
+const ROW_LENGTH: usize = 100;
+
+/// Target sizes of objects and bundles, and their compression.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectOptions {
+    /// Size in bytes at which an object is full. It should fit in one request yet amortize the per-request price.
+    pub capacity: usize,
+    /// Size in bytes at which a bundle is sealed. Reading one member fetches the entire bundle.
+    pub bundle_length: usize,
+    /// The zstd level for data that is added uncompressed.
+    pub compression_level: u8,
+}
+
+impl Default for ObjectOptions {
+    fn default() -> Self {
+        Self { capacity: 64 << 20, bundle_length: 1 << 20, compression_level: 3 }
+    }
+}
+
+impl ObjectOptions {
+    /// Sets the compression level, if one is given.
+    #[must_use]
+    pub fn with_compression_level(self, level: Option<u8>) -> Self {
+        Self { compression_level: level.unwrap_or(self.compression_level), ..self }
+    }
+}
+
+/// Builds an upload object in memory, using at most its capacity plus one block.
+#[derive(derive_more::Debug)]
+#[debug("ObjectWriter({name}, {} bytes)", self.length())]
+pub struct ObjectWriter {
+    writer: Writer,
+    name: String,
+    repository: RepositoryId,
+    keys: WriterKeys,
+    key: Secret,
+    wrapped_key: WrappedKey,
+    salt: [u8; 16],
+    options: ObjectOptions,
+    body: Vec<u8>,
+    slots: Vec<SlotPlace>,
+    frames: Bundle,
+    inline: Bundle,
+    members: HashMap<MemberKey, Location>,
+    references: Vec<Writer>,
+    rows: Rows,
+    bytes_plain: u64,
+}
+
+/// Key for deduplication within the object; see [`BlockIdentity`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct MemberKey {
+    digest: KeyedDigest,
+    plain_length: u32,
+    /// Slot and offset of a member that was copied without being decrypted. Such a member equals no other.
+    copied: Option<(u32, u32)>,
+    codec: MemberCodec,
+}
+
+/// Members that will be sealed as one slot. The slot number is reserved when the first one is added.
+#[derive(Default)]
+struct Bundle {
+    slot: Option<u32>,
+    bytes: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Rows {
+    inodes: Vec<InodeRow>,
+    entries: Vec<EntryRow>,
+    extents: Vec<ExtentRow>,
+    length: usize,
+}
+
+/// A finished upload object.
+#[derive(Clone, Debug)]
+pub struct SealedObject {
+    /// The writer. The object is named `objects/<writer>`.
+    pub writer: Writer,
+    /// Object name.
+    pub name: String,
+    /// Object contents.
+    pub bytes: Bytes,
+    /// BLAKE3 of `bytes`.
+    pub hash: [u8; 32],
+    /// Uncompressed size of its blocks, in bytes.
+    pub bytes_plain: u64,
+    row: ObjectRow,
+    repository: RepositoryId,
+    key: Secret,
+    slots: Vec<SlotPlace>,
+}
+
+impl ObjectWriter {
+    /// Starts an object with a random key and salt.
+    ///
+    /// # Errors
+    /// [`RepoError::WrongKey`] if the repository's public key is invalid.
+    pub fn new(
+        writer: Writer,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        seed: &Seed,
+        options: ObjectOptions,
+    ) -> Result<Self, RepoError> {
+        let name = Name::Object(writer).to_string();
+        let key = Secret::random(seed);
+        let salt = seed.bytes();
+        let context = key_context(repository, &salt, &name);
+        let wrapped = wrap_object_key(&keys.data_public, &context, &key, seed);
+        let wrapped_key = wrapped.map_err(|_| RepoError::WrongKey { name: name.clone() })?;
+        let mut body = Vec::with_capacity(options.capacity.saturating_add(options.capacity / 8));
+        body.push(OBJECT_VERSION);
+        body.extend_from_slice(MAGIC);
+        Ok(Self {
+            writer,
+            name,
+            repository,
+            keys: keys.clone(),
+            key,
+            wrapped_key,
+            salt,
+            options,
+            body,
+            slots: Vec::new(),
+            frames: Bundle::default(),
+            inline: Bundle::default(),
+            members: HashMap::new(),
+            references: Vec::new(),
+            rows: Rows::default(),
+            bytes_plain: 0,
+        })
+    }
+
+    /// Returns the estimated size of the object if it were finished now, in bytes.
+    pub fn length(&self) -> usize {
+        self.body.len() + self.frames.bytes.len() + self.inline.bytes.len() + self.rows.length
+    }
+
+    /// Returns whether the object has reached its capacity.
+    pub fn is_full(&self) -> bool {
+        self.length() >= self.options.capacity
+    }
+
+    /// Adds a block of a large file in its own slot, unless the object already contains it.
+    ///
+    /// The returned location is valid in this object's rows. For rows of another object, see [`SealedObject::locate`].
+    ///
+    /// # Errors
+    /// [`RepoError::Limit`] if the block exceeds the maximum slot size.
+    pub fn add_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
+        let member = self.member_key(block.identity, MemberCodec::Frames);
+        if let Some(location) = self.members.get(&member) {
+            return Ok(*location);
+        }
+        let stored_length = self.slot_length(block.stored.len())?;
+        let number = self.reserve();
+        self.seal(number, SlotCodec::Plain, block.stored.to_vec(), stored_length);
+        Ok(self.record_member(member, number, 0, stored_length))
+    }
+
+    /// Adds a block of a small file to the open bundle.
+    pub fn add_small_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
+        let member = self.member_key(block.identity, MemberCodec::Frames);
+        if let Some(location) = self.members.get(&member) {
+            return Ok(*location);
+        }
+        let stored_length = self.slot_length(block.stored.len())?;
+        let (number, offset) = self.append_to_bundle(MemberCodec::Frames, block.stored);
+        Ok(self.record_member(member, number, offset, stored_length))
+    }
+
+    /// Like [`Self::add_plain`], for data whose digest is not known, such as inline file data or a tail.
+    pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
+        let digest = block::digest(plain);
+        let member = self.plain_member(digest, plain)?;
+        Ok((member.digest, self.add_plain_member(member, plain)))
+    }
+
+    /// Adds uncompressed data, whose digest the caller must have verified. Small blocks are bundled and compressed together,
+    /// and a large one is compressed as a whole.
+    ///
+    /// # Errors
+    /// [`RepoError::Limit`] if the data exceeds the maximum slot size.
+    pub fn add_plain(&mut self, digest: Digest, plain: &[u8]) -> Result<Location, RepoError> {
+        let member = self.plain_member(digest, plain)?;
+        Ok(self.add_plain_member(member, plain))
+    }
+
+    fn plain_member(&self, digest: Digest, plain: &[u8]) -> Result<MemberKey, RepoError> {
+        let identity = BlockIdentity { digest, plain_length: self.slot_length(plain.len())? };
+        Ok(self.member_key(identity, MemberCodec::Plain))
+    }
+
+    fn add_plain_member(&mut self, member: MemberKey, plain: &[u8]) -> Location {
+        if let Some(location) = self.members.get(&member) {
+            return *location;
+        }
+        let (number, offset) = if plain.len() <= BUNDLED_LENGTH_MAX {
+            self.append_to_bundle(MemberCodec::Plain, plain)
+        } else {
+            let number = self.reserve();
+            self.seal_compressed(number, plain, member.plain_length);
+            (number, 0)
+        };
+        self.record_member(member, number, offset, member.plain_length)
+    }
+
+    /// Adds a slot copied from another object. Returns the new location of each of its members.
+    pub(crate) fn add_copied_slot(
+        &mut self,
+        copied: &CopiedSlot,
+        members: &[(Location, KeyedDigest)],
+    ) -> Vec<Location> {
+        let number = self.reserve();
+        self.place(number, &copied.encode());
+        let record = |(old, digest): &(Location, KeyedDigest)| {
+            let copied = Some((number, old.offset));
+            let member = MemberKey { digest: *digest, plain_length: old.plain_length, copied, codec: old.codec };
+            self.record_member(member, number, old.offset, old.stored_length)
+        };
+        members.iter().map(record).collect()
+    }
+
+    fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
+        let BlockIdentity { digest, plain_length } = identity;
+        MemberKey { digest: self.keys.keyed(&digest), plain_length, copied: None, codec }
+    }
+
+    /// Returns the keyed form of a block digest, as stored in rows.
+    pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
+        self.keys.keyed(digest)
+    }
+
+    /// Returns the local number by which this object's rows can reference another object of the same epoch, or a
+    /// resumed one.
+    pub fn reference(&mut self, object: Writer) -> ObjectNumber {
+        let known = self.references.iter().rposition(|reference| *reference == object);
+        let index = known.unwrap_or_else(|| {
+            self.references.push(object);
+            self.references.len() - 1
+        });
+        ObjectNumber(index as u64 + 1)
+    }
+
+    /// Adds a row of `inodes`.
+    pub fn add_inode(&mut self, row: InodeRow) {
+        self.rows.length += ROW_LENGTH + row.inode.as_ref().map_or(0, InodeRecord::variable_length);
+        self.rows.inodes.push(row);
+    }
+
+    /// Adds a row of `entries`.
+    pub fn add_entry(&mut self, row: EntryRow) {
+        self.rows.length += ROW_LENGTH + row.name.as_bytes().len();
+        self.rows.entries.push(row);
+    }
+
+    /// Adds a row of `extents`.
+    pub fn add_extent(&mut self, row: ExtentRow) {
+        self.rows.length += ROW_LENGTH;
+        self.rows.extents.push(row);
+    }
+
+    /// Seals the open bundles and appends footer and trailer.
+    ///
+    /// # Errors
+    /// [`RepoError::Limit`] if two rows of a table have the same key or a row is too large.
+    pub fn finish(mut self) -> Result<SealedObject, RepoError> {
+        self.seal_bundle(MemberCodec::Frames);
+        self.seal_bundle(MemberCodec::Plain);
+        let footer_offset = self.body.len();
+        let footer_key = FooterKey::new(&self.keys, self.repository, &self.salt, &self.name);
+        let directory = self.write_rows(&footer_key)?;
+        let directory_offset = self.body.len();
+        let sealed = footer_key.seal_directory(&directory).map_err(|limit| self.limit(limit))?;
+        self.body.extend_from_slice(&sealed);
+        let trailer = Trailer {
+            wrapped_key: self.wrapped_key.clone(),
+            salt: self.salt,
+            repository: self.repository,
+            length: (self.body.len() + Trailer::length_after(self.body.len())) as u64,
+            footer_offset: footer_offset as u64,
+            directory_offset: directory_offset as u64,
+            directory_length: u32::try_from(self.body.len() - directory_offset).unwrap_or(u32::MAX),
+            stripes: self.body.chunks(STRIPE_LENGTH).map(crc32fast::hash).collect(),
+        };
+        self.body.extend_from_slice(&trailer.encode());
+        Ok(self.sealed(&trailer))
+    }
+
+    fn sealed(self, trailer: &Trailer) -> SealedObject {
+        let hash = *blake3::hash(&self.body).as_bytes();
+        let row = ObjectRow {
+            number: ObjectNumber::OWN,
+            writer: self.writer,
+            size: trailer.length,
+            hash,
+            salt: self.salt,
+            wrapped_key: self.wrapped_key,
+        };
+        SealedObject {
+            writer: self.writer,
+            name: self.name,
+            bytes: self.body.into(),
+            hash,
+            bytes_plain: self.bytes_plain,
+            row,
+            repository: self.repository,
+            key: self.key,
+            slots: self.slots,
+        }
+    }
+
+    fn write_rows(&mut self, key: &FooterKey) -> Result<Directory, RepoError> {
+        let Rows { mut inodes, mut entries, mut extents, .. } = std::mem::take(&mut self.rows);
+        let located = |location: &mut Location| *location = resolve(&self.slots, *location);
+        extents.iter_mut().filter_map(|row| row.extent.as_mut()).for_each(|extent| located(&mut extent.location));
+        let members = self.members.drain();
+        let mut blocks: Vec<BlockRow> =
+            members.map(|(member, location)| BlockRow { digest: member.digest, location }).collect();
+        blocks.iter_mut().for_each(|row| located(&mut row.location));
+        let mut pages = PageWriter { key, body: &mut self.body, pages: Vec::new() };
+        let limit = |limit| RepoError::Limit { name: self.name.clone(), limit };
+        pages.table(sorted(&mut inodes, &self.name)?).map_err(limit)?;
+        pages.table(sorted(&mut entries, &self.name)?).map_err(limit)?;
+        pages.table(sorted(&mut extents, &self.name)?).map_err(limit)?;
+        pages.table(sorted(&mut blocks, &self.name)?).map_err(limit)?;
+        let pages = pages.pages;
+        Ok(Directory { slots: self.slots.clone(), pages, references: std::mem::take(&mut self.references) })
+    }
+
+    fn slot_length(&self, length: usize) -> Result<u32, RepoError> {
+        let valid = u32::try_from(length).ok().filter(|_| length <= SLOT_LENGTH_MAX);
+        valid.ok_or_else(|| self.limit("at most 8 MiB per slot"))
+    }
+
+    fn limit(&self, limit: &'static str) -> RepoError {
+        RepoError::Limit { name: self.name.clone(), limit }
+    }
+
+    /// Reserves a slot number.
+    fn reserve(&mut self) -> u32 {
+        self.slots.push(SlotPlace::default());
+        u32::try_from(self.slots.len() - 1).expect("an object has fewer than 2^32 slots")
+    }
+
+    fn seal(&mut self, number: u32, codec: SlotCodec, text: Vec<u8>, opened_length: u32) {
+        let context = SlotContext { repository: self.repository, salt: self.salt };
+        let sealed = context.seal(&self.key, number, codec, text, opened_length);
+        self.place(number, &sealed);
+    }
+
+    fn seal_compressed(&mut self, number: u32, plain: &[u8], opened_length: u32) {
+        let compressed = zstd::bulk::compress(plain, self.options.compression_level.into());
+        self.seal(number, SlotCodec::Zstd, compressed.expect("in-memory zstd compression cannot fail"), opened_length);
+    }
+
+    fn place(&mut self, number: u32, sealed: &[u8]) {
+        let range = self.slots.get_mut(number as usize).expect("the slot was reserved");
+        range.offset = self.body.len() as u64;
+        range.length = u32::try_from(sealed.len()).expect("a slot is at most 8 MiB");
+        self.body.extend_from_slice(sealed);
+    }
+
+    /// Appends a member to the bundle for its codec, sealing a full one first. Returns slot and offset.
+    fn append_to_bundle(&mut self, codec: MemberCodec, member: &[u8]) -> (u32, u32) {
+        let length_max = self.options.bundle_length.min(SLOT_LENGTH_MAX);
+        let used = self.bundle_of(codec).bytes.len();
+        if used > 0 && used + member.len() > length_max {
+            self.seal_bundle(codec);
+        }
+        let number = match self.bundle_of(codec).slot {
+            Some(number) => number,
+            None => self.reserve(),
+        };
+        let bundle = self.bundle_of(codec);
+        bundle.slot = Some(number);
+        let offset = u32::try_from(bundle.bytes.len()).expect("a bundle is at most 8 MiB");
+        bundle.bytes.extend_from_slice(member);
+        (number, offset)
+    }
+
+    fn bundle_of(&mut self, codec: MemberCodec) -> &mut Bundle {
+        match codec {
+            MemberCodec::Frames => &mut self.frames,
+            MemberCodec::Plain => &mut self.inline,
+        }
+    }
+
+    fn seal_bundle(&mut self, codec: MemberCodec) {
+        let Bundle { slot, bytes } = std::mem::take(self.bundle_of(codec));
+        let Some(number) = slot else { return };
+        let opened_length = u32::try_from(bytes.len()).expect("a bundle is at most 8 MiB");
+        match codec {
+            MemberCodec::Frames => self.seal(number, SlotCodec::Plain, bytes, opened_length),
+            MemberCodec::Plain => self.seal_compressed(number, &bytes, opened_length),
+        }
+    }
+
+    /// Records a member's location. The slot's byte range is filled in after the slot is sealed.
+    fn record_member(&mut self, member: MemberKey, slot: u32, offset: u32, stored_length: u32) -> Location {
+        let location = Location {
+            object: ObjectNumber::OWN,
+            slot,
+            slot_offset: 0,
+            slot_length: 0,
+            offset,
+            stored_length,
+            plain_length: member.plain_length,
+            codec: member.codec,
+        };
+        self.members.insert(member, location);
+        self.rows.length += ROW_LENGTH;
+        self.bytes_plain += u64::from(member.plain_length);
+        location
+    }
+}
+
+/// Fills in the slot's byte range if `location` refers to this object.
+fn resolve(slots: &[SlotPlace], location: Location) -> Location {
+    let own = (location.object == ObjectNumber::OWN).then(|| slots.get(location.slot as usize)).flatten();
+    own.map_or(location, |range| Location { slot_offset: range.offset, slot_length: range.length, ..location })
+}
+
+/// Sorts rows by key and rejects duplicate keys.
+fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoError> {
+    rows.sort_by_cached_key(Row::key);
+    let has_duplicate = rows.windows(2).any(|pair| matches!(pair, [a, b] if a.key() == b.key()));
+    let limit = "one row per key in an object";
+    if has_duplicate { Err(RepoError::Limit { name: name.to_owned(), limit }) } else { Ok(rows) }
+}
+
+impl SealedObject {
+    /// Wraps the object's key to a second recipient.
+    pub fn wrap_key(&self, public: &[u8; 32], seed: &Seed) -> Result<SlotKey, RepoError> {
+        SlotKey::of(&self.row).wrap(self.repository, &self.key, public, seed)
+    }
+
+    /// Converts a location returned by this object's writer for use in another object, which references this one as
+    /// `number` (see [`ObjectWriter::reference`]).
+    pub fn locate(&self, location: Location, number: ObjectNumber) -> Location {
+        Location { object: number, ..resolve(&self.slots, location) }
+    }
+
+    /// Returns the object's row in the `objects` table.
+    pub fn row(&self, number: ObjectNumber) -> ObjectRow {
+        ObjectRow { number, ..self.row.clone() }
+    }
+}

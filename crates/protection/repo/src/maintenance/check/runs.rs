@@ -1,0 +1,71 @@
+//! Tracks the head commit's damaged runs and the backups that they affect.
+
+use std::collections::BTreeSet;
+
+use types::Epoch;
+
+use super::objects::LostEpochs;
+use crate::repository::backup::{Access, RunSet};
+use crate::repository::{Listed, Repository};
+use crate::tables::merge::RowMerge;
+use crate::tables::rows::{Row, Table};
+use crate::tables::run::RunReference;
+use crate::{BackupInfo, RepoError};
+
+pub(super) struct Runs<'a> {
+    repository: &'a Repository<Listed>,
+    set: RunSet,
+    damaged: Vec<RunReference>,
+}
+
+impl<'a> Runs<'a> {
+    pub(super) fn new(repository: &'a Repository<Listed>) -> Self {
+        Self { repository, set: RunSet::new(repository.manifest().runs.clone(), None), damaged: Vec::new() }
+    }
+
+    pub(super) async fn open(&self, reference: &RunReference) -> Result<(), RepoError> {
+        self.set.reader(&self.repository.shared, reference).await.map(drop)
+    }
+
+    /// Excludes a run from all merges.
+    pub(super) fn exclude(&mut self, reference: RunReference) {
+        self.damaged.push(reference);
+    }
+
+    /// Excludes the run that `error` names. Returns `false` if there is none or it was already excluded.
+    pub(super) fn exclude_for(&mut self, error: &RepoError) -> bool {
+        let Some((name, _)) = error.finding() else { return false };
+        let named = |run: &&RunReference| run.name().to_string() == name;
+        let found = self.set.references().iter().find(named).filter(|run| !self.damaged.contains(run)).copied();
+        self.damaged.extend(found);
+        found.is_some()
+    }
+
+    /// Merges a table's rows from all runs that are not excluded.
+    pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>, RepoError> {
+        let is_intact = |run: &RunReference| !self.damaged.contains(run);
+        self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, is_intact).await
+    }
+
+    /// Returns whether all runs that may contain a backup's inodes, entries or extents are readable.
+    pub(super) fn is_complete(&self, backup: &BackupInfo) -> bool {
+        !self.damaged.iter().any(|run| {
+            let is_tree_table = matches!(run.table, Table::Inodes | Table::Entries | Table::Extents);
+            is_tree_table && run.is_needed_by(backup.set, backup.epoch)
+        })
+    }
+
+    /// Returns the epochs that have a damaged level 0 run.
+    pub(super) fn damaged_epochs(&self) -> impl Iterator<Item = Epoch> {
+        let epochs: BTreeSet<Epoch> =
+            self.damaged.iter().filter(|run| run.level == 0).map(|run| run.writer.epoch).collect();
+        epochs.into_iter()
+    }
+
+    /// Returns the epochs for which some rows of `table` are unreadable.
+    pub(super) fn lost(&self, table: Table) -> LostEpochs {
+        let lost: Vec<_> = self.damaged.iter().filter(|run| run.table == table).collect();
+        let epochs = lost.iter().map(|run| run.writer.epoch).collect();
+        LostEpochs { epochs, any: lost.iter().any(|run| run.level > 0) }
+    }
+}

@@ -1,0 +1,187 @@
+//! Prune: mark and sweep (docs/protocols/protection-repository.md#mark-and-sweep).
+//!
+//! 1. [`mark`] finds the blocks that retained backups use, adds other [`roots`], and sees how much of each object they fill.
+//! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
+//! 3. [`rewrite`] writes tables with only the rows of retained backups, and the blocks' new locations.
+//! 4. The caller commits the new manifest as a prune commit.
+//! 5. After a grace period, [`sweep`] deletes what neither that commit nor any of the later [`commits`] references.
+//!
+//! No backup may run during steps 1 to 4. A crash before step 4 leaves only unreferenced objects, which the next prune
+//! deletes. Sorts spill to disk; memory grows only by about 150 bytes per object.
+
+mod commits;
+mod mark;
+mod repack;
+mod rewrite;
+mod roots;
+mod sweep;
+
+pub use repack::{LocalBlock, LocalBlocks, SecondRecipient};
+pub use roots::Roots;
+pub use sweep::{SweepOptions, SweepReport};
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use self::mark::Marked;
+use crate::repository::backup::{Access, RunSet};
+use crate::sort::{Sortable, Sorter, SpillDir};
+use crate::tables::history::{Timeline, Versions};
+use crate::tables::rows::Version;
+use crate::{CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, Repository, RunOptions, Table, Writer};
+
+/// Options for [`Prune`].
+#[derive(Clone, Debug)]
+pub struct PruneOptions {
+    /// Objects are repacked until unused space is at most this percentage of the live data; `None` repacks nothing.
+    pub unused_percent_max: Option<u64>,
+    /// The most bytes that are uploaded to repack intact objects.
+    pub repack_bytes_max: u64,
+    /// Lost or corrupt objects, whose blocks are uploaded again in any case.
+    pub damaged: BTreeSet<ObjectNumber>,
+    /// Sizes of the new objects.
+    pub objects: ObjectOptions,
+    /// Sizes of the new runs.
+    pub runs: RunOptions,
+    /// Memory limit per sort, in bytes. Up to four are in use at once.
+    pub memory: usize,
+}
+
+impl Default for PruneOptions {
+    fn default() -> Self {
+        Self {
+            unused_percent_max: Some(10),
+            repack_bytes_max: u64::MAX,
+            damaged: BTreeSet::new(),
+            objects: ObjectOptions::default(),
+            runs: RunOptions::default(),
+            memory: 32 << 20,
+        }
+    }
+}
+
+/// A number of objects and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Objects.
+    pub objects: u64,
+    /// Bytes.
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for Amount {
+    fn add_assign(&mut self, other: Self) {
+        self.objects += other.objects;
+        self.bytes += other.bytes;
+    }
+}
+
+impl Amount {
+    const fn add(&mut self, bytes: u64) {
+        self.objects += 1;
+        self.bytes += bytes;
+    }
+}
+
+/// What a prune does to the upload objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PruneReport {
+    /// Stored bytes that retained backups use.
+    pub bytes_live: u64,
+    /// Objects that no retained backup uses.
+    pub unused: Amount,
+    /// Objects selected for repacking or healing.
+    pub repacked: Amount,
+    /// Bytes uploaded to replace them; before [`Prune::apply`], an estimate.
+    pub bytes_uploaded: u64,
+    /// Bytes downloaded, to copy blocks that the cluster no longer has.
+    pub bytes_downloaded: u64,
+}
+
+impl PruneReport {
+    /// Returns the bytes by which the upload objects shrink.
+    pub const fn bytes_freed(&self) -> u64 {
+        (self.unused.bytes + self.repacked.bytes).saturating_sub(self.bytes_uploaded)
+    }
+}
+
+/// A prune whose mark phase is complete. Nothing has been written yet.
+pub struct Prune<'a> {
+    input: Input<'a>,
+    marked: Marked,
+}
+
+/// What all phases share.
+struct Input<'a> {
+    context: CoalesceContext<'a>,
+    options: PruneOptions,
+    manifest: &'a Manifest,
+    repository: Repository,
+    runs: RunSet,
+    timeline: Timeline<'a>,
+    dir: Arc<SpillDir>,
+}
+
+impl<'a> Prune<'a> {
+    /// Marks `roots` and everything that the backups of `manifest` use, and selects the objects to repack.
+    pub async fn plan(
+        context: CoalesceContext<'a>,
+        manifest: &'a Manifest,
+        roots: Roots,
+        options: PruneOptions,
+    ) -> Result<Self, RepoError> {
+        // `blocks` is derived from the extents again, so losing one of its runs does not prevent a prune.
+        let runs = manifest.runs.iter().filter(|run| match run.table {
+            Table::Blocks => false,
+            Table::Objects => true,
+            _ => manifest.backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch)),
+        });
+        let runs = RunSet::new(runs.copied().collect(), None);
+        let repository = Repository::with_keys(context.site, context.repository, context.keys);
+        let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);
+        let dir = SpillDir::cleared(context.files, context.dir).await?;
+        let input = Input { context, options, manifest, repository, runs, timeline, dir };
+        let marked = Box::pin(mark::mark(&input, roots)).await?;
+        Ok(Self { input, marked })
+    }
+
+    /// Returns what [`Prune::apply`] would do.
+    pub const fn report(&self) -> &PruneReport {
+        &self.marked.report
+    }
+
+    /// Returns the objects that nothing uses.
+    pub const fn unused(&self) -> &BTreeMap<Writer, ObjectNumber> {
+        &self.marked.unused
+    }
+
+    /// Repacks and writes the new tables. Returns the manifest to commit, and adds the keys of new objects to `second`.
+    ///
+    /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
+    /// `on_upload` receives the bytes uploaded so far, after each repacked object.
+    pub async fn apply(
+        self,
+        writer: Writer,
+        local: &dyn LocalBlocks,
+        second: Option<&mut SecondRecipient>,
+        on_upload: &(dyn Fn(u64) + Sync),
+    ) -> Result<(Manifest, PruneReport), RepoError> {
+        let Self { input, marked } = self;
+        let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
+        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, second, on_upload, &mut report)).await?;
+        let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
+        let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer)).await?;
+        Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))
+    }
+}
+
+impl Input<'_> {
+    /// Scans the versions of a table that are visible in a retained backup.
+    async fn versions<R: Version>(&self) -> Result<Versions<'_, R>, RepoError> {
+        Versions::new(self.runs.merge(&self.repository.shared, &[], Access::Scan).await?, &self.timeline).await
+    }
+
+    fn sorter<T: Sortable>(&self) -> Sorter<T> {
+        Sorter::new(&self.dir, self.options.memory)
+    }
+}
