@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
-use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot};
+use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot, SnapshotId};
 
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
-use crate::{Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
+use crate::{Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
 
@@ -198,11 +198,11 @@ impl Vfs {
         let mut entries = Vec::new();
         for snapshot in self.live_snapshots().await? {
             let Some(name) = Name::new(snapshot.name).ok().filter(|name| Some(name) > after) else { continue };
-            match self.stat(Node { lin: directory, view: View::Snapshot(snapshot.id) }).await {
+            match self.enter_snapshot(directory, snapshot.id).await {
                 Ok(Stat { node, attributes, .. }) => {
                     entries.push(DirectoryEntry { name, node, attributes, stamp: None })
                 }
-                Err(error) if [Errno::STALE, Errno::NOENT].contains(&error.0) => {}
+                Err(error) if error.0 == Errno::NOENT => {}
                 Err(error) => return Err(error),
             }
         }
@@ -212,8 +212,21 @@ impl Vfs {
 
     pub(crate) async fn lookup_snapshot(&self, directory: Lin, name: &Name) -> Result<Stat> {
         let snapshot = self.live_snapshots().await?.find(|snapshot| snapshot.name.as_bytes() == name.as_bytes());
-        let node = Node { lin: directory, view: View::Snapshot(snapshot.ok_or(Errno::NOENT)?.id) };
-        self.stat(node).await.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
+        self.enter_snapshot(directory, snapshot.ok_or(Errno::NOENT)?.id).await
+    }
+
+    /// Returns a directory as it is in a snapshot, or `ENOENT` if it was not in the requester's export then.
+    async fn enter_snapshot(&self, directory: Lin, snapshot: SnapshotId) -> Result<Stat> {
+        let node = Node { lin: directory, view: View::Snapshot(snapshot) };
+        // The cache may hold what a request for another user or export has found.
+        let attributes = match Requester::current() {
+            Some(_) => self.current_attributes(node).await,
+            None => self.attributes(node).await,
+        };
+        match attributes {
+            Err(error) if error.0 == Errno::STALE => Err(Errno::NOENT.into()),
+            attributes => self.stat_of(node, attributes?).await,
+        }
     }
 
     async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {

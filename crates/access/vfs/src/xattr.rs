@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Change, Credentials, Lin, XattrMode};
+use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
 
 use crate::attributes::{Details, SET_GID};
 use crate::{Node, Result, Vfs};
@@ -18,18 +18,29 @@ impl Vfs {
     /// # Errors
     /// `ESTALE` if the inode has been deleted.
     pub async fn list_xattrs(&self, node: Node) -> Result<Vec<(Bytes, Bytes)>> {
-        let details = self.xattrs_of(node, self.client.credentials().is_none()).await?;
+        let details = self.xattrs_of(node, false).await?;
         Ok(details.map(|details| details.xattrs.clone()).unwrap_or_default())
     }
 
-    /// Returns `None` if there are none. In an export, the cache may hold what another user was allowed to see.
-    async fn xattrs_of(&self, node: Node, may_use_cache: bool) -> Result<Option<Arc<Details>>> {
+    /// Returns `None` if there are none. `is_public` says that the caller needs only those that everybody may read.
+    async fn xattrs_of(&self, node: Node, is_public: bool) -> Result<Option<Arc<Details>>> {
         let attributes = self.attributes(node).await?;
-        match attributes.xattrs {
-            0 => Ok(None),
-            _ if may_use_cache => self.details(node, &attributes).await.map(Some),
+        if attributes.xattrs == 0 {
+            return Ok(None);
+        }
+        match self.cached_details(node, &attributes) {
+            Some(details) if is_public || self.would_fetch_the_same(&attributes, &details) => Ok(Some(details)),
             _ => self.fetch_details(node).await.map(Some),
         }
+    }
+
+    /// The cache holds what some requester was allowed to see, which may be more or less than the current one is.
+    fn would_fetch_the_same(&self, file: &Attributes, Details { xattrs, .. }: &Details) -> bool {
+        let may_read_all = |who: Credentials| {
+            let acl = xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
+            xattrs.iter().all(|(name, _)| who.may_read_xattr(file, acl.as_ref(), name))
+        };
+        xattrs.len() == file.xattrs as usize && self.credentials().is_none_or(may_read_all)
     }
 
     /// Returns the value of an extended attribute, or `None` if it does not exist.
@@ -38,7 +49,7 @@ impl Vfs {
     /// `ESTALE` if the inode has been deleted.
     pub async fn find_xattr(&self, node: Node, name: &[u8]) -> Result<Option<Bytes>> {
         let is_public = name.starts_with(b"system.") || name.starts_with(b"security.");
-        let details = self.xattrs_of(node, is_public || self.client.credentials().is_none()).await?;
+        let details = self.xattrs_of(node, is_public).await?;
         Ok(details
             .and_then(|details| details.xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())))
     }
