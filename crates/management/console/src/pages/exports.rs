@@ -14,6 +14,9 @@ use crate::{App, Page, PageError, PageResult};
 
 /// As for `/tmp`. Root is squashed by default, so no client could write to a directory that only root may change.
 const SHARED_DIRECTORY_MODE: u32 = 0o1777;
+/// The sticky bit would keep colleagues from saving each other's documents, which office programs do by renaming, and from setting
+/// the share's permissions.
+const SMB_DIRECTORY_MODE: u32 = 0o777;
 const NEW_EXPORT: Frame<'static> =
     Frame { title: "New export", action: "/exports", method: "Exports/Create", button: "Create export", confirm: None };
 
@@ -45,7 +48,8 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
     }
     let path = FilePath::new(fields.text("path").to_owned()).map_err(PageError::invalid)?.absolute();
     let client = page.client().await?;
-    let undo = if fields.is_checked("create") { Box::pin(create_directory(&client, &path)).await? } else { None };
+    let mode = if fields.text("smb_address").is_empty() { SHARED_DIRECTORY_MODE } else { SMB_DIRECTORY_MODE };
+    let undo = if fields.is_checked("create") { Box::pin(create_directory(&client, &path, mode)).await? } else { None };
     let request = v1::CreateExportRequest {
         name: fields.text("name").to_owned(),
         root: directory(&client, &path).await?.get(),
@@ -83,14 +87,14 @@ pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin, PageErro
 }
 
 /// Creates the last directory of `path` unless it exists, and returns the change that undoes this.
-async fn create_directory(client: &Client, path: &FilePath) -> Result<Option<Change>, PageError> {
+async fn create_directory(client: &Client, path: &FilePath, mode: u32) -> Result<Option<Change>, PageError> {
     match client.resolve(path, LastLink::Follow, None).await {
         Ok(_) => return Ok(None),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error.into()),
     }
     let (parent, name) = client.resolve_parent(path).await?;
-    let create = Create::new(parent.lin, name.clone(), NewInode::new(FileKind::Directory, SHARED_DIRECTORY_MODE));
+    let create = Create::new(parent.lin, name.clone(), NewInode::new(FileKind::Directory, mode));
     execute(client, "create the directory", Change::Create(create)).await?;
     Ok(Some(Change::Remove { parent: parent.lin, name, expect: Removal::Directory }))
 }
