@@ -14,6 +14,7 @@ use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
 use super::lan::{Lan, NFS, ip, is_isolated_by, run};
 use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
+use crate::console::protections::Session;
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const ADDRESS: &str = "192.0.2.51";
@@ -160,6 +161,62 @@ fn users(dir: &Path) -> [Share<'_>; 3] {
 }
 
 #[test]
+fn clients_may_do_what_the_permissions_show() {
+    if !is_isolated("clients_may_do_what_the_permissions_show") {
+        return;
+    }
+    let (cluster, cli) = serving_node();
+    let [ann, bob, _] = users(cluster.dir());
+    cli.all_ok(&["smb user create carl", "smb user create eve --run-as 1002:2000"]);
+    let [carl, eve] = ["carl%two", "eve%two"].map(|login| Share { login, ..ann });
+    fs::write(cluster.path("old"), "old").unwrap();
+    fs::write(cluster.path("new"), "new").unwrap();
+    let console = Session::open(cli.ok("console").trim());
+    let form = format!("{}&name=team&path=/team&create=on&smb_address={ADDRESS}", console.csrf);
+    assert_eq!(console.request("/exports", &["-d", &form]).status, 303);
+
+    // The defaults of the guide and of the console let colleagues work together. Eve is not in their group.
+    for name in ["office", "team"] {
+        let [ann, carl, eve] = [ann, carl, eve].map(|user| Share { name, ..user });
+        ann.ok("put old file; mkdir folder; put old folder/file");
+        carl.ok("put new file; put new folder/file; put new folder/added; utimes file -1 -1 2020:01:02-03:04:05 -1");
+        let acl = eve.run("smbcacls", &["folder/file", "--numeric"]).unwrap();
+        assert!(acl.contains("-513:0/0x0/0x001f01ff") && acl.contains("S-1-1-0:0/0x0/0x001200a9"), "{acl}");
+        assert_eq!(eve.read("folder/file"), b"new");
+        for change in ["put old folder/file", "mkdir folder/new", "rename folder/file folder/new", "del folder/file"] {
+            eve.fails(change, DENIED);
+        }
+        ann.ok("put old folder/added");
+        carl.ok("rename file renamed; rename folder moved; del renamed; del moved/file; del moved/added; rmdir moved");
+    }
+
+    // Files keep the primary group of their creator, and its members get what the ACL shows.
+    eve.ok("mkdir group; put old group/file");
+    assert_eq!(cli.json("fs stat /office/group/file")["gid"], 2000);
+    bob.ok("put new group/file; put new group/added");
+    ann.fails("put new group/file", DENIED);
+
+    // Authenticated Users and BUILTIN\Users are the groups that Windows suggests.
+    for sid in ["S-1-5-11", "S-1-5-32-545"] {
+        ann.ok(&format!("mkdir {sid}"));
+        let acl = format!("ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:{sid}:ALLOWED/3/CHANGE");
+        ann.run("smbcacls", &[sid, "--set", &acl]).unwrap();
+        ann.ok(&format!("put old {sid}/file"));
+        eve.ok(&format!("cd {sid}; put new file; rename file renamed; del renamed"));
+    }
+
+    // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
+    cli.all_ok(&["fs mkdir -m 1777 /office/sticky", "export update office --no-root-squash"]);
+    ann.ok("put old sticky/file; mkdir sticky/folder; mkdir final; put old final/file");
+    ann.run("smbcacls", &["final", "--set", "ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:Everyone:ALLOWED/3/READ"]).unwrap();
+    for (command, path) in [("del", "sticky/file"), ("rmdir", "sticky/folder"), ("del", "final/file")] {
+        // The refusal comes when the file is closed, and not every command reports that.
+        let _ = carl.run("smbclient", &["-c", &format!("{command} {path}")]);
+        cli.ok(&format!("fs stat /office/{path}"));
+    }
+}
+
+#[test]
 fn files_have_streams_acls_and_previous_versions() {
     if !is_isolated("files_have_streams_acls_and_previous_versions") {
         return;
@@ -208,19 +265,28 @@ fn files_have_streams_acls_and_previous_versions() {
 }
 
 #[test]
-fn links_do_not_lead_out_of_a_share() {
-    if !is_isolated("links_do_not_lead_out_of_a_share") {
+fn links_and_snapshots_do_not_lead_out_of_a_share() {
+    if !is_isolated("links_and_snapshots_do_not_lead_out_of_a_share") {
         return;
     }
     let (cluster, cli) = serving_node();
-    let [ann, ..] = users(cluster.dir());
-    cli.all_ok(&["fs mkdir /other", "fs mkdir /other/secret", "fs mkdir /office/docs", "snapshot create one"]);
+    let [ann, _, boss] = users(cluster.dir());
+    fs::write(cluster.path("secret"), "secret").unwrap();
+    cli.all_ok(&[
+        "fs mkdir -p /other/moved /office/docs",
+        "fs mkdir -m 700 /office/private",
+        "fs mkdir /office/private/inner",
+    ]);
+    cli.all_ok(&["fs put DIR/secret /other/moved/secret", "fs put DIR/secret /office/private/inner/secret"]);
+    cli.all_ok(&["snapshot create one", "fs rm /other/moved/secret /office/private/inner/secret"]);
+    cli.all_ok(&["fs mv /other/moved /office/moved", "fs mv /office/private/inner /office/inner"]);
     let other = cli.json(&format!("{CREATE_OTHER} --clients 198.51.100.1"));
     let version = ann.versions("docs").pop().unwrap();
     fs::create_dir_all(cluster.path("links/.snapshot")).unwrap();
     symlink("/etc/passwd", cluster.path("links/out")).unwrap();
     symlink(format!("/run/samba/shares/{}", other["id"].as_str().unwrap()), cluster.path("links/other")).unwrap();
     symlink("/etc", cluster.path("links/.snapshot").join(&version)).unwrap();
+    symlink(format!("../moved/.snapshot/{version}"), cluster.path("links/past")).unwrap();
     cli.all_ok(&["fs put -r DIR/links /office/links", "fs put -r DIR/links/.snapshot /office/.snapshot"]);
     ann.fails("get links/out copy", "NT_STATUS_OBJECT_NAME_NOT_FOUND");
     ann.fails(&format!("ls {version}/links/other/*"), "_NOT_FOUND");
@@ -229,6 +295,28 @@ fn links_do_not_lead_out_of_a_share() {
     for path in ["passwd", "links/passwd"] {
         ann.fails(&format!("get {version}/{path} copy"), "_NOT_FOUND");
     }
+
+    // A directory's past is hidden if it was outside the export then, whatever another share of the same server has just shown.
+    cli.all_ok(&["export update office --no-root-squash", "export create all / --smb --address 192.0.2.51"]);
+    // In lower case, a client sends this as an ordinary name.
+    let name = version.to_lowercase();
+    for user in [ann, boss] {
+        assert_eq!(Share { name: "all", ..user }.read(&format!("office/moved/.snapshot/{name}/secret")), b"secret");
+        assert!(!user.ok("ls moved/.snapshot/*").contains(&version));
+        for directory in [
+            format!("moved/.snapshot/{name}"),
+            format!("moved/.snapshot/{version}"),
+            format!("MOVED/.SNAPSHOT/{name}"),
+            format!("{version}/moved"),
+            "links/past".to_owned(),
+        ] {
+            user.fails(&format!("get {directory}/secret copy"), "_NOT_FOUND");
+        }
+    }
+    // Inside the export, the permissions of its former path apply.
+    let path = format!("inner/.snapshot/{name}/secret");
+    assert_eq!(boss.read(&path), b"secret");
+    ann.fails(&format!("get {path} copy"), "NT_STATUS_");
 }
 
 #[test]

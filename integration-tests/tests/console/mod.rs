@@ -2,7 +2,7 @@
 
 mod operations;
 mod passwords;
-mod protections;
+pub mod protections;
 
 use std::fs;
 use std::path::Path;

@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
-use types::Lin;
+use types::Export;
 use vfs::Vfs;
 
 use crate::filesystem::Filesystem;
@@ -74,19 +74,19 @@ impl Mount {
     /// # Errors
     /// The path is not a directory, or FUSE is unavailable to this user.
     pub fn new(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
-        let root = vfs.root();
-        Self::subtree(vfs, root, path, options, tasks)
+        Self::start(Filesystem::new(vfs, None, tasks.clone()), path, options, tasks)
     }
 
-    /// Like [`Self::new`], for the tree beneath the directory `root`.
-    pub fn subtree(
+    /// Like [`Self::new`], for a file server that runs as root and takes on the IDs of each of its clients. The cluster checks their
+    /// requests against `export`. `vfs` is attached to no export, so that the mounts of several can share it.
+    pub fn for_server(
         vfs: Arc<Vfs>,
-        root: Lin,
+        export: &Export,
         path: &Path,
         options: &MountOptions,
         tasks: &Tasks,
     ) -> Result<Self, MountError> {
-        Self::start(vfs, root, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
+        Self::start(Filesystem::new(vfs, Some(export), tasks.clone()), path, options, tasks)
     }
 
     /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who
@@ -112,13 +112,14 @@ impl Mount {
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
-    fn start(vfs: Arc<Vfs>, root: Lin, path: &Path, options: &MountOptions, tasks: &Tasks) -> io::Result<Self> {
-        let path = mount_point(path)?;
-        let filesystem = Filesystem::new(vfs, root, tasks.clone());
-        let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
-        filesystem.set_notifier(session.notifier());
-        raise_read_ahead(&path);
-        Self::serve(session, path, tasks)
+    fn start(filesystem: Filesystem, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
+        let mounted = mount_point(path).and_then(move |path| {
+            let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
+            filesystem.set_notifier(session.notifier());
+            raise_read_ahead(&path);
+            Self::serve(session, path, tasks)
+        });
+        mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
     fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, tasks: &Tasks) -> io::Result<Self> {

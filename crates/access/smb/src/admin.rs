@@ -18,6 +18,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure, v1};
 
+use crate::groups::USERS_GID;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Host, Progress};
 use crate::{POLL_INTERVAL, Problem, settings};
@@ -30,8 +31,6 @@ const SHARES_MAX: usize = 256;
 const PASSWORD_LENGTH_MAX: usize = 256;
 /// Above the IDs of Debian's accounts.
 const FIRST_UID: u32 = 70_000;
-/// The group `users`.
-const DEFAULT_GID: u32 = 100;
 /// How long a request waits for the nodes' reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a request waits for its effect on the servers.
@@ -171,7 +170,7 @@ impl Smb {
             while owner(free).is_some() {
                 free += 1;
             }
-            let run_as = run_as.clone().unwrap_or_else(|| Credentials::new(free, DEFAULT_GID));
+            let run_as = run_as.clone().unwrap_or_else(|| Credentials::new(free, USERS_GID));
             if let Some(other) = owner(run_as.uid) {
                 return Err(invalid(format!("the SMB user {} has the UID {}: choose another", other.name, run_as.uid)));
             }

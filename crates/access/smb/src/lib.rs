@@ -11,9 +11,11 @@
 //! | `supervisor` | the daemon | starts, updates and stops the servers |
 //! | `process` | the daemon | the prerequisites of a child, and the messages to and from it |
 //! | `settings` | both | validation, and the text of Samba's files |
+//! | `groups` | the child | the groups of local users, and their SIDs |
 //! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
 
 mod admin;
+mod groups;
 mod process;
 mod sandbox;
 mod server;

@@ -70,7 +70,7 @@ pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
     let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
     let has_library = |name: &str| libraries.iter().any(|directory| Path::new(directory).join(name).is_file());
-    if !["smbd", "net", "tdbdump", "setpriv", "unshare", "umount"].into_iter().all(has_program)
+    if !["smbd", "net", "tdbdump", "tdbtool", "setpriv", "unshare", "umount"].into_iter().all(has_program)
         || !has_library("samba/vfs/fruit.so")
     {
         return Err("Samba is missing: install the package holdfast-smb, or samba and samba-vfs-modules".to_owned());

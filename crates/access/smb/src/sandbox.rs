@@ -8,14 +8,17 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
 use std::path::Path;
 use std::process::Stdio;
 
-use rustix::fs::Mode;
+use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, mount, mount_bind_recursive};
 use tokio::process::Command;
 
+use crate::groups::Groups;
 use crate::settings::{CONFIGURATION, DIRECTORY, Settings};
 use crate::{Problem, cannot};
 
 const HOST_ETC: &str = "/run/samba/host-etc";
+const GROUP_MAPPING: &str = "/run/samba/state/group_mapping.tdb";
+const INPUT: &str = "/run/samba/private/input";
 
 /// Sets up the mount namespace. Blocks.
 pub fn enter() -> io::Result<()> {
@@ -56,17 +59,37 @@ pub fn write(path: &str, text: &str, mode: u32) -> Result<(), Problem> {
     replace().map_err(cannot(&format!("write {path}")))
 }
 
-/// Writes the accounts and `smb.conf`. Blocks.
-pub fn write_settings(settings: &Settings) -> Result<(), Problem> {
+/// Writes the accounts and `smb.conf`. Groups come first, because a user can log in as soon as it is written.
+pub async fn write_settings(settings: &Settings) -> Result<(), Problem> {
     let of_host = |name| fs::read_to_string(format!("{HOST_ETC}/{name}")).unwrap_or_default();
     let sources = if settings.domain.is_some() { "files winbind" } else { "files" };
     let switch = of_host("nsswitch.conf");
     let hosts = switch.lines().find(|line| line.starts_with("hosts:")).unwrap_or("hosts: files dns");
     write("/etc/nsswitch.conf", &format!("passwd: {sources}\ngroup: {sources}\n{hosts}\n"), 0o644)?;
-    write("/etc/group", &settings.group(&of_host("group")), 0o644)?;
+    let groups = Groups::new(settings, &of_host("group"));
+    write("/etc/group", &groups.file(), 0o644)?;
+    store_group_mapping(&groups.mapping()).await?;
     write("/etc/passwd", &settings.passwd(), 0o644)?;
     write(&format!("{DIRECTORY}/private/smbpasswd"), &settings.smbpasswd(), 0o600)?;
     write(CONFIGURATION, &settings.smb_conf(), 0o644)
+}
+
+/// Adds records to Samba's table of groups, which a running Samba has open. `net groupmap` would take a process for each, which
+/// would delay a failover by minutes with a thousand groups.
+async fn store_group_mapping(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Problem> {
+    const ACTION: &str = "map the groups";
+    let open = if Path::new(GROUP_MAPPING).exists() { "open" } else { "create" };
+    let escape = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\{byte:02X}")).collect::<Vec<_>>().concat();
+    let store = |(key, value): &(Vec<u8>, Vec<u8>)| format!("store {} {}\n", escape(key), escape(value));
+    let stores: String = records.iter().map(store).collect();
+    let script = format!("{open} {GROUP_MAPPING}\n{stores}");
+    let output = run_with_input(ACTION, &mut Command::new("tdbtool"), &script).await?;
+    // Its exit status is always 0.
+    let stored = output.matches("Storing key").count();
+    if stored == records.len() {
+        return Ok(());
+    }
+    Err(cannot(ACTION)(format!("tdbtool has stored {stored} of {} records", records.len())))
 }
 
 /// Returns a command for one of Samba's programs.
@@ -74,6 +97,13 @@ pub fn samba(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.arg(format!("--configfile={CONFIGURATION}")).args(arguments).stdin(Stdio::null());
     command
+}
+
+/// Like [`run`], with text on the command's standard input.
+pub async fn run_with_input(action: &str, command: &mut Command, input: &str) -> Result<String, Problem> {
+    write(INPUT, input, 0o600)?;
+    let input = rustix::fs::open(INPUT, OFlags::CLOEXEC, Mode::empty()).map_err(cannot(action))?;
+    run(action, command.stdin(input)).await
 }
 
 /// Runs a command to its end, and returns its output.

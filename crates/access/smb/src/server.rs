@@ -19,6 +19,7 @@ use types::{LeaseMode, SmbDomain};
 use vfs::Vfs;
 use wire::Endpoint;
 
+use crate::groups;
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
@@ -125,11 +126,11 @@ impl Server {
                 Files::real().create_dirs(Path::new(&path)).map_err(cannot("create a mount point"))?;
                 let source = "holdfast".to_owned();
                 let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
-                let mount = Mount::subtree(Arc::clone(&self.vfs), share.root, Path::new(&path), &options, &self.tasks);
+                let mount = Mount::for_server(Arc::clone(&self.vfs), share, Path::new(&path), &options, &self.tasks);
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
             }
         }
-        sandbox::write_settings(&settings)?;
+        sandbox::write_settings(&settings).await?;
         match self.applied.take() {
             None => self.start(&settings).await?,
             Some(old) => self.reload(&old, &settings).await?,
@@ -173,13 +174,12 @@ impl Server {
             clock.sleep(START_INTERVAL).await;
         }
         if let Some((_, secrets)) = &settings.domain {
-            let dump = format!("{SECRETS}.dump");
-            sandbox::write(&dump, secrets, 0o600)?;
-            let input = rustix::fs::open(&dump, rustix::fs::OFlags::CLOEXEC, rustix::fs::Mode::empty())
-                .map_err(cannot("read the computer account"))?;
-            run("restore the computer account", Command::new("tdbrestore").arg(SECRETS).stdin(input)).await?;
+            sandbox::run_with_input("restore the computer account", Command::new("tdbrestore").arg(SECRETS), secrets)
+                .await?;
         }
         run("set the server's SID", &mut samba("net", &["setlocalsid", LOCAL_SID])).await?;
+        run("map Authenticated Users", samba("net", &["cache", "add"]).args(groups::authenticated_users_entry()))
+            .await?;
         if settings.domain.is_some() {
             self.spawn("winbindd")?;
             while !Path::new(DIRECTORY).join("winbindd/pipe").exists() {

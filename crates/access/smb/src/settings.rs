@@ -3,7 +3,7 @@
 //! Samba runs as root, and its configuration can name commands. So no path or free text goes into these files, and a server
 //! checks every name again, since a record may come from a backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
@@ -20,7 +20,7 @@ pub const CONFIGURATION: &str = "/run/samba/smb.conf";
 /// every cluster that the files are restored to.
 pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
 /// A domain account has the first of these IDs plus its RID.
-const DOMAIN_IDS: RangeInclusive<u32> = 100_000_000..=199_999_999;
+pub const DOMAIN_IDS: RangeInclusive<u32> = 100_000_000..=199_999_999;
 /// The RID of a larger one would overflow.
 const UID_MAX: u32 = 2_000_000_000;
 const DOMAIN_ADMINS_RID: u32 = 512;
@@ -253,26 +253,6 @@ shadow:sort = desc
         let users = self.users.iter().map(|(name, (user, _))| (name.as_str(), user.run_as.clone()));
         let all = [("root", Credentials::ROOT), ("nobody", Credentials::NOBODY)].into_iter().chain(users);
         all.map(|(name, ids)| format!("{name}:x:{}:{}::/nonexistent:/bin/false\n", ids.uid, ids.gid)).collect()
-    }
-
-    /// Takes only the names of groups from `host`, which is the text of the host's `/etc/group`.
-    pub fn group(&self, host: &str) -> String {
-        let parse = |line: &str| match line.split(':').collect::<Vec<_>>()[..] {
-            [name, _, gid, _] => Some((gid.parse::<u32>().ok()?, name.to_owned())),
-            _ => None,
-        };
-        let names: BTreeMap<_, _> = host.lines().filter_map(parse).collect();
-        let mut members: BTreeMap<_, BTreeSet<&str>> = names.keys().map(|gid| (*gid, BTreeSet::new())).collect();
-        for (name, (user, _)) in &self.users {
-            for gid in user.run_as.groups.iter().chain([&user.run_as.gid]) {
-                members.entry(*gid).or_default().insert(name);
-            }
-        }
-        let line = |(gid, members): (u32, BTreeSet<&str>)| {
-            let name = names.get(&gid).cloned().unwrap_or_else(|| format!("group{gid}"));
-            format!("{name}:x:{gid}:{}\n", Vec::from_iter(members).join(","))
-        };
-        members.into_iter().map(line).collect()
     }
 }
 

@@ -26,7 +26,7 @@ const CHECKS_WITHOUT_CONTACT: u32 = 15;
 pub(super) struct Call {
     state: Arc<State>,
     id: RequestId,
-    /// `None` outside an export.
+    /// `None` for an unrestricted request.
     requester: Option<Requester>,
     /// The error for an interrupted request.
     interrupted: Errno,
@@ -34,26 +34,36 @@ pub(super) struct Call {
 }
 
 impl Filesystem {
-    /// Acts for the process that made the system call.
+    /// Acts for the process that made the system call. A file server that acts for none of its clients is squashed in every export,
+    /// because Samba repeats a refused removal as root.
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
-        let requester = self
-            .0
-            .vfs
-            .export()
-            .map(|export| Requester { export: export.to_owned(), credentials: Process::of(request).credentials() });
-        self.call(request, requester)
+        let credentials =
+            || if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
+        self.call(request, self.0.export.clone().map(|export| Requester { export, credentials: credentials() }))
+    }
+
+    /// Like [`Self::caller`], for a request that concerns only the attributes of an inode. A file server itself is unrestricted here: it
+    /// keeps Windows ACLs where only root can, and lets others than the owner set times and permissions. It reaches no inode but
+    /// those that a confined request has found.
+    pub(super) fn caller_or_server(&self, request: &fuser::Request) -> Call {
+        if self.is_server_itself(request) { self.call(request, None) } else { self.caller(request) }
+    }
+
+    /// A client that a file server lets act as root keeps its own group, which is never 0.
+    fn is_server_itself(&self, request: &fuser::Request) -> bool {
+        self.0.is_for_server && request.uid() == Some(0) && request.gid() == Some(0)
     }
 
     /// Acts for the process that opened a file. Its descriptor may have been passed on, and the kernel writes pages back in
     /// nobody's name.
     pub(super) fn opener(&self, request: &fuser::Request, handle: fuser::FileHandle) -> Call {
-        let file = self.0.vfs.export().and_then(|_| self.0.files.get(handle).ok());
+        let file = self.0.export.as_ref().and_then(|_| self.0.files.get(handle).ok());
         self.call(request, file.and_then(|file| file.handle.opener().cloned()))
     }
 
-    /// Acts for the opener of a file if the request has a handle.
+    /// Acts for the opener of a file if a request for its attributes has a handle.
     pub(super) fn opener_or_caller(&self, request: &fuser::Request, handle: Option<fuser::FileHandle>) -> Call {
-        handle.map_or_else(|| self.caller(request), |handle| self.opener(request, handle))
+        handle.map_or_else(|| self.caller_or_server(request), |handle| self.opener(request, handle))
     }
 
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {

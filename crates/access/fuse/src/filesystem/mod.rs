@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown, Tasks};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Lin, Name, RenameMode};
+use types::{AttributeChanges, Export, FileKind, Name, RenameMode};
 use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
 
 use self::call::Process;
@@ -44,6 +44,10 @@ pub struct Filesystem(Arc<State>);
 
 struct State {
     vfs: Arc<Vfs>,
+    /// The name of the export that confines the requests, if any.
+    export: Option<String>,
+    /// See [`crate::Mount::for_server`].
+    is_for_server: bool,
     tasks: Tasks,
     runtime: tokio::runtime::Handle,
     notifier: OnceLock<Notifier>,
@@ -128,9 +132,12 @@ struct Found {
 }
 
 impl Filesystem {
-    pub fn new(vfs: Arc<Vfs>, root: Lin, tasks: Tasks) -> Self {
+    /// `served` is the export of a file server's mount. Any other mount shows what `vfs` is attached to.
+    pub fn new(vfs: Arc<Vfs>, served: Option<&Export>, tasks: Tasks) -> Self {
         Self(Arc::new(State {
-            numbers: InodeNumbers::new(root),
+            numbers: InodeNumbers::new(served.map_or_else(|| vfs.root(), |export| export.root)),
+            export: served.map(|export| export.name.as_str()).or_else(|| vfs.export()).map(str::to_owned),
+            is_for_server: served.is_some(),
             vfs,
             tasks,
             runtime: tokio::runtime::Handle::current(),

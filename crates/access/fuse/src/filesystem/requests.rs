@@ -338,25 +338,27 @@ impl fuser::Filesystem for Filesystem {
         let value = Bytes::copy_from_slice(value);
         let mode = convert::xattr_mode(flags);
         let caller = Process::of(request).credentials();
-        let call = self.caller(request).changing();
+        let call = self.caller_or_server(request).changing();
         serve!(call, reply, |fs| fs.vfs.set_xattr(fs.node(ino)?, name?, value, mode, &caller).await);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = convert::xattr_name(name);
-        serve!(self.caller(request), reply, |fs| fs.get_xattr(ino, &name?).await, |value| xattr(reply, &value, size));
+        let call = self.caller_or_server(request);
+        serve!(call, reply, |fs| fs.get_xattr(ino, &name?).await, |value| xattr(reply, &value, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == Some(0);
-        serve!(self.caller(request), reply, |fs| fs.vfs.list_xattrs(fs.node(ino)?).await, |xattrs| {
+        serve!(self.caller_or_server(request), reply, |fs| fs.vfs.list_xattrs(fs.node(ino)?).await, |xattrs| {
             xattr_names(reply, &xattrs, is_root, size);
         });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = convert::xattr_name(name);
-        serve!(self.caller(request).changing(), reply, |fs| fs.vfs.remove_xattr(fs.node(ino)?, name?).await);
+        let call = self.caller_or_server(request).changing();
+        serve!(call, reply, |fs| fs.vfs.remove_xattr(fs.node(ino)?, name?).await);
     }
 
     fn getlk(
